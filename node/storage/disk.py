@@ -17,7 +17,6 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePosixPath
-from statistics import median
 from time import perf_counter
 
 from tenfold.cluster.ports import DiskFull, StorageFailed
@@ -49,49 +48,34 @@ def failed(what: str, error: OSError) -> StorageFailed:
 
 
 class Syncer:
-    """Where a sync runs. Inline costs no thread switch but blocks the loop, so it is taken while the moving median of
-    inline syncs stays under INLINE_S, and dropped at once after a sync of SLOW_S. On the thread every PROBE_EVERY-th sync
-    goes inline as a probe, unless the thread's own median says that the disk is too slow to block the loop for."""
+    """Where a sync runs. Inline costs no thread switch but blocks the loop, so it is taken while a third of the last syncs took less than INLINE_S.
+    The others say little of the disk: on busy cores they have mostly waited for their turn, and would wait longer on a thread. One of STALL_S
+    sends the next AFTER_STALL to the thread."""
 
     INLINE_S = 0.002
-    SLOW_S = 0.01
-    PROBE_MEDIAN_MAX_S = 0.005
-    PROBE_EVERY = 64
+    STALL_S = 0.025
+    AFTER_STALL = 256
     WINDOW = 9
 
     def __init__(self) -> None:
         self.last_s = 0.0
         self.inline = True
         self.counts = {"inline": 0, "thread": 0}
-        self._inline_s: deque[float] = deque(maxlen=self.WINDOW)
-        self._thread_s: deque[float] = deque(maxlen=self.WINDOW)
-        self._since_probe = 0
+        self._slow = deque([False] * self.WINDOW, maxlen=self.WINDOW)
+        self._wary = 0  # syncs until a stall is forgotten
         self._thread: ThreadPoolExecutor | None = None
-
-    def inline_next(self) -> bool:
-        if self.inline:
-            return True
-        self._since_probe += 1
-        if self._since_probe < self.PROBE_EVERY or median(self._thread_s) > self.PROBE_MEDIAN_MAX_S:
-            return False
-        self._since_probe = 0
-        return True
 
     def observe(self, inline: bool, seconds: float) -> None:
         self.last_s = seconds
         self.counts["inline" if inline else "thread"] += 1
-        if not inline:
-            self._thread_s.append(seconds)
-            return
-        self._inline_s.append(seconds)
-        if seconds >= self.SLOW_S:
-            self._inline_s.extend([seconds] * self.WINDOW)
-        self.inline = median(self._inline_s) < self.INLINE_S
+        self._slow.append(seconds >= self.INLINE_S)
+        self._wary = self.AFTER_STALL if seconds >= self.STALL_S else max(0, self._wary - 1)
+        self.inline = not self._wary and 3 * self._slow.count(False) >= self.WINDOW
 
     async def run(self, descriptor: int, whole: bool) -> None:
         """fdatasync, or fsync for `whole`. OSError."""
         call = os.fsync if whole else os.fdatasync
-        inline = self.inline_next()
+        inline = self.inline
         if inline:
             begun = perf_counter()
             call(descriptor)

@@ -115,7 +115,6 @@ async def test_a_failed_sync_poisons_the_file(disk, monkeypatch, number):
 async def test_syncs_run_on_the_thread_when_the_disk_is_slow_and_fail_there_too(disk, monkeypatch):
     file = disk.create("a")
     disk.syncer.inline = False
-    disk.syncer._thread_s.append(0.001)
     file.append([b"x"])
     async with asyncio.timeout(10):
         await file.sync()
@@ -125,33 +124,25 @@ async def test_syncs_run_on_the_thread_when_the_disk_is_slow_and_fail_there_too(
         raise OSError(errno.EIO, "broken")
 
     monkeypatch.setattr(os, "fdatasync", fails)
+    disk.syncer.inline = False
     async with asyncio.timeout(10):
         with pytest.raises(StorageFailed, match="broken"):
             await file.sync()
 
 
-def test_where_a_sync_runs_follows_the_moving_median():
+def test_a_sync_runs_inline_on_a_fast_disk_also_where_the_cores_are_busy():
     syncer = Syncer()
-    for _ in range(20):
-        assert syncer.inline_next()
-        syncer.observe(True, 0.0001)
-    for _ in range(4):
-        syncer.observe(True, 0.002)
-    assert syncer.inline_next()
-    syncer.observe(True, 0.002)
-    assert not syncer.inline_next()
-    syncs = probes = 0
-    while not syncer.inline:
-        inline = syncer.inline_next()
-        syncs, probes = syncs + 1, probes + inline
-        syncer.observe(inline, 0.0001 if inline else 0.0004)
-    assert probes == 5, "five good probes of nine bring it back"
-    assert syncs <= 5 * Syncer.PROBE_EVERY
-    syncer.observe(True, Syncer.SLOW_S)
-    assert not syncer.inline_next(), "one very slow sync is enough"
-    for _ in range(10 * Syncer.PROBE_EVERY):
-        assert not syncer.inline_next(), "no probe blocks the loop on a very slow disk"
-        syncer.observe(False, 0.02)
+
+    def inline_after(*seconds):
+        for each in seconds:
+            syncer.observe(syncer.inline, each)
+        return syncer.inline
+
+    assert inline_after(*[0.0003, 0.004, 0.012] * 10), "most have waited for a core"
+    assert not inline_after(*[0.002] * 7), "the disk is slow"
+    assert not inline_after(0.0003, 0.0003) and inline_after(0.0003)
+    assert not inline_after(Syncer.STALL_S), "one stall is enough"
+    assert not inline_after(*[0.0003] * (Syncer.AFTER_STALL - 1)) and inline_after(0.0003)
 
 
 def test_a_directory_is_one_processes(tmp_path):
