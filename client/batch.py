@@ -103,7 +103,7 @@ class Batcher:
     def _finish(self, request: Request, outcome: object) -> None:
         """Once each: whoever comes second is not heard."""
         if not request.left:
-            request.left = True
+            request.left, request.outcome = True, outcome
             self._held -= request.count
             self._bytes -= request.size
             if not request.future.done():

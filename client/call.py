@@ -80,6 +80,14 @@ class Request:
     reply_bytes: int = 0
     error: TenfoldError | None = None
     left: bool = False
+    outcome: Any = None
+
+    async def resumed(self) -> Any:
+        """Its outcome, for a caller who was cancelled and wants it after all. None where it was given up before it was sent."""
+        if not self.left:
+            self.future = self.future.get_loop().create_future()
+            await self.future
+        return self.outcome
 
 
 @dataclass(frozen=True, slots=True)

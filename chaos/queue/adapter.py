@@ -27,16 +27,10 @@ class Pipe:
         return Lane(ordered=fifo, gives_up=not fifo)
 
     async def send(self, lane: str, items: Sequence[str], *, deadline_s: float) -> None:
-        fifo = lane[-1] in "13579"
-        ops = [
-            op(
-                QueueOp.SEND,
-                lane,
-                body=item.encode(),
-                **({"group": item.rpartition(".")[0], "once": item} if fifo else {}),
-            )
-            for item in items
-        ]
+        if lane[-1] in "13579":
+            ops = [op(QueueOp.SEND, lane, body=e.encode(), group=e.rpartition(".")[0], once=e) for e in items]
+        else:
+            ops = [op(QueueOp.SEND_ALL, lane, bodies=[each.encode() for each in items])]
         await self._queue.run(*ops, deadline_s=deadline_s)
 
     async def take(self, lane: str, count: int, hidden_ms: int, *, deadline_s: float) -> Mapping[str, Any]:

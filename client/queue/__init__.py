@@ -13,15 +13,17 @@ from datetime import datetime
 from typing import Any, NamedTuple, overload
 
 from tenfold.client.arguments import milliseconds, octets, seconds_until, text, whole, wrong
+from tenfold.client.call import checked
 from tenfold.client.layer import Layered
 from tenfold.client.operations import Operations
 from tenfold.client.queue.consumer import Consumer, Handler
 from tenfold.client.queue.places import Places
+from tenfold.client.queue.sends import AT_ONCE, SENDS
 from tenfold.client.queue.state import State as State
 from tenfold.client.queue.state import state_of
 from tenfold.client.results import Delete, Put
 from tenfold.client.seen import Seen, seen
-from tenfold.client.txn import JOINED_MAX, Transactions
+from tenfold.client.txn import Transactions
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import DEFAULT
 from tenfold.proto.gen.kv_pb2 import KvCommand
@@ -226,19 +228,29 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         """The message's id. The highest `priority`, 0 to 9, is received first. It is not received before `at`, a date or seconds since 1970,
         or for `delay` seconds; else as the queue says. A second one with the same `once` within five minutes is answered like the first, and
         not kept. QueueFull tells by `retry_after` when there may be room."""
+        places, transactions = self._places, self._transactions
+        body = body if type(body) is bytes else octets(body, "body")
+        if at is None and delay is None and group == "" == once and not priority:
+            place, deadline = places.of(_named(queue)), transactions.deadline(deadline_s)
+            size = len(body) + 2 * len(place[1])
+            if (request := transactions.joined(SENDS, place[1], (place, body), size, deadline)) is not None:
+                if (told := checked(await request.future)) is not None:
+                    places.learn(queue, told[1])
+                    return int(told[0])
+                deadline_s = transactions.apart(deadline)
         if at is not None:
             if delay is not None:
                 raise invalid("at", "there is a delay, too; say it once")
             delay = seconds_until(at, "at")
         name = text(group, "group") or text(once, "once")
-        if name and queue not in self._places:
+        if name and queue not in places:
             await self._known(queue)
         fields = (
             {"group": group, "once": once, "priority": whole(priority, "priority", 0, 9)} if name or priority else {}
         )
-        fields |= {"body": octets(body, "body"), "delay_ms": _ms(delay, "delay")}
+        fields |= {"body": body, "delay_ms": _ms(delay, "delay")}
         result = await self._placed_by(_named(queue), name, deadline_s, fields)
-        self._places.learn(queue, result.partitions)
+        places.learn(queue, result.partitions)
         return result.id
 
     async def _placed_by(
@@ -248,7 +260,7 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         now = asyncio.get_running_loop().time
         until = now() + MADE_S
         while True:
-            key, partitions = self._places.of(queue, name), self._places.count(queue)
+            _, key, partitions = self._places.of(queue, name)
             try:
                 return await self._one(op(QueueOp.SEND, queue, key=key, partitions=partitions, **fields), deadline_s)
             except TenfoldError as error:
@@ -418,17 +430,19 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
 
     async def all_done(self, messages: Iterable[Message]) -> None:
         """As `done` of each, for less. What cannot be told comes again."""
-        partitions: dict[bytes, list[Message]] = {}
+        alike: dict[tuple[str, bytes, int], list[Message]] = {}
         for each in messages:
-            partitions.setdefault(each.key or each.queue.encode(), []).append(each)
-        parts = [some[at : at + JOINED_MAX] for some in partitions.values() for at in range(0, len(some), JOINED_MAX)]
-        await asyncio.gather(*map(self._part_done, parts))
+            alike.setdefault((each.queue, each.key, each.receives), []).append(each)
+        parts = [some[at : at + AT_ONCE] for some in alike.values() for at in range(0, len(some), AT_ONCE)]
+        await (self._part_done(*parts) if len(parts) == 1 else asyncio.gather(*map(self._part_done, parts)))
 
     async def _part_done(self, messages: Sequence[Message]) -> None:
-        with suppress(TenfoldError):
-            if len(messages) == 1:
-                await self.done(*messages)
-            elif not await self._transactions.several([delete_op(each) for each in messages]):
+        first, ids = messages[0], [each.id for each in messages]
+        said = op(QueueOp.DELETE_ALL, first.queue, key=first.key, receives=first.receives, ids=ids)
+        try:
+            await self._one(said if len(ids) > 1 else delete_op(first), None)
+        except TenfoldError as error:
+            if error.code is Code.INVALID_ARGUMENT and len(ids) > 1:  # a node of an earlier version
                 await asyncio.gather(*(self._part_done([each]) for each in messages))
 
     async def extend(self, message: Message, seconds: float = 30.0, *, deadline_s: float | None = None) -> bool:

@@ -46,15 +46,10 @@ class Consumer:
         idle: float | None,
     ) -> None:
         self._queue, self._tasks, self._name, self._handler = queue, tasks, name, handler
-        self._awaits = iscoroutinefunction(handler)
         self._concurrency, self._visibility, self._idle = concurrency, visibility, idle
-        self._held: dict[Message, None] = {}
-        self._asking = False
-        self._waiting: deque[asyncio.Future[None]] = deque()  # workers, while one asks for all
-        self._ahead: deque[Message] = deque()  # for workers that wait
-        self._free = 0  # workers
-        self._looked = 0.0  # when there was none the last time
-        self._fifo: bool | None = None  # until the first message tells
+        self._held: dict[Message, bool] = {}  # and whether the program has begun with it
+        self._free: deque[asyncio.Future[Message | None]] = deque()  # workers that wait for one
+        self._freed: asyncio.Future[None] | None = None  # until there is one more
         self._finished: list[Message] = []  # and not told yet
         self._due: asyncio.Task[None] | None = None  # which tells them
         self._telling: dict[asyncio.Task[None], None] = {}
@@ -71,9 +66,8 @@ class Consumer:
         async with self._tasks.during(self._leave):
             try:
                 while found := await self._take(self._concurrency, self._until()):
-                    self._ahead.extend(found)
-                    while self._ahead:
-                        message = self._ahead.popleft()
+                    for message in found:
+                        self._held[message] = True
                         try:
                             yield message
                         except BaseException:
@@ -84,30 +78,37 @@ class Consumer:
                 await stopped([keeping])
 
     async def _leave(self) -> None:
-        ends = [self._give_back(each, tried=each not in self._ahead) for each in self._held]
+        ends = [self._give_back(each, tried=begun) for each, begun in self._held.items()]
         await asyncio.gather(*self._telling, *ends)
 
     async def _work(self) -> None:
-        self._threads = ThreadPoolExecutor(self._concurrency)
-        workers = [asyncio.create_task(self._worker()) for _ in range(self._concurrency)]
-        keeping = asyncio.create_task(self._keep())
+        self._threads, self._future = ThreadPoolExecutor(self._concurrency), asyncio.get_running_loop().create_future
+        keeping, workers = asyncio.create_task(self._keep()), list[asyncio.Task[None]]()
         try:
-            await asyncio.gather(*workers)
+            if first := await self._take(1, self._until()):
+                if first[0].group:
+                    wanted: Callable[[], Awaitable[Message | None]] = self._own
+                else:
+                    wanted = self._wanted
+                    workers.append(asyncio.create_task(self._fetch()))
+                begins = [*first, *[None] * (self._concurrency - 1)]
+                workers += [asyncio.create_task(self._worker(each, wanted)) for each in begins]
+                await asyncio.gather(*workers)
         finally:
-            for each in workers:
-                if (
-                    not each.cancelling()
-                ):  # `gather` ends with the first; a second one would break off what the others give back
+            for each in workers:  # `gather` ends with the first; a second cancel would break off what others give back
+                if not each.cancelling():
                     each.cancel()
             await asyncio.gather(*workers, return_exceptions=True)
             await stopped([keeping])
             await self._leave()
             self._threads.shutdown(wait=False)
 
-    async def _worker(self) -> None:
-        while (message := await self._next()) is not None:
+    async def _worker(self, first: Message | None, wanted: Callable[[], Awaitable[Message | None]]) -> None:
+        work: Any = self._handler if iscoroutinefunction(self._handler) else self._call
+        message = first or await wanted()
+        while message is not None:
             try:
-                await self._call(message)
+                await work(message)
             except Exception as error:
                 told = {"message": f"a message of queue {self._name!r} failed", "exception": error}
                 asyncio.get_running_loop().call_exception_handler(told)
@@ -117,13 +118,10 @@ class Consumer:
                 raise
             else:
                 self._done(message)
+            message = await wanted()
 
     async def _call(self, message: Message) -> None:
         """A plain function works in a thread, which cannot be stopped; so it comes to its end."""
-        assert self._handler is not None
-        if self._awaits:
-            await self._handler(message)
-            return
         run = copy_context().run
         working = asyncio.get_running_loop().run_in_executor(self._threads, run, self._plain, message)
         try:
@@ -143,38 +141,34 @@ class Consumer:
         except StopIteration as error:  # no future can hold it, so its end would never be told
             raise RuntimeError("the function raised StopIteration") from error
 
-    async def _next(self) -> Message | None:
-        """One of the workers that are free asks for all of them. What has a group is received together with others of it, which must wait; so of a
-        fifo queue each asks for himself."""
-        until = self._until()
-        self._free += 1
-        try:
-            while not (self._ahead or self._fifo) and self._looked < until:
-                if self._asking:
-                    self._waiting.append(asyncio.get_running_loop().create_future())
-                    await self._waiting[-1]
-                else:
-                    await self._ask(until)
-            if self._ahead or not self._fifo:
-                return self._ahead.popleft() if self._ahead else None
-            found = await self._take(1, until)
-            return found[0] if found else None
-        finally:
-            self._free -= 1
+    async def _own(self) -> Message | None:
+        """What has a group is received together with others of it, which must wait; so of a fifo queue each worker asks for himself."""
+        found = await self._take(1, self._until())
+        return found[0] if found else None
 
-    async def _ask(self, until: float) -> None:
-        """Wakes as many as there is something for, the last of whom asks next."""
-        self._asking = True
-        try:
-            self._ahead.extend(await self._take(1 if self._fifo is None else self._free, until))
-            self._fifo = bool(self._ahead[0].group) if self._ahead else self._fifo
-        finally:
-            self._asking = False
-            count = len(self._ahead) if self._ahead and not self._fifo else len(self._waiting)
-            while count and self._waiting:
-                if not (worker := self._waiting.popleft()).done():
-                    worker.set_result(None)
-                    count -= 1
+    def _wanted(self) -> asyncio.Future[Message | None]:
+        future: asyncio.Future[Message | None] = self._future()
+        self._free.append(future)
+        if self._freed is not None and not self._freed.done():
+            self._freed.set_result(None)
+        return future
+
+    async def _fetch(self) -> None:
+        """Asks for all workers that are free, and again as soon as it is answered. They end when all of them have waited in vain."""
+        free, in_vain = self._free, 0
+        while in_vain < self._concurrency:
+            while len(free) <= in_vain:
+                self._freed = self._future()
+                await self._freed
+            self._freed, count = None, len(free)
+            found = await self._take(count, self._until())
+            in_vain = 0 if found else count
+            for message in found:
+                if not (worker := free.popleft()).done():
+                    worker.set_result(message)
+        for worker in free:
+            if not worker.done():
+                worker.set_result(None)
 
     def _until(self) -> float:
         return asyncio.get_running_loop().time() + self._idle if self._idle is not None else float("inf")
@@ -192,8 +186,7 @@ class Consumer:
         while True:
             found = await persistent(receive)
             if found or now() >= until:
-                self._looked = self._looked if found else now()
-                self._held |= dict.fromkeys(found)
+                self._held |= dict.fromkeys(found, False)
                 return found
 
     def _done(self, message: Message) -> None:

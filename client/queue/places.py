@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from itertools import count
 from typing import TYPE_CHECKING
 
+from tenfold.client.queue.sends import Place
 from tenfold.cluster.ring.ring import shard_of
 
 if TYPE_CHECKING:
@@ -26,10 +27,6 @@ class Places:
 
     def __contains__(self, queue: str) -> bool:
         return queue in self._known
-
-    def count(self, queue: str) -> int:
-        """0: nobody has told, so it is the first."""
-        return len(self._known.get(queue, ()))
 
     def learn(self, queue: str, partitions: int) -> None:
         if partitions < 2 and queue not in self._known:
@@ -69,9 +66,9 @@ class Places:
         turn = self._next % len(keys)
         return keys[turn:] + keys[:turn]
 
-    def of(self, queue: str, name: str) -> bytes:
-        """Of what has this name; without one they take turns."""
+    def of(self, queue: str, name: str = "") -> Place:
+        """Of what has this name; without one they take turns. Of 0 partitions: nobody has told, so it is the first."""
         keys = self._known.get(queue)
         if keys is None or len(keys) == 1:
-            return queue.encode()
-        return keys[shard_of(name.encode(), len(keys)) - 1] if name else self.all(queue)[0]
+            return queue, queue.encode(), 0 if keys is None else 1
+        return queue, keys[shard_of(name.encode(), len(keys)) - 1] if name else self.all(queue)[0], len(keys)

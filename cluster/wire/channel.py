@@ -170,8 +170,12 @@ class Standing:
     async def call(self, body: bytes, timeout_s: float) -> Any:
         self._number += 1
         number, loop = self._number, asyncio.get_running_loop()
-        self._unsent[number] = CallFrame(number=number, timeout_ms=max(1, int(timeout_s * 1000)), body=body)
-        self._more.set()
+        frame = CallFrame(number=number, timeout_ms=max(1, int(timeout_s * 1000)), body=body)
+        if self._sent and not self._unsent and isinstance(self._stream, Dialled) and self._stream.write_now(frame):
+            self._sent = number  # the writer would have its turn behind all that the last answer has woken
+        else:
+            self._unsent[number] = frame
+            self._more.set()
         waiting = self._waiting[number] = loop.create_future()
         timer = loop.call_later(timeout_s, waiting.cancel)
         try:

@@ -158,14 +158,17 @@ class Frames(asyncio.Protocol):
     async def _send(self, kind: int, body: bytes) -> None:
         if self._why is not None:
             raise self._why
+        self._put(kind, body)
+        if self._room is not None:
+            await self._room
+
+    def _put(self, kind: int, body: bytes) -> None:
         head = FRAME.pack(kind, len(body))
         if len(body) <= TOGETHER_BYTES:
             self._transport.write(head + body)
         else:
             self._transport.write(head)
             self._transport.write(body)
-        if self._room is not None:
-            await self._room
 
     async def read(self) -> Any | None:
         while not self._came:
@@ -222,6 +225,12 @@ class Dialled(Frames):
             self._late.cancel()
             self.resume_writing()
         super().data_received(data)
+
+    def write_now(self, message: Any) -> bool:
+        """Unless it would have to wait or would fail: that is left to `write`."""
+        if takes := self._greeted and self._why is None and self._room is None:
+            self._put(MESSAGE, message.SerializeToString())
+        return takes
 
     def _give_up(self) -> None:
         self._lost(ChannelBroken("the node does not answer", sent=False))

@@ -13,6 +13,7 @@ A message without a `kind` goes to `do`, and a query to `answer`. What an operat
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, get_args
@@ -148,6 +149,11 @@ class Tables(Generic[Op, Query]):
             raise invalid("kind", f"{name.upper() or asked.kind}, unknown to this node")
         answer = method(asked, call)
         return answer if isinstance(answer, bytes) else answer.SerializeToString()
+
+
+def numbers(some: Iterable[int]) -> Any:
+    """What `carray(?)` takes of whole numbers, one at least: a statement for all of them costs a fraction of one for each."""
+    return apsw.carray(array("q", some))
 
 
 def _kinds(message: type[Message]) -> Mapping[int, str]:

@@ -43,6 +43,10 @@ class QueueOp(_message.Message):
         """some of its messages up to `id`; 0: all that are there"""
         REDRIVE: QueueOp._Kind.ValueType  # 7
         """some of its dead letters, `count` at most, to where they came from, or to `other`"""
+        SEND_ALL: QueueOp._Kind.ValueType  # 8
+        """`bodies`, without group, `once` or priority; their ids follow each other"""
+        DELETE_ALL: QueueOp._Kind.ValueType  # 9
+        """`ids`, each with `receives` the receipt"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     SEND: QueueOp.Kind.ValueType  # 0
@@ -59,6 +63,10 @@ class QueueOp(_message.Message):
     """some of its messages up to `id`; 0: all that are there"""
     REDRIVE: QueueOp.Kind.ValueType  # 7
     """some of its dead letters, `count` at most, to where they came from, or to `other`"""
+    SEND_ALL: QueueOp.Kind.ValueType  # 8
+    """`bodies`, without group, `once` or priority; their ids follow each other"""
+    DELETE_ALL: QueueOp.Kind.ValueType  # 9
+    """`ids`, each with `receives` the receipt"""
 
     KIND_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
@@ -80,6 +88,8 @@ class QueueOp(_message.Message):
     UNTRIED_FIELD_NUMBER: _builtins.int
     LONGER_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
+    BODIES_FIELD_NUMBER: _builtins.int
+    IDS_FIELD_NUMBER: _builtins.int
     kind: Global___QueueOp.Kind.ValueType
     queue: _builtins.str
     body: _builtins.bytes
@@ -116,6 +126,10 @@ class QueueOp(_message.Message):
     """CHANGE: its receiver works on it, so the backoff comes on top, as after RECEIVE"""
     priority: _builtins.int
     """SEND: the highest is received first. Not of a fifo queue"""
+    @_builtins.property
+    def bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -139,10 +153,12 @@ class QueueOp(_message.Message):
         untried: _builtins.bool = ...,
         longer: _builtins.bool = ...,
         priority: _builtins.int = ...,
+        bodies: _abc.Iterable[_builtins.bytes] | None = ...,
+        ids: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "back", b"back", "body", b"body", "count", b"count", "delay_ms", b"delay_ms", "group", b"group", "id", b"id", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "once", b"once", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "size", b"size", "untried", b"untried", "whole", b"whole"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "back", b"back", "bodies", b"bodies", "body", b"body", "count", b"count", "delay_ms", b"delay_ms", "group", b"group", "id", b"id", "ids", b"ids", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "once", b"once", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "size", b"size", "untried", b"untried", "whole", b"whole"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -261,7 +277,7 @@ class QueueOpResult(_message.Message):
     PARTITIONS_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     id: _builtins.int
-    """SEND; PURGE: the last that goes"""
+    """SEND; SEND_ALL: the first; PURGE: the last that goes"""
     put_off: _builtins.bool
     """something went to the dead letters"""
     wait_ms: _builtins.int
@@ -269,7 +285,7 @@ class QueueOpResult(_message.Message):
     left: _builtins.bool
     """say it again; RECEIVE: only dead letters were found so far"""
     count: _builtins.int
-    """REDRIVE: so many went"""
+    """REDRIVE, DELETE_ALL: so many went"""
     partitions: _builtins.int
     """as the settings say"""
     @_builtins.property

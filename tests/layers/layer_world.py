@@ -6,7 +6,7 @@ import time
 from types import SimpleNamespace
 
 from tenfold.client.tasks import Tasks
-from tenfold.client.txn import LEASE, QUERY, STALE, TOGETHER, Transactions
+from tenfold.client.txn import LEASE, QUERY, STALE, Together, Transactions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.ring import shard_of
@@ -78,8 +78,11 @@ class OneShard:
     async def one(self, op, deadline_s=None, left=None):
         return (await self.run(op))[0]
 
-    async def several(self, ops):
-        return not self.world.txn(Txn(ops=ops)).code
+    def deadline(self, deadline_s):
+        return 0
+
+    def joined(self, *request):
+        """Nobody else is there."""
 
     def follow(self, *shards):
         """What is put off stays."""
@@ -113,14 +116,15 @@ class Shards(Transactions):
 
     def _answered(self, shard, kind, said, size, deadline, **more):
         world, future = self.worlds[shard], asyncio.get_running_loop().create_future()
-        ops = said if kind is TOGETHER else getattr(said, "ops", ())
+        requests = [SimpleNamespace(said=said)]
+        ops = kind.ops(requests) if isinstance(kind, Together) else getattr(said, "ops", ())
         assert all(self.shard_of(op.key) == shard for op in ops if op.key), "as nodes see to it"
         if kind in (QUERY, LEASE, STALE):
             answer = world.follower.query(TxnQuery.FromString(said), world.followed, world.now_ms)
             future.set_result(SubReply(body=answer.SerializeToString()))
-        elif kind is TOGETHER:
-            result = world.txn(Txn(ops=said))
-            future.set_result(None if result.code else result.results)
+        elif isinstance(kind, Together):
+            result = world.txn(Txn(ops=ops))
+            future.set_result(None if result.code else kind.shares(requests, result.results)[0])
         else:
             future.set_result(world.txn(said))
         return SimpleNamespace(future=future)

@@ -165,7 +165,7 @@ def test_what_was_prepared_is_done_though_the_queue_has_changed(world):
 @pytest.mark.parametrize("walked", [3, 1000])
 def test_a_fifo_queue_gives_each_group_in_order_to_one_at_a_time(world, monkeypatch, walked):
     """Any order of steps, against what is sent and received."""
-    monkeypatch.setattr(queue, "WALKED", walked)
+    monkeypatch.setattr(queue.groups, "WALKED", walked)
     chance = random.Random(1)
     about = QueueSettings(fifo=True, visibility_ms=10).SerializeToString()
     done(world, QueueOp(kind=QueueOp.SET, queue="q", about=about))

@@ -12,11 +12,14 @@ from itertools import takewhile
 from operator import itemgetter
 from typing import Any
 
+from apsw import carray
+
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.node.sql.layer import Call, Remembered, Tables
+from tenfold.node.layers.queue.groups import free_group
+from tenfold.node.layers.queue.tables import CHANGES, SCHEMA, UNLOCKED
+from tenfold.node.sql.layer import Call, Remembered, Tables, numbers
 from tenfold.proto.gen.queue_pb2 import (
-    QueueMessage,
     QueueOp,
     QueueOpResult,
     QueueQuery,
@@ -35,8 +38,6 @@ RECEIVED_BYTES = 1 << 20
 ROW_BYTES = 4000
 NO_GROUP = "-"
 """Of messages that a fifo queue has of others than SQS's clients."""
-WALKED = 1000
-"""Messages that are looked at for the first of a free group, before it is sought among the groups."""
 COUNTED = 10_000
 """So many hidden messages are counted; of more it is only known how many there are together with those that are ready."""
 LEVEL_MS = 1 << 48
@@ -45,45 +46,12 @@ FOUND, NOT_FOUND = (QueueOpResult(found=found).SerializeToString() for found in 
 UNMADE = QueueSettings(visibility_ms=VISIBILITY_MS)
 SEND_AGAIN_MS = 10, 10_000
 """What a producer is told to wait for room, at least and at most."""
-UNLOCKED = "NOT EXISTS (SELECT 1 FROM lock WHERE key=CAST('queue' || char(0) || m.id AS BLOB))"
 
 
 class Layer(Tables[QueueOp, QueueQuery]):
     """A message is there for one receiver at a time; who deletes it names the receipt of that."""
 
-    schema = """
-        CREATE TABLE queue(name TEXT PRIMARY KEY, settings BLOB) WITHOUT ROWID;
-        CREATE TABLE message(id INTEGER PRIMARY KEY, queue TEXT, due INTEGER, receives INTEGER, body BLOB, about BLOB, grp TEXT);
-        CREATE INDEX message_due ON message(queue, due);
-        CREATE INDEX message_group ON message(queue, grp, id) WHERE grp<>'';
-        CREATE TABLE sent_once(queue TEXT, name TEXT, id INTEGER, PRIMARY KEY(queue, name)) WITHOUT ROWID;
-        CREATE INDEX sent_once_id ON sent_once(id)"""
-    changes = (
-        """DROP INDEX message_due;
-        CREATE INDEX message_due ON message(queue, due, id, receives);
-        CREATE INDEX message_order ON message(queue, id, grp) WHERE grp<>'';
-        CREATE INDEX message_taken ON message(queue, grp, due) WHERE grp<>'' AND receives>0""",
-        # Nothing that an earlier version writes by: it may lead again while the nodes of a cluster are renewed.
-        """CREATE TABLE urgent(id INTEGER PRIMARY KEY, queue TEXT, due INTEGER, priority INTEGER);
-        CREATE INDEX urgent_due ON urgent(queue, due);
-        CREATE TABLE dead_letter(id INTEGER PRIMARY KEY, queue TEXT, back BLOB, other TEXT);
-        CREATE INDEX dead_letter_queue ON dead_letter(queue, id);
-        CREATE TABLE queue_length(name TEXT PRIMARY KEY, length INTEGER) WITHOUT ROWID;
-        INSERT INTO queue_length SELECT queue, count(*) FROM message GROUP BY queue;
-        CREATE TRIGGER message_comes AFTER INSERT ON message BEGIN
-            INSERT INTO queue_length VALUES(new.queue, 1) ON CONFLICT DO UPDATE SET length=length+1;
-        END;
-        CREATE TRIGGER message_goes AFTER DELETE ON message BEGIN
-            UPDATE queue_length SET length=length-1 WHERE name=old.queue;
-            DELETE FROM urgent WHERE id=old.id;
-            DELETE FROM dead_letter WHERE id=old.id;
-        END""",
-        # `receives` names the receipt, so it never goes back.
-        """CREATE TABLE untried(id INTEGER, receives INTEGER, PRIMARY KEY(id, receives)) WITHOUT ROWID;
-        CREATE TRIGGER message_tried AFTER DELETE ON message WHEN old.receives>0 BEGIN
-            DELETE FROM untried WHERE id=old.id;
-        END""",
-    )
+    schema, changes = SCHEMA, CHANGES
 
     def __init__(self, database: Any) -> None:
         super().__init__(database)
@@ -93,7 +61,8 @@ class Layer(Tables[QueueOp, QueueQuery]):
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """A message that is new, or that nobody else can have received, needs none."""
         asked = QueueOp.FromString(op.body)
-        return ((self.lock(b"%d" % asked.id), False),) if asked.kind in (QueueOp.DELETE, QueueOp.CHANGE) else ()
+        named = (asked.id,) if asked.kind in (QueueOp.DELETE, QueueOp.CHANGE) else asked.ids
+        return [(self.lock(b"%d" % each), False) for each in named]
 
     def span(self, query: TxnOp) -> tuple[bytes, bytes]:
         return b"queue\0", b"queue\1"
@@ -119,10 +88,7 @@ class Layer(Tables[QueueOp, QueueQuery]):
     def send(self, op: QueueOp, call: Call) -> QueueOpResult:
         settings, now_ms = self._settings(op, call), call.now_ms
         if not call.txns.promised:
-            if op.partitions and op.partitions != (there := max(1, settings.partitions)):
-                why = f"queue {op.queue!r} has {there} partitions here, and not {op.partitions}"
-                raise TenfoldError(Code.CONDITION_FAILED, why)
-            self._check(op, settings)
+            self._check(op, settings, max(op.size, len(op.body)))
         elif settings.tags and op.group and not op.partitions and (place := _place(op, settings)) != op.queue.encode():
             op.partitions = 1 + len(settings.tags)  # there it stays
             call.txns.put_off(TxnOp(layer="queue", key=place, body=op.SerializeToString()))
@@ -155,23 +121,42 @@ class Layer(Tables[QueueOp, QueueQuery]):
             self._sql("INSERT INTO dead_letter VALUES(?,?,?,?)", (number, op.queue, op.back, op.other))
         return QueueOpResult(id=number, partitions=settings.partitions)
 
-    def _check(self, op: QueueOp, settings: QueueSettings) -> None:
-        size = max(op.size, len(op.body))
+    def send_all(self, op: QueueOp, call: Call) -> QueueOpResult:
+        """By one statement, which takes a fifth of the time of one for each."""
+        settings, now_ms, bodies = self._settings(op, call), call.now_ms, tuple(op.bodies)
+        if not bodies:
+            raise invalid("bodies", "must be given")
+        if not call.txns.promised:
+            self._check(op, settings, max(map(len, bodies)))
+            if settings.length_max:
+                self._make_room(op.queue, settings, now_ms, len(bodies))
+        first = max(self._last + 1, (now_ms + 1) << 16)
+        self._last = first + len(bodies) - 1
+        due = now_ms + (settings.delay_ms if op.delay_ms < 0 else op.delay_ms)
+        call.txns.news.add(("queue", call.key))
+        rows = first - 1, op.queue, due, NO_GROUP * settings.fifo, carray(bodies)
+        self._sql("INSERT INTO message SELECT ?+rowid, ?, ?, 0, value, x'', ? FROM carray(?)", rows)
+        return QueueOpResult(id=first, partitions=settings.partitions)
+
+    def _check(self, op: QueueOp, settings: QueueSettings, size: int) -> None:
+        if op.partitions and op.partitions != (there := max(1, settings.partitions)):
+            why = f"queue {op.queue!r} has {there} partitions here, and not {op.partitions}"
+            raise TenfoldError(Code.CONDITION_FAILED, why)
         if settings.bytes_max and size > settings.bytes_max:
             raise invalid("message", f"{size} bytes, at most {settings.bytes_max}")
         if op.priority and settings.fifo:
             raise invalid("priority", "not for a fifo queue, which keeps the order of its groups")
 
-    def _make_room(self, queue: str, settings: QueueSettings, now_ms: int) -> None:
+    def _make_room(self, queue: str, settings: QueueSettings, now_ms: int, count: int = 1) -> None:
         """QUEUE_FULL. In a steady queue a message leaves as often as its length goes into the time that one stays (Little's law)."""
         most = max(1, settings.length_max // max(1, settings.partitions))
-        if self._length(queue) < most:
+        if self._length(queue) + count <= most:
             return
         for priority in range(PRIORITY_MAX + 1):
             self._remove_old(queue, settings, now_ms, priority)
-        if (length := self._length(queue)) >= most:
+        if (length := self._length(queue)) + count > most:
             low, high = SEND_AGAIN_MS
-            wait_ms = self._oldest_ms(queue, now_ms) // length or self._delayed_ms(queue, now_ms)
+            wait_ms = self._oldest_ms(queue, now_ms) // max(1, length) or self._delayed_ms(queue, now_ms)
             wait_ms = min(max(low, wait_ms), high)
             told = f"queue {queue!r} holds {length} messages, at most {most}; there may be room in {wait_ms / 1000:g} s"
             raise TenfoldError(Code.QUEUE_FULL, told, wait_ms=wait_ms)
@@ -200,31 +185,34 @@ class Layer(Tables[QueueOp, QueueQuery]):
         call.txns.came.append(("queue", call.key))
         result, most, spent = QueueOpResult(partitions=settings.partitions), max(1, op.count), 0
         until = now_ms + (settings.visibility_ms if op.delay_ms < 0 else op.delay_ms)
-        while not result.messages:
+        hidden: dict[int, list[int]] = {}  # ids, by when they are due again
+        while not (hidden or result.left):
             rows = self._ready(op.queue, now_ms, most, settings)
             if not rows:
                 result.wait_ms = self._wait_ms(op.queue, now_ms)
                 break
+            add, receives_max = result.messages.add, settings.receives_max
+            first_due = until + _backoff_ms(settings, 1)
             for number, receives, body, about, group, due in rows:
                 size = len(body) + len(about or b"") + ROW_BYTES
                 if spent and spent + size > RECEIVED_BYTES:
-                    result.left = not result.messages
-                    return result
+                    result.left = not hidden
+                    break
                 spent += size
-                priority = -(due // LEVEL_MS)
-                tries = self._tries(number, receives)
-                if settings.receives_max and tries >= settings.receives_max:
-                    message = QueueOp(body=body, about=about, group=group, priority=priority)
+                tries = receives and self._tries(number, receives)
+                if tries >= receives_max > 0:
+                    message = QueueOp(body=body, about=about, group=group, priority=-(due // LEVEL_MS))
                     message.other, message.back = op.queue, call.key
                     self._move(number, settings.dead, message, call.txns)
                     result.put_off = True
                     continue
-                hidden = until + _backoff_ms(settings, tries + 1)
-                self._sql("UPDATE message SET due=?, receives=receives+1 WHERE id=?", (hidden, number))
-                if priority:
-                    self._sql("INSERT INTO urgent VALUES(?,?,?,?)", (number, op.queue, hidden, priority))
-                found = QueueMessage(id=number, due=until, receives=receives + 1, body=body, about=about, group=group)
-                result.messages.append(found)
+                again = until + _backoff_ms(settings, tries + 1) if tries else first_due
+                hidden.setdefault(again, []).append(number)
+                if due < 0:
+                    self._sql("INSERT INTO urgent VALUES(?,?,?,?)", (number, op.queue, again, -(due // LEVEL_MS)))
+                add(id=number, due=until, receives=receives + 1, body=body, about=about, group=group)
+        for again, ids in hidden.items():
+            self._sql("UPDATE message SET due=?, receives=receives+1 WHERE id IN carray(?)", (again, numbers(ids)))
         return result
 
     def _tries(self, number: int, receives: int) -> int:
@@ -264,7 +252,7 @@ class Layer(Tables[QueueOp, QueueQuery]):
         given = {"queue": queue, "now": now_ms, "most": most, "oldest": _oldest(settings, now_ms)}
         if not settings.fifo:
             return self._sql(f"{what} ORDER BY due, id LIMIT :most", given).fetchall()  # type: ignore[no-any-return]
-        group = self._free_group(queue, now_ms, _oldest(settings, now_ms))
+        group = free_group(self._sql, queue, now_ms, _oldest(settings, now_ms))
         rows = self._sql(  # a later one waits for an earlier one that is delayed
             f"""SELECT id, receives, body, about, grp, due, due<=:now AND {UNLOCKED} FROM message m INDEXED BY message_group
                 WHERE queue=:queue AND grp=:group AND grp<>'' AND id>=:oldest ORDER BY id LIMIT :most""",
@@ -272,55 +260,24 @@ class Layer(Tables[QueueOp, QueueQuery]):
         )
         return [row[:6] for row in takewhile(itemgetter(6), rows)]
 
-    def _free_group(self, queue: str, now_ms: int, oldest: int) -> str:
-        """Nothing of it is received, and its first message is there; the first of all such, or ""."""
-        seen: set[str] = set()
-        walked = self._sql(
-            "SELECT id, grp FROM message INDEXED BY message_order WHERE queue=? AND grp<>'' AND id>=? ORDER BY id LIMIT ?",
-            (queue, oldest, WALKED),
-        ).fetchall()
-        for first, group in walked:
-            if group not in seen and self._is_free(queue, group, first, now_ms):
-                return group  # type: ignore[no-any-return]
-            seen.add(group)
-        free, group = [], ""
-        while len(walked) == WALKED:
-            row = self._sql(
-                "SELECT grp FROM message INDEXED BY message_group WHERE queue=? AND grp>? AND grp<>'' ORDER BY grp LIMIT 1",
-                (queue, group),
-            ).fetchone()
-            if row is None:
-                break
-            (group,) = row
-            (first,) = self._sql(
-                "SELECT min(id) FROM message INDEXED BY message_group WHERE queue=? AND grp=? AND grp<>'' AND id>=?",
-                (queue, group, oldest),
-            ).fetchone()
-            if first is not None and group not in seen and self._is_free(queue, group, first, now_ms):
-                free.append((first, group))
-        return min(free)[1] if free else ""
-
-    def _is_free(self, queue: str, group: str, first: int, now_ms: int) -> bool:
-        taken = "SELECT 1 FROM message INDEXED BY message_taken WHERE queue=? AND grp=? AND due>? AND grp<>'' AND receives>0"
-        there = f"SELECT 1 FROM message m WHERE id=? AND due<=? AND {UNLOCKED} AND NOT EXISTS ({taken})"
-        return self._sql(there, (first, now_ms, queue, group, now_ms)).fetchone() is not None
-
     # -- under a receipt -----------------------------------------------------------------------------------------------
 
     def delete(self, op: QueueOp, call: Call) -> bytes:
         """A receipt that is over is good for nothing with a fifo queue; else it is until somebody else has received the message."""
-        over = " AND ?"
-        if self._settings(op, call).fifo:
-            over = " AND due>?"
-            call.txns.news.add(("queue", call.key))  # the next of its group
-        self._sql(
-            f"DELETE FROM message WHERE id=? AND queue=? AND receives=?{over}",
-            (op.id, op.queue, op.receives, call.now_ms or 1),
-        )
-        found = self._changed() > 0
+        found = self._deleted("id=?", op.id, op, call) > 0
         if op.must and not found and not call.txns.promised:
             raise TenfoldError(Code.CONDITION_FAILED, "the message may have been received by somebody else")
         return FOUND if found else NOT_FOUND
+
+    def delete_all(self, op: QueueOp, call: Call) -> QueueOpResult:
+        return QueueOpResult(count=self._deleted("id IN carray(?)", numbers(op.ids), op, call) if op.ids else 0)
+
+    def _deleted(self, which: str, ids: Any, op: QueueOp, call: Call) -> int:
+        if fifo := self._settings(op, call).fifo:
+            call.txns.news.add(("queue", call.key))  # the next of its group
+        receipt = ids, op.queue, op.receives, not fifo, call.now_ms or 1
+        self._sql(f"DELETE FROM message WHERE {which} AND +queue=? AND receives=? AND (? OR due>?)", receipt)
+        return int(self._changed())
 
     def change(self, op: QueueOp, call: Call) -> QueueOpResult:
         """Given back after a failure, or held for longer: should that time pass, it has failed as well."""

@@ -1,0 +1,48 @@
+"""Plain messages that callers send at the same time become one operation for each queue: at both ends that costs a fraction of one for each.
+
+A node of an earlier version refuses it, as a queue does that has no room for all. Then nothing was done, and each goes by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import count, repeat
+from typing import Any
+
+from tenfold.client.call import Request
+from tenfold.client.txn import Together
+from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
+from tenfold.proto.gen.txn_pb2 import TxnOp
+
+AT_ONCE = 256
+"""Messages in one operation."""
+
+Place = tuple[str, bytes, int]
+"""Queue, key of the partition, and among how many that was chosen."""
+
+
+class Sends(Together):
+    """Each says its Place and its body. Outcome: its id and how many partitions the queue has, or None."""
+
+    def ops(self, requests: list[Request]) -> Sequence[TxnOp]:
+        bodies: dict[Place, list[bytes]] = {}
+        for request in requests:
+            place, body = request.said
+            bodies.setdefault(place, []).append(body)
+        return [_op(*place, some) for place, some in bodies.items()]
+
+    def shares(self, requests: list[Request], results: Sequence[bytes]) -> Sequence[Any]:
+        places = [request.said[0] for request in requests]
+        told = {}
+        for place, result in zip(dict.fromkeys(places), map(QueueOpResult.FromString, results), strict=True):
+            told[place] = zip(count(result.id), repeat(result.partitions))
+        return [next(told[place]) for place in places]
+
+
+def _op(queue: str, key: bytes, partitions: int, bodies: Sequence[bytes]) -> TxnOp:
+    said = QueueOp(kind=QueueOp.SEND_ALL, bodies=bodies) if len(bodies) > 1 else QueueOp(body=bodies[0])
+    said.queue, said.partitions, said.delay_ms = queue, partitions, -1
+    return TxnOp(layer="queue", key=key, body=said.SerializeToString())
+
+
+SENDS = Sends("txn", count_max=AT_ONCE)

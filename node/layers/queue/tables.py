@@ -1,0 +1,38 @@
+"""The tables of queues: as the first version made them, and what later ones have changed."""
+
+SCHEMA = """
+    CREATE TABLE queue(name TEXT PRIMARY KEY, settings BLOB) WITHOUT ROWID;
+    CREATE TABLE message(id INTEGER PRIMARY KEY, queue TEXT, due INTEGER, receives INTEGER, body BLOB, about BLOB, grp TEXT);
+    CREATE INDEX message_due ON message(queue, due);
+    CREATE INDEX message_group ON message(queue, grp, id) WHERE grp<>'';
+    CREATE TABLE sent_once(queue TEXT, name TEXT, id INTEGER, PRIMARY KEY(queue, name)) WITHOUT ROWID;
+    CREATE INDEX sent_once_id ON sent_once(id)"""
+CHANGES = (
+    """DROP INDEX message_due;
+    CREATE INDEX message_due ON message(queue, due, id, receives);
+    CREATE INDEX message_order ON message(queue, id, grp) WHERE grp<>'';
+    CREATE INDEX message_taken ON message(queue, grp, due) WHERE grp<>'' AND receives>0""",
+    # Nothing that an earlier version writes by: it may lead again while the nodes of a cluster are renewed.
+    """CREATE TABLE urgent(id INTEGER PRIMARY KEY, queue TEXT, due INTEGER, priority INTEGER);
+    CREATE INDEX urgent_due ON urgent(queue, due);
+    CREATE TABLE dead_letter(id INTEGER PRIMARY KEY, queue TEXT, back BLOB, other TEXT);
+    CREATE INDEX dead_letter_queue ON dead_letter(queue, id);
+    CREATE TABLE queue_length(name TEXT PRIMARY KEY, length INTEGER) WITHOUT ROWID;
+    INSERT INTO queue_length SELECT queue, count(*) FROM message GROUP BY queue;
+    CREATE TRIGGER message_comes AFTER INSERT ON message BEGIN
+        INSERT INTO queue_length VALUES(new.queue, 1) ON CONFLICT DO UPDATE SET length=length+1;
+    END;
+    CREATE TRIGGER message_goes AFTER DELETE ON message BEGIN
+        UPDATE queue_length SET length=length-1 WHERE name=old.queue;
+        DELETE FROM urgent WHERE id=old.id;
+        DELETE FROM dead_letter WHERE id=old.id;
+    END""",
+    # `receives` names the receipt, so it never goes back.
+    """CREATE TABLE untried(id INTEGER, receives INTEGER, PRIMARY KEY(id, receives)) WITHOUT ROWID;
+    CREATE TRIGGER message_tried AFTER DELETE ON message WHEN old.receives>0 BEGIN
+        DELETE FROM untried WHERE id=old.id;
+    END""",
+)
+
+UNLOCKED = "NOT EXISTS (SELECT 1 FROM lock WHERE key=CAST('queue' || char(0) || m.id AS BLOB))"
+"""Of the message `m`: no transaction that is prepared has it."""
