@@ -5,6 +5,8 @@ What is imported here is light; what is heavy (grpc, matplotlib) is imported by 
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -86,10 +88,15 @@ def __dir__() -> list[str]:
 
 
 def main() -> None:
-    """The `tenfold` command."""
+    """The `tenfold` command. Modules are no garbage: looking through them, as they come and at the end, took a fifth of a short one."""
+    gc.disable()
     from tenfold.client.cli.output import run_app
 
-    sys.exit(run_app(compose(sys.argv[1:]), name="tenfold"))
+    app = compose(sys.argv[1:])
+    gc.freeze()
+    gc.enable()
+    atexit.register(gc.freeze)
+    sys.exit(run_app(app, name="tenfold"))
 
 
 def groups() -> dict[str, Path]:
