@@ -288,18 +288,15 @@ def _shuffle(batch: list[Ready], draw: Callable[[], float]) -> None:
 
 
 def run(loop: SimLoop, work: Coroutine[Any, Any, T]) -> T:
-    """Runs `work` to its end on `loop`, with the collector under the loop's control, and closes the loop."""
+    """Runs `work` to its end on `loop`, with the collector under the loop's control, and closes the loop. What the process has frozen stays so."""
     collecting = gc.isenabled()
     gc.collect()
     gc.disable()
-    gc.freeze()  # what is there already needs no looking at, time and again
     try:
         asyncio.set_event_loop(loop)
         return loop.run_until_complete(work)
     finally:
         if collecting:
-            gc.freeze()  # the next automatic collection shall not be due at once
             gc.enable()
-        gc.unfreeze()
         asyncio.set_event_loop(None)
         loop.close()
