@@ -188,8 +188,8 @@ class HandOver(Clients):
         found = True
         while found or (self._due[lane] and loop.time() < ends):
             found = await self._take_some(lane, self._pipes[0], line, chance, rescues=False, final=True)
-            if self._lanes[lane].gives_up:
-                found |= await self._take_some(lane, self._pipes[0], line, chance, rescues=True, final=True)
+            if self._lanes[lane].gives_up and not found:  # to ask where there is nothing may take a second
+                found = await self._take_some(lane, self._pipes[0], line, chance, rescues=True, final=True)
             await asyncio.sleep(0 if found else 0.01)
 
 
