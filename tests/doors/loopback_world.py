@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from dataclasses import replace
 from typing import Any
 
 from tenfold.cluster.limits import DEFAULT
@@ -12,20 +13,31 @@ from tenfold.node.app import Node
 from tenfold.node.transport.server import Server
 from tests.node.cluster_world import ClusterWorld
 
+STEADY = replace(DEFAULT, prefer_after_ms=3_600_000)
+"""Who leads stays so, however long a busy host takes for a test."""
+
 
 class LoopbackWorld(ClusterWorld):
     def __init__(self, **more: Any) -> None:
         self._taken: list[socket.socket] = []
-        super().__init__(**{"limits": DEFAULT} | more)
+        super().__init__(**{"limits": STEADY} | more)
 
     def address_for(self, name: str) -> str:
-        """A free port; held until all have theirs."""
-        self._taken.append(socket.create_server(("127.0.0.1", 0)))
-        return f"127.0.0.1:{self._taken[-1].getsockname()[1]}"
+        """Held to the end by a socket that does not listen: its node may bind it, too, and the kernel gives it to nobody else."""
+        self._taken.append(held := socket.socket())
+        held.bind(("127.0.0.1", 0))
+        held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        return f"127.0.0.1:{held.getsockname()[1]}"
+
+    async def __aexit__(self, *error: Any) -> None:
+        try:
+            await super().__aexit__(*error)
+        finally:
+            for each in self._taken:
+                each.close()
 
     def _begin(self) -> None:
-        for each in self._taken:
-            each.close()
+        """The network is there."""
 
     def _problems(self) -> list[str]:
         return []

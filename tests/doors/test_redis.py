@@ -50,10 +50,11 @@ class World(LoopbackWorld):
         return node
 
     def client(self, name="n1", *, db=0, **more):
+        """It tries once, and waits as long as its test does: by itself it would give up after five seconds."""
         client = redis.Redis(
             port=self.doors[name].ports["redis"],
             db=db,
-            **{"password": self.secret, "retry": Retry(NoBackoff(), 0)} | more,
+            **{"password": self.secret, "retry": Retry(NoBackoff(), 0), "socket_timeout": None} | more,
         )
         self.clients.append(client)
         return client
@@ -225,7 +226,8 @@ async def test_who_waits_for_entries_and_elements_hears_of_them_at_once():
             assert await popping == [b"scores", [[b"one", b"1"]]]
 
 
-async def test_who_waits_for_an_element_does_not_mind_what_else_comes_there():
+async def test_who_waits_for_an_element_does_not_mind_what_else_comes_there(monkeypatch):
+    monkeypatch.setattr("tenfold.node.doors.redis.across.WAIT_S", 0.05)
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world:
         client, door = world.client(), Door(world.doors["n1"], {b"_WAIT": wait})
         await client.set("key", 1)
@@ -429,7 +431,8 @@ async def test_what_a_client_asks_does_not_overtake_what_it_has_asked_the_former
 
 
 async def test_who_waits_for_a_frozen_node_is_told(monkeypatch):
-    monkeypatch.setattr(wire, "FROZEN_S", 0.3)
+    frozen, hear = [], wire.Peer.data_received
+    monkeypatch.setattr(wire.Peer, "data_received", lambda self, data: frozen or hear(self, data))
     async with asyncio.timeout(30), World() as world:
         leader = world.leader(1).config.node
         asker, waiting = (world.client(next(name for name in world.names if name != leader)) for _ in range(2))
@@ -437,7 +440,9 @@ async def test_who_waits_for_a_frozen_node_is_told(monkeypatch):
         popping = asyncio.create_task(waiting.blpop("list", 0))
         for number in range(20):  # by then that is at the leader, too, and late rightly
             await asker.set("key", number)
-        monkeypatch.setattr(wire.Peer, "data_received", lambda self, data: None)
+        assert not popping.done()
+        monkeypatch.setattr(wire, "FROZEN_S", 0.3)  # not before, as a busy host may stand still for so long
+        frozen.append(True)
         with pytest.raises(redis.ConnectionError):
             await asker.incr("key")
         with pytest.raises(redis.ConnectionError):
