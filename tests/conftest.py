@@ -40,12 +40,14 @@ LONG = frozenset(
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
-    """All that is collected lives as long as the run: looking through it for garbage would take a fifth of a worker's start."""
+    """All that is collected lives as long as the run: looking through it for garbage would take a fifth of a worker's start. What tests
+    make is looked through seldom, too: most of it goes by itself."""
     gc.disable()
     try:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(30_000)
         gc.enable()
 
 

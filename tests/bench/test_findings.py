@@ -56,7 +56,7 @@ WORKS = 5
 PLOTS = {"replication-costs.svg", "replication.svg"}
 
 
-@pytest.mark.parametrize("plots", [True, False])
+@pytest.mark.parametrize("plots", [pytest.param(True, marks=pytest.mark.long), False])
 def test_the_report_is_json_a_table_and_where_it_can_be_drawn_a_plot(plots, tmp_path, monkeypatch, capsys):
     found = Phase("", 0.5, 300, 0.006, 0.0012, [0.0015, 0.0015, 0.0025])
     found.failures["UNAVAILABLE"] = 2

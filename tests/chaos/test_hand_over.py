@@ -100,6 +100,7 @@ def test_what_several_items_come_to_is_counted_and_told_of_each():
     assert judge(history, Path()).wrong == ["lane/1: c.3 was done by one who had it no more"]
 
 
+@pytest.mark.long
 def test_a_hundred_thousand_messages_are_judged_in_seconds():
     operations = []
     for number in range(20_000):

@@ -10,10 +10,14 @@ import os
 import sys
 from pathlib import Path
 
+import pytest
+
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 PROGRAMS = sorted((Path(__file__).parent / "clients").glob("*.py"))
 OF_POSTGRES, OF_KCAT = (Path(__file__).parent / "clients" / name for name in ("postgres.py", "kafka_kcat.py"))
+FURTHER = frozenset({"kafka_aio", "kafka_python", "pynamodb_models", "redis_workers"})
+"""Of doors that have another client here."""
 PATIENCE_S = 60
 
 
@@ -42,8 +46,10 @@ async def go_on_while_a_node_dies(programs, doors=None):
         assert not any(failed), "\n".join(failed)
 
 
-async def test_unchanged_clients_go_on_while_a_node_dies():
-    await go_on_while_a_node_dies([each for each in PROGRAMS if each not in (OF_POSTGRES, OF_KCAT)])
+@pytest.mark.parametrize("further", [False, pytest.param(True, marks=pytest.mark.long)], ids=["first", "further"])
+async def test_unchanged_clients_go_on_while_a_node_dies(further):
+    plain = [each for each in PROGRAMS if each not in (OF_POSTGRES, OF_KCAT)]
+    await go_on_while_a_node_dies([each for each in plain if (each.stem in FURTHER) == further])
 
 
 async def test_a_client_of_postgres_goes_on_while_a_node_dies(postgres, monkeypatch):
@@ -51,5 +57,13 @@ async def test_a_client_of_postgres_goes_on_while_a_node_dies(postgres, monkeypa
     await go_on_while_a_node_dies([OF_POSTGRES], ["sql"])
 
 
+@pytest.mark.long
+async def test_a_dump_of_postgres_is_loaded_whole_or_not_at_all(postgres):
+    async with LocalCluster(nodes=3, shards=1, doors=["sql"]) as cluster:
+        variables = cluster.env() | {"TENFOLD_DIR": str(cluster.layout.root), "PGSERVICE": "nowhere"}
+        assert not (failed := await call(OF_POSTGRES, "copies", variables)), failed
+
+
+@pytest.mark.long
 async def test_kcat_goes_on_while_a_node_dies(kcat):
     await go_on_while_a_node_dies([OF_KCAT], ["kafka"])

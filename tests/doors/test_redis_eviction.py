@@ -82,7 +82,7 @@ def s3fifo(asked, most):
     return hits
 
 
-@pytest.mark.parametrize("scans", [False, True], ids=["zipf", "with scans"])
+@pytest.mark.parametrize("scans", [pytest.param(False, marks=pytest.mark.long), True], ids=["zipf", "with scans"])
 @pytest.mark.parametrize("policy", ["s3fifo", "lru", "lfu", "fifo"])
 def test_a_policy_finds_what_its_simulation_finds(policy, scans):
     space, asked = space_of(300_000, policy=policy), trace(scans)
@@ -97,7 +97,7 @@ def test_a_policy_finds_what_its_simulation_finds(policy, scans):
 
 
 @pytest.mark.parametrize("policy", ["s3fifo", "lru", "lfu", "fifo"])
-@pytest.mark.parametrize("size", [20, 2000])
+@pytest.mark.parametrize("size", [pytest.param(20, marks=pytest.mark.long), 2000])
 def test_memory_stays_within_its_room(policy, size):
     room = 1_000_000
     tracemalloc.start()

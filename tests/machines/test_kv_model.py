@@ -1,5 +1,6 @@
 """The key-value machine against a model: batches, transactions, expiry, reads by key and range, over restarts."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -180,5 +181,5 @@ class KvAgainstModel(RuleBasedStateMachine):
             assert (item.value, item.version, item.expires_ms) == (value, version, expires_ms)
 
 
-TestKvAgainstModel = KvAgainstModel.TestCase
+TestKvAgainstModel = pytest.mark.long(KvAgainstModel.TestCase)
 TestKvAgainstModel.settings = settings(derandomize=True, deadline=None, max_examples=120, stateful_step_count=30)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
@@ -188,7 +189,7 @@ class SessionsAgainstModel(RuleBasedStateMachine):
         self.world.restart()
 
 
-TestSessionsAgainstModel = SessionsAgainstModel.TestCase
+TestSessionsAgainstModel = pytest.mark.long(SessionsAgainstModel.TestCase)
 TestSessionsAgainstModel.settings = settings(derandomize=True, deadline=None, max_examples=120, stateful_step_count=40)
 
 

@@ -1,5 +1,6 @@
 """What a partition keeps, beside a list of batches that is cut by the plainest rules."""
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -92,6 +93,7 @@ STEP = st.one_of(
 
 @settings(max_examples=50)
 @given(st.lists(STEP, min_size=20, max_size=30))
+@pytest.mark.long
 def test_what_is_to_go_goes_and_nothing_else(steps):
     world = Kept()
     world.wait(1)  # at 0 a batch has no time

@@ -152,6 +152,7 @@ async def test_partitions_that_are_added_and_topics_to_come_are_found(world, cli
     await world.until(lambda: seen == [("one", 0, 0)], "it began before there was anything")
 
 
+@pytest.mark.long
 async def test_counts_are_those_of_a_plain_program_though_workers_die_and_freeze(world, client, start):
     """The hours of three clocks that nobody has set."""
     draw, given = random.Random(5), {}

@@ -104,6 +104,7 @@ def test_a_killed_node_is_down_until_it_is_restarted_and_a_paused_one_goes_on_or
     assert asked(home, "up")["started"] == ["n3"]
 
 
+@pytest.mark.long
 def test_two_ups_at_once_start_each_node_once(home):
     told(home, "kill", "--all")
     up = [*TENFOLD, "up", "--dir", str(home), "--json"]
@@ -141,6 +142,7 @@ def test_folders_of_nodes_without_their_cluster_are_told_alike_by_every_command(
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["log", "n2"]
 
 
+@pytest.mark.long
 def test_a_cluster_of_one_node_lives_where_its_directory_is_and_as_long(tmp_path):
     home, moved = tmp_path / "c", tmp_path / "moved"
     shown = told(home, "up", "--nodes", 1, "--shards", 1, "--doors", "none")
@@ -172,6 +174,7 @@ def test_a_fixed_port_that_is_taken_is_named_and_nothing_is_started(tmp_path):
     assert not home.exists(), "nothing is made"
 
 
+@pytest.mark.long
 def test_nodes_in_the_foreground_end_with_their_launcher_however_it_ends(tmp_path):
     home = tmp_path / "c"
     up = ("up", "--nodes", 2, "--replicas", 1, "--shards", 1, "--foreground", "--json", "--dir", home)

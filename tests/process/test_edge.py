@@ -10,6 +10,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import psutil
+import pytest
 
 from tests.process.command import LIMIT_S, began, line_of, lives, refused, tenfold, told, wait_until
 
@@ -49,6 +50,7 @@ def ask(url):
         return answer.read().decode()
 
 
+@pytest.mark.long
 def test_workers_beside_the_nodes_serve_are_replaced_and_end_when_nobody_waits_for_an_answer(home):
     with ThreadingHTTPServer(("127.0.0.1", 0), Service) as server, ThreadPoolExecutor(1) as pool:
         Thread(target=server.serve_forever, daemon=True).start()
@@ -81,7 +83,8 @@ def test_workers_beside_the_nodes_serve_are_replaced_and_end_when_nobody_waits_f
 def test_a_file_is_applied_and_of_a_wrong_one_every_mistake_is_told_and_nothing_done(home, tmp_path):
     good, bad = tmp_path / "good.yaml", tmp_path / "bad.yaml"
     good.write_text("services: {s: a:1}\nroutes: {/a: s}\npolicies: {buyers: {key: {roles: buyer}}}")
-    assert "+ routes./a\n" in told(home, "edge", "apply", good, "--check") == told(home, "edge", "apply", good)
+    planned = told(home, "edge", "apply", good, "--check")
+    assert "+ routes./a" in planned.splitlines() and planned == told(home, "edge", "apply", good)
     bad.write_text(WRONG)
     ended, lines = tenfold("edge", "apply", bad, "--dir", home), enumerate(WRONG.splitlines(), 1)
     wanted = [f"{bad}:{number}: {each}" for number, line in lines for each in line.split(" # ")[1:]]

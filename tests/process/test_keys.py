@@ -138,6 +138,7 @@ def test_a_cluster_without_majority_and_one_that_is_down(home, tmp_path):
         told(home, "up")
 
 
+@pytest.mark.long
 def test_a_node_keeps_descriptors_for_itself_however_many_clients_come(tmp_path):
     home, files = tmp_path / "c", 256
     up = [*TENFOLD, "up", "--nodes", "1", "--replicas", "1", "--shards", "1", "--dir", str(home)]

@@ -5,6 +5,7 @@ import inspect
 import socket
 
 import psutil
+import pytest
 
 import tenfold
 from tenfold.client.client import Client
@@ -65,6 +66,7 @@ def test_a_program_without_asyncio_holds_one_node():
     assert pids(root) == [] and not root.exists()
 
 
+@pytest.mark.long
 async def test_a_port_lost_between_its_choice_and_its_use_costs_no_other_node_its_start(tmp_path, monkeypatch):
     """Another process takes the port of n1 after it was found free."""
     with socket.create_server((HOST, 0)) as squatter:
@@ -81,6 +83,7 @@ async def test_a_port_lost_between_its_choice_and_its_use_costs_no_other_node_it
             assert [entry.born for entry in cluster.cluster.nodes] == [True, True]
 
 
+@pytest.mark.long
 async def test_a_node_whose_launcher_was_killed_is_not_taken_for_new_without_its_folder(tmp_path):
     home = tmp_path / "c"
     with began("up", "--nodes", 3, "--shards", 1, "--dir", home) as starting:
@@ -101,6 +104,7 @@ async def test_a_node_whose_launcher_was_killed_is_not_taken_for_new_without_its
                 await cluster.close()
 
 
+@pytest.mark.long
 async def test_a_cluster_outlives_its_program_keeps_its_settings_and_finds_itself_when_all_ports_change(tmp_path):
     """Twice: then the map on disk is as wrong as the first."""
     ports = [port for port in free_ports(200) if is_free(port + 1) and is_free(port + 2)]

@@ -77,6 +77,7 @@ def test_what_a_command_writes_under_its_token_is_refused_once_a_later_one_has_w
     assert told(home, "kv", "delete", "report", "--if-fence", f"a:b:{tokens[1]}") == "deleted"
 
 
+@pytest.mark.long
 def test_a_command_that_does_not_end_is_gone_before_the_next_one_begins(home):
     """Nodes that stand still cost it the lock, which it has lost before they know."""
     lookout = "import os, sys; print(int(os.path.exists('/proc/' + sys.argv[1])))"
@@ -96,7 +97,10 @@ def test_a_command_that_does_not_end_is_gone_before_the_next_one_begins(home):
 
 @pytest.mark.parametrize(
     ("how", "code"),
-    [("lost", 1), ("ended", 0), ("SIGHUP", 129), ("SIGTERM", 143), ("SIGKILL", -9), ("SIGSTOP", None)],
+    [
+        *(("lost", 1), ("SIGTERM", 143), ("SIGKILL", -9)),
+        *(pytest.param(*each, marks=pytest.mark.long) for each in (("ended", 0), ("SIGHUP", 129), ("SIGSTOP", None))),
+    ],
 )
 def test_nothing_of_a_command_lives_when_the_next_one_may_hold_the_lock(home, how, code):
     """Of what it has started, neither, though `lock run` were killed or stood still."""

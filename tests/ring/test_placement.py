@@ -12,6 +12,7 @@ from tenfold.proto.gen.meta_pb2 import Member
 from tests.ring.moving import become, begin, born, carry_out, finish, join, leads, loads, placed
 
 deterministic = settings(derandomize=True, deadline=None, max_examples=50)
+LARGER = [5, *(pytest.param(nodes, marks=pytest.mark.long) for nodes in range(6, 10))]
 
 
 def plan(shard_map, **named):
@@ -45,7 +46,7 @@ def test_nothing_is_to_be_done_in_a_cluster_as_it_was_born():
         assert (found.moves, found.stuck, found.orders) == ([], "", {})
 
 
-@pytest.mark.parametrize("nodes", range(3, 10))
+@pytest.mark.parametrize("nodes", [3, 4, *LARGER])
 def test_a_newcomer_to_a_balanced_cluster_costs_its_share_alone(nodes):
     for shards in (3, 4, 5, 7, 12, 24, 48):
         shard_map = balanced(nodes, shards)
@@ -63,7 +64,7 @@ def test_a_newcomer_to_a_balanced_cluster_costs_its_share_alone(nodes):
 
 
 @pytest.mark.parametrize(("state", "why"), [(Member.LEAVING, Why.DRAIN), (Member.DOWN, Why.REPAIR)])
-@pytest.mark.parametrize("nodes", range(4, 10))
+@pytest.mark.parametrize("nodes", [4, *LARGER])
 def test_the_replicas_of_who_leaves_or_is_dead_move_and_nothing_else(nodes, state, why):
     """Nothing is done about a suspect."""
     for shards, gone in ((3, "n1"), (12, f"n{nodes}"), (31, "n1"), (48, "n2")):

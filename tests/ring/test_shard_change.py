@@ -168,6 +168,7 @@ def test_what_makes_no_sense_is_refused():
 
 @settings(derandomize=True, deadline=None, max_examples=100)
 @given(st.data())
+@pytest.mark.long
 def test_whatever_is_asked_the_row_keeps_its_laws(data):
     """Ids are never given twice, a voter or its successor is always there, and nobody loses a replica that still votes."""
     shard = row(*NODES[: data.draw(st.integers(1, 4))])

@@ -3,6 +3,8 @@
 from itertools import islice
 from pathlib import Path
 
+import pytest
+
 from tenfold.chaos.bugs.catalogue import CATALOGUE
 from tenfold.chaos.bugs.patch import infected
 from tenfold.chaos.sim.bugs_cli import seeds
@@ -39,5 +41,6 @@ def test_a_bug_leaves_with_its_run():
     assert (RaftCore.step, Sessions.admit, core.HANDLERS) == before
 
 
+@pytest.mark.long
 def test_a_flush_that_promises_too_much_is_seen_without_a_crash():
     assert "and takes" in convicted("flush-covers-later", 12.0, (4,), faults="none").reasons[0]

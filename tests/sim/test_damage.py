@@ -27,6 +27,7 @@ def test_damage_of_every_kind_is_noticed_and_made_whole():
     assert result.faults >= len(DAMAGE) and not damaged(run.cluster)
 
 
+@pytest.mark.long
 def test_a_node_that_has_another_replica_by_now_counts_for_nothing_in_a_list_that_names_its_old_one():
     """From the moment a wiped node has its new replica, until no list in force names the one it lost."""
     lives = [fault(0.3 + at / 2, "kill", 0.0) for at in range(3)]

@@ -23,7 +23,7 @@ from tests.sim.seeds import convicted, good, told
 
 SHORT_S = 3.5
 LAP = len(TASTES) + MIXED_SHARE
-"""So many seeds in a row have every taste. `make test` takes every other one of the first lap."""
+"""So many seeds in a row have every taste. `make test` takes every third one of the first lap."""
 SAME = ("seed", "verdict", "trace_hash", "operations", "faults", "virtual_s")
 DRAWS = (0.0, 0.3, 0.0)
 
@@ -35,15 +35,14 @@ def long(*given):
 @pytest.mark.parametrize(
     ("workload", "seed"),
     [
-        *(("kv", seed) for seed in range(1, LAP + 1, 2)),
-        *(long("kv", seed) for seed in range(2, 41) if seed > LAP or seed % 2 == 0),
+        *(("kv", seed) if seed in range(1, LAP + 1, 3) else long("kv", seed) for seed in range(1, 41)),
         ("lock", 8),
         ("stream", 5),
-        ("blob", 3),
+        ("blob", 5),
         ("sql", 2),
         *(long("sql", seed) for seed in range(3, LAP + 1)),
         ("search", 1),
-        *(long("blob", seed) for seed in range(1, LAP + 1) if seed != 3),
+        *(long("blob", seed) for seed in range(1, LAP + 1) if seed != 5),
         *(long("lock", seed) for seed in range(1, 8)),
     ],
 )
@@ -63,11 +62,13 @@ def test_all_loads_at_once(seed):
     assert all(b'"f":"%s"' % each in histories for each in (b"cas", b"acquire", b"believe", b"release"))
 
 
+@pytest.mark.long
 def test_the_load_is_more_than_a_trickle():
     _, result = good(7, 4.0, kinds=(), workload="lock")
     assert result.operations / result.virtual_s > 50
 
 
+@pytest.mark.long
 def test_processes_agree_on_the_trace(monkeypatch):
     """This one and a worker, each with another seed for its hashes: with all loads, and members that come and go. Then nodes ask each
     other for their status, which holds a map and says what process they are."""
@@ -145,6 +146,7 @@ def test_a_judge_that_dies_is_a_crash(monkeypatch):
     assert result.verdict == "crash" and "no judgement" in result.reasons[0], told(result)
 
 
+@pytest.mark.long
 def test_a_follower_that_gets_nothing_more_is_no_good_end(monkeypatch):
     """Once all is healed each leader leaves its last peer out, but for heartbeats. The others serve all the same."""
     healed = []
@@ -192,16 +194,14 @@ def test_a_replica_that_lags_says_so(seed):
     ("name", "workload"),
     [
         ("said-before-synced", "kv"),
-        ("no-joint", "kv"),
         ("hides-by-own-clock", "all"),
         ("releases-anothers", "lock"),
-        ("delta-on-wrong-base", "queue"),
         ("queues-lock-no-group", "queue"),
-        ("groups-take-old-epochs", "stream"),
-        ("uploads-are-garbage", "blob"),
         ("quorums-are-one-too-small", "sql"),
         ("deletions-leave-no-trace", "search"),
         *(long(bug.name, "blob") for bug in CATALOGUE.values() if bug.workload == "blob"),
+        long("no-joint", "kv"),
+        long("groups-take-old-epochs", "stream"),
         long("streams-let-both-win", "stream"),
         long("votes-for-an-older-log", "kv"),
         long("applies-twice", "kv"),
@@ -209,11 +209,12 @@ def test_a_replica_that_lags_says_so(seed):
         long("loses-waiters", "all"),
         long("renews-the-dead", "lock"),
         long("fences-forget", "lock"),
+        long("delta-on-wrong-base", "queue"),
         long("result-without-pages", "queue"),
     ],
 )
 def test_a_bug_is_found(name, workload):
-    """One of each family of oracles; `tenfold sim bugs` searches for all."""
+    """One of each family of oracles, and in `make test` those that the first seeds find; `tenfold sim bugs` searches for all."""
     first = 14 if name == "checksums-say-nothing" else 1  # one seed in six meets damage that is read
     convicted(name, 12.0, range(first, first + 32), workload)
 

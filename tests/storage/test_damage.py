@@ -93,6 +93,7 @@ def test_a_damaged_payload_quarantines_its_shard_only(written):
             assert quarantined(written.model, recovered(medium, boot)) == {place.shard}, place
 
 
+@pytest.mark.long
 def test_a_damaged_header_quarantines_every_shard_that_had_begun(written):
     """But the checkpoint before anything had begun: what begins later lacks nothing."""
     for number, place in enumerate(written.places):

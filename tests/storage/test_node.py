@@ -71,6 +71,7 @@ def flip(path, at):
     path.write_bytes(data)
 
 
+@pytest.mark.long
 async def test_a_state_that_cannot_be_opened_is_made_again_from_the_log(node):
     await node.cluster.stop("n1")
     flip(node.largest_table(), -3)  # the magic number at its end
@@ -84,6 +85,7 @@ async def test_a_state_that_cannot_be_opened_is_made_again_from_the_log(node):
     await node.is_whole()
 
 
+@pytest.mark.long
 async def test_damage_under_a_running_node_quarantines_what_the_log_has_not_from_its_start(node):
     await node.cluster.stop("n1")
     table = node.largest_table()

@@ -21,6 +21,7 @@ def history(seconds: float) -> History:
     return parse(run.load.file.getvalue().split(b"\n"))
 
 
+@pytest.mark.long
 def test_everything_that_was_promised_happens() -> None:
     done = history(14.0)
     assert not check(done).problems
@@ -44,6 +45,7 @@ def test_names_and_their_registers_lie_where_they_say() -> None:
         assert all(shard_of(key.encode(), 3) == shard for key, shard in registers)
 
 
+@pytest.mark.long
 def test_without_fences_double_writes_show(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(adapter, "Options", partial(Options, fencing=False))
     found = check(history(8.0))

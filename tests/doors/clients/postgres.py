@@ -81,6 +81,7 @@ def tenfold(*words, given=None, code=0):
 
 def copies():
     """A dump is loaded whole, or not at all, into a database that need not be there, or in place of what is."""
+    people()
     dumped = tenfold("dump", "--table", "people")
     tenfold("load", "-", "copy", given=dumped[:-1], code=1)
     tenfold("copy", "-c", "select", code=2)  # there is none
@@ -93,11 +94,15 @@ def copies():
     assert tenfold("copy", "select name from people order by id", "-At") == b"ann\nbob\n"
 
 
-def before():
+def people():
     with connection.transaction():
         connection.execute("create table people (id serial primary key, name text unique)")
         connection.execute("create table orders (person int references people, amount numeric)")
         connection.cursor().executemany("insert into people (name) values (%s)", [["ann"], ["bob"]])
+
+
+def before():
+    people()
     order("ann", 10)
     order("bob", 5)
     with connection.transaction(force_rollback=True):
@@ -106,7 +111,7 @@ def before():
     as_app("mine")
     strong()
     standby()
-    copies()
+    assert tenfold("-c", "select name from people order by id", "-At") == b"ann\nbob\n"
 
 
 def after():

@@ -37,7 +37,7 @@ def before():
     use(cache, "before")
     use(kept, "before")
     kept.rpush("queue", *range(100))
-    found = set(kept.scan_iter("before:*", count=50))  # the workers of another program have their keys beside these
+    found = set(kept.scan_iter("before:*", count=50))
     assert {b"before:%d" % n for n in range(100)} | {b"before:user"} <= found and len(found) < kept.dbsize()
 
 

@@ -285,6 +285,7 @@ def check_cycle(message, asked):
     assert all(one[2] == following[1] for one, following in pairwise(pairs)), message
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first_seed", [0, 15, 30])
 def test_the_machine_does_what_the_model_says(first_seed):
     met = Counter()
