@@ -4,6 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+COMPILED := $(VENV)/.tests-compiled
 SEEDS ?= 1 2 3 4 5 6 7 8 9 10
 NIGHT ?= 60m
 JOBS ?= 2
@@ -21,7 +22,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # pip's own lines, without the ones that say nothing is left to do
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-all check format-check fmt lint types contracts generated proto golden chaos chaos-night sim-night bench clean
+.PHONY: help setup demo test test-long test-all check format-check fmt lint types contracts generated proto golden chaos chaos-night sim-night bench clean
 
 help: ## this list
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-14s %s\n' "$$name" "$$what"; done
@@ -31,26 +32,38 @@ $(READY): requirements.txt pyproject.toml tenfold/old_names.py
 	@echo "setup: virtual environment in $(VENV)"
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@echo "setup: $$(grep -c '==' requirements.txt) pinned packages, hashes checked"
-	@$(PIP) --require-hashes -r requirements.txt | $(BRIEF)
+	@$(PIP) --no-compile --require-hashes -r requirements.txt | $(BRIEF)
+	@echo "setup: their bytecode, on all cores"
+	@$(BIN)/python -m compileall -qq -j 0 $(VENV)/lib >/dev/null 2>&1 || true # as pip, which passes over what is no Python
 	@echo "setup: the project itself"
 	@$(PIP) --no-deps --no-build-isolation -e . | $(BRIEF)
 	@touch $@
 
-setup: $(READY) ## builds .venv from requirements.txt
+setup: $(COMPILED) ## builds .venv from requirements.txt
 	@echo "setup: ready; the command is $(BIN)/tenfold"
 
 demo: $(READY) ## two minutes: a cluster, a load, two kills, the verdict
 	@$(BIN)/python -m tenfold.chaos.demo
 
-PYTEST := $(BIN)/pytest -n 5 --durations 10
+PYTEST := $(BIN)/pytest -n 4 --durations 10
 
-test: $(READY) ## the tests, progress shown; about three minutes on two cores
+# Once, or every worker would compile all tests at the same time. What cannot be collected is told by the run itself.
+$(COMPILED): $(READY)
+	@echo "setup: bytecode of the tests"
+	@$(BIN)/pytest --collect-only >/dev/null 2>&1 || true
+	@touch $@
+
+test: $(COMPILED) ## the tests, progress shown; two and a half minutes on two cores
 	@$(PYTEST) -m "not long"
 
-test-all: $(READY) ## those and the long ones, which load and break clusters of processes
-	@$(PYTEST)
+test-long: $(COMPILED) ## the long ones: sweeps of seeds, and clusters of processes that are loaded and broken
+	@$(PYTEST) -m long
 
-check: format-check lint types contracts generated test-all ## everything a change must pass
+test-all: test test-long ## both
+
+check: $(READY) ## everything a change must pass; ten minutes on two cores
+	@$(MAKE) types & $(MAKE) format-check lint contracts generated $(COMPILED) || { wait; exit 1; }; wait $$!
+	@$(MAKE) test-all
 
 format-check: $(READY) ## whether `make fmt` would change anything
 	@echo "check: format"
