@@ -5,7 +5,7 @@ An object is there, with its notification, or it is not. Of the bytes `needs.py`
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import md5
 from itertools import groupby
 from operator import itemgetter
@@ -50,6 +50,7 @@ class Layer(Tables[BlobOp, BlobQuery], Needs):
         CREATE TABLE upload(id TEXT PRIMARY KEY, bucket TEXT, key BLOB, made INTEGER, about BLOB, done BLOB) WITHOUT ROWID;
         CREATE TABLE part(upload TEXT, number INTEGER, size INTEGER, etag TEXT, part BLOB, PRIMARY KEY(upload, number)) WITHOUT ROWID;
         {Needs.schema}"""
+    changes = ("CREATE INDEX upload_key ON upload(bucket, key)",)
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """A bucket as a whole. What is needed and the floor are of the shard, and only the floor's rise changes what others do."""
@@ -234,32 +235,30 @@ class Layer(Tables[BlobOp, BlobQuery], Needs):
         return BlobAnswer(object=found)
 
     def list(self, query: BlobQuery, call: Call) -> BlobAnswer:
-        """What comes after `after`, or after its version of `after_age`. A common prefix counts as one and is stepped over by the index."""
+        """What comes after `after`, or after its version of `after_age`."""
+        latest = "age=(SELECT min(age) FROM object WHERE bucket=own.bucket AND key=own.key)"
+        ordered = f"""SELECT key, age, version, size, etag, made, marker, x'', {latest} AS latest FROM object AS own WHERE bucket=?
+                      AND (key, age)>(?, ?) AND key<? AND ({query.versions} OR latest AND NOT marker) ORDER BY key, age"""
+        rows, more = self._page(query, ordered, NEWEST, query.after_age)
+        found = [_object(row) if row[1:] else BlobObject(key=row[0].decode(), prefix=True) for row in rows]
+        return BlobAnswer(objects=found, more=more)
+
+    def _page(self, query: BlobQuery, ordered: str, least: object, after: object) -> tuple[Sequence[Any], bool]:
+        """Rows in the order of their keys, and whether there are more. Those of one key are `ordered` by something above `least`, and go on
+        behind `after`. A common prefix counts as one row, which has nothing else, and is stepped over by the index."""
         self._settings(query.bucket)
-        low, cut, at = _place(query)
-        place = (low, NEWEST) if low > at else (at, query.after_age)
-        seen, answer = at if query.after_age else None, BlobAnswer()
-        ordered = "SELECT key, age, version, size, etag, made, marker FROM object WHERE bucket=? AND (key, age)>(?, ?) ORDER BY key, age"
-        while True:
-            for row in self._sql(ordered, (query.bucket, *place)):
-                key = row[0]
-                if not key.startswith(low):
-                    return answer
-                latest, seen = key != seen, key
-                if not query.versions and (not latest or row[6]):
-                    continue
-                if len(answer.objects) == query.count:
-                    answer.more = query.count > 0
-                    return answer
-                if common := _common(key, low, cut):
-                    answer.objects.add(key=common.decode(), prefix=True)
-                    place = common + ABOVE, 0
-                    break
-                found = _object((*row, b""))
-                found.latest = latest
-                answer.objects.append(found)
-            else:
-                return answer
+        low, cut, at = query.prefix.encode(), query.delimiter.encode(), query.after.encode()
+        if at and at.startswith(low) and _common(at, low, cut) == at:  # it was told for all that begin so
+            at += ABOVE
+        place, found = (low, least) if low > at else (at, after), list[Any]()
+        rows: Iterator[Any] = self._sql(ordered, (query.bucket, *place, low + ABOVE))
+        for _ in range(query.count):
+            if (row := next(rows, None)) is None:
+                return found, False
+            if common := _common(row[0], low, cut):
+                row, rows = (common,), self._sql(ordered, (query.bucket, common + ABOVE, least, low + ABOVE))
+            found.append(row)
+        return found, bool(found) and next(rows, None) is not None
 
     # -- uploads in parts ----------------------------------------------------------------------------------------------
 
@@ -296,27 +295,16 @@ class Layer(Tables[BlobOp, BlobQuery], Needs):
         return BlobResult(etag=new.etag)
 
     def parts(self, query: BlobQuery, call: Call) -> BlobAnswer:
-        own = BlobUpload(key=query.key, id=query.upload, about=BlobAbout.FromString(self._upload(query)[0]))
+        own = _begun(query.key.encode(), query.upload, about=self._upload(query)[0])
         found = self._parts(query.upload, query.number, query.count + 1)
         return BlobAnswer(parts=found[: query.count], more=len(found) > query.count, uploads=[own])
 
     def uploads(self, query: BlobQuery, call: Call) -> BlobAnswer:
         """In the order of their keys. What many begin with counts as one, which has no id."""
-        self._settings(query.bucket)
-        answer, (low, cut, at) = BlobAnswer(), _place(query)
-        ordered = """SELECT key, id, made, about FROM upload WHERE bucket=? AND done IS NULL AND (key, id)>(?, ?) AND substr(key, 1, ?)=?
+        ordered = """SELECT key, id, made, about FROM upload WHERE bucket=? AND done IS NULL AND (key, id)>(?, ?) AND key<?
                      ORDER BY key, id"""
-        place = at, query.upload or LAST * bool(at)
-        for key, id, made, about in self._sql(ordered, (query.bucket, *place, len(low), low)):
-            common = _common(key, low, cut).decode()
-            if common and answer.uploads and answer.uploads[-1].key == common:
-                continue
-            if len(answer.uploads) == query.count:
-                answer.more = True
-                break
-            whole = BlobUpload(key=key.decode(), id=id, made_ms=made, about=BlobAbout.FromString(about))
-            answer.uploads.append(BlobUpload(key=common) if common else whole)
-        return answer
+        rows, more = self._page(query, ordered, "", query.upload or LAST)
+        return BlobAnswer(uploads=[_begun(*row) for row in rows], more=more)
 
     def complete(self, op: BlobOp, call: Call) -> BlobResult:
         """The need for each part's bytes goes over to the object."""
@@ -366,12 +354,6 @@ def _replaced(held: Any, new: Message, fields: Iterable[str]) -> Any:
     return held
 
 
-def _place(query: BlobQuery) -> tuple[bytes, bytes, bytes]:
-    """What keys must begin with, what cuts them, and where to go on: behind all that begin with `after`, if it was told for them."""
-    low, cut, at = query.prefix.encode(), query.delimiter.encode(), query.after.encode()
-    return low, cut, at + ABOVE * (at.startswith(low) and _common(at, low, cut) == at != b"")
-
-
 def _common(key: bytes, low: bytes, cut: bytes) -> bytes:
     """What it has in common with others, up to the first `cut` behind `low`."""
     end = key.find(cut, len(low)) if cut else -1
@@ -379,11 +361,15 @@ def _common(key: bytes, low: bytes, cut: bytes) -> bytes:
 
 
 def _object(row: Any) -> BlobObject:
-    key, age, version, size, etag, made, marker, rest = row
+    key, age, version, size, etag, made, marker, rest, *latest = row
     found = BlobObject.FromString(rest)
     found.key, found.age, found.version, found.size = key.decode(), age, version, size
-    found.etag, found.made_ms, found.marker = etag, made, bool(marker)
+    found.etag, found.made_ms, found.marker, found.latest = etag, made, bool(marker), any(latest)
     return found
+
+
+def _begun(key: bytes, id: str = "", made_ms: int = 0, about: bytes = b"") -> BlobUpload:
+    return BlobUpload(key=key.decode(), id=id, made_ms=made_ms, about=BlobAbout.FromString(about))
 
 
 def _bodies(parts: Iterable[BlobPart]) -> list[BlobBody]:
