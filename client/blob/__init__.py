@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from io import BufferedReader, BytesIO, TextIOWrapper
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from xxhash import xxh3_128
 
@@ -23,7 +23,7 @@ from tenfold.client.arguments import milliseconds, octets, text, whole
 from tenfold.client.blob.bodies import Bodies, cut, one
 from tenfold.client.blob.files import download_file, upload_file
 from tenfold.client.blob.opened import BUFFER, Read, Reader, Written, opened
-from tenfold.client.blob.state import EVENTS, Bucket, Object, Settings, Texts, about_of, key_of, object_of, pairs, when
+from tenfold.client.blob.state import Bucket, Object, Settings, Texts, about_of, key_of, made, object_of, pairs, when
 from tenfold.client.blob.state import named as named
 from tenfold.client.call import Surroundings
 from tenfold.client.known import Known
@@ -34,23 +34,13 @@ from tenfold.client.stream.topics import Topics
 from tenfold.client.txn import Transactions
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.signing import signed_url
-from tenfold.proto.gen.blob_pb2 import (
-    BlobAnswer,
-    BlobBody,
-    BlobNotice,
-    BlobObject,
-    BlobOp,
-    BlobQuery,
-    BlobResult,
-    BlobRule,
-    BlobSettings,
-    BlobSource,
-)
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobObject, BlobOp, BlobQuery, BlobResult, BlobSettings
 
-R = TypeVar("R")
 Names = list[str]
-Pieces = Callable[[], AsyncIterable[bytes]]
-"""Gives the bytes anew each time."""
+Fields = Mapping[str, Any]
+"""Of a message."""
+Pieces = AsyncIterable[bytes] | Callable[[], AsyncIterable[bytes]]
+"""A function gives the bytes anew each time."""
 
 BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 PAGE = 1000
@@ -64,6 +54,7 @@ METHODS = ("GET", "PUT", "HEAD", "DELETE")
 EXPIRES_S_MAX = 604_800
 GONE = ("NoSuchKey", "MethodNotAllowed")
 """What a layer says where there is no such object."""
+EVENTS = {"created": ("s3:ObjectCreated:*",), "removed": ("s3:ObjectRemoved:*", "s3:LifecycleExpiration:*")}
 
 
 class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
@@ -112,26 +103,31 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         settings, shard = await self.known(bucket), self.shard_of(bucket)
         return await self.bodies.store(shard, blocks, encrypted=settings.encrypted or encrypted, coding=settings.coding)
 
+    async def commit(
+        self, bucket: str, key: str, body: BlobBody | None, etag: str, part: Fields | None = None, **given: Any
+    ) -> Object:
+        """What `store` has answered becomes an object, or that `part` of an upload."""
+        size = body.size if body else 0
+        if part:
+            given["parts"] = [{**part, "etag": etag, "size": size, "body": body, "made_ms": self.now_ms()}]
+        else:
+            given |= {"etag": etag, "size": size, "bodies": [body] if body else []}
+        return made(key, size, await self.tell(BlobOp.PART if part else BlobOp.PUT, bucket, key=key, **given))
+
     async def send(
-        self,
-        bucket: str,
-        pieces: Pieces,
-        commit: Callable[[list[BlobBody], int, str], Awaitable[R]],
-        *,
-        once: bool = False,
-        encrypted: bool = False,
-    ) -> R:
-        """Stores what `pieces` gives, and commits it with its size and digest. While the cluster cannot take it that is done again, unless the
-        bytes are there but `once`."""
+        self, bucket: str, key: str, pieces: Pieces, etag: str = "", *, encrypted: bool = False, **given: Any
+    ) -> Object:
+        """Stores and commits the bytes, by default with their digest for an `etag`. While the cluster cannot take them that is done again,
+        unless they are there but once."""
         now = self.around.clock.monotonic
-        until = now() + self.around.deadline_s * (not once)
+        until = now() + self.around.deadline_s * callable(pieces)
         while True:
             digest, stored = xxh3_128(), False
             try:
-                body = await self.store(bucket, _hashed(cut(pieces()), digest), encrypted=encrypted)
-                stored = True
-                bodies = [body] if body is not None else []
-                return await commit(bodies, sum(each.size for each in bodies), digest.hexdigest())
+                blocks = _hashed(cut(pieces() if callable(pieces) else pieces), digest)
+                body, stored = await self.store(bucket, blocks, encrypted=encrypted), True
+                own = digest.hexdigest() + ("" if "part" in given else NO_MD5)
+                return await self.commit(bucket, key, body, etag or own, **given)
             except TenfoldError as error:
                 passes = named(error) == "SlowDown" or (again(error, 0) and not stored)
                 if not passes or now() >= until:
@@ -139,19 +135,15 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
             await asyncio.sleep(PAUSE_S)
 
     async def copied(
-        self, source: BlobSource, found: BlobObject, bucket: str, key: str, *, encrypted: bool = False, **given: Any
-    ) -> BlobResult:
+        self, source: Fields, found: BlobObject, bucket: str, key: str, *, encrypted: bool = False, **given: Any
+    ) -> Object:
         """What was `found` at another place. No bytes are moved where they can stay as they are."""
         encrypted = encrypted or (await self.known(bucket)).encrypted
         stays = not encrypted or not found.bodies or bool(found.bodies[0].key)
-        if stays and self.shard_of(source.bucket) == self.shard_of(bucket):
-            return await self.tell(BlobOp.COPY, bucket, key=key, source=source, **given)
-        given = {"about": found.about, **{name: value for name, value in given.items() if value is not None}}
-
-        async def commit(bodies: list[BlobBody], size: int, _: str) -> BlobResult:
-            return await self.tell(BlobOp.PUT, bucket, key=key, size=size, etag=found.etag, bodies=bodies, **given)
-
-        return await self.send(bucket, lambda: self.bytes_of(found), commit, encrypted=encrypted)
+        if stays and self.shard_of(source["bucket"]) == self.shard_of(bucket):
+            return made(key, found.size, await self.tell(BlobOp.COPY, bucket, key=key, source=source, **given))
+        given.setdefault("about", found.about)
+        return await self.send(bucket, key, partial(self.bytes_of, found), found.etag, encrypted=encrypted, **given)
 
     def shard_of(self, bucket: str) -> int:
         return self._transactions.shard_of(bucket.encode())
@@ -192,12 +184,12 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
     ) -> None:
         """Objects whose keys begin with `prefix` go `after` so many seconds, versions when something newer is there for `older`, and uploads that
         nobody completed when they are `unfinished` for so long. This replaces the rule of that prefix; with none of the three it goes."""
-        id, times = prefix or "all", {"after": after, "older": older, "unfinished": unfinished}
-        gone_ms, older_gone_ms, upload_gone_ms = (milliseconds(given or 0, name) for name, given in times.items())
-        rule = BlobRule(id=id, prefix=prefix, gone_ms=gone_ms, older_gone_ms=older_gone_ms, markers_gone=bool(older))
-        rule.upload_gone_ms = upload_gone_ms
-        rules = [each for each in (await self.settings(bucket)).rules if each.id != id]
-        rules += [rule] if any(times.values()) else []
+        times = {"gone_ms": (after, "after"), "older_gone_ms": (older, "older")}
+        times["upload_gone_ms"] = unfinished, "unfinished"
+        rule: dict[str, Any] = {field: milliseconds(given or 0, name) for field, (given, name) in times.items()}
+        rule |= {"id": prefix or "all", "prefix": prefix, "markers_gone": bool(older)}
+        kept = [each for each in (await self.settings(bucket)).rules if each.id != rule["id"]]
+        rules = [*kept, rule] if after or older or unfinished else kept
         await self.tell(BlobOp.SET, bucket, settings={"rules": rules}, fields=["rules"])
 
     async def notify(
@@ -218,14 +210,13 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         events = events or [*EVENTS]
         if unknown := [each for each in events if each not in EVENTS]:
             raise invalid("events", f"{unknown[0]!r} is none of {', '.join(EVENTS)}")
-        notice = BlobNotice(
-            id=f"{queue or stream} {prefix}*{suffix}", queue=queue, topic=stream, prefix=prefix, suffix=suffix
-        )
-        notice.events.extend(name for each in events for name in EVENTS[each])
-        notice.partitions = (await Topics(self.around).there(stream)).partition if stream and not off else 0
-        told, own = (await self.settings(bucket)).notices, (queue, stream)
-        kept = [each for each in told if (each.queue, each.topic) != own or not (off or each.id == notice.id)]
-        await self.tell(BlobOp.SET, bucket, settings={"notices": kept + [notice] * (not off)}, fields=["notices"])
+        id, own = f"{queue or stream} {prefix}*{suffix}", (queue, stream)
+        notice: dict[str, Any] = {"id": id, "queue": queue, "topic": stream, "prefix": prefix, "suffix": suffix}
+        notice["events"] = [name for each in events for name in EVENTS[each]]
+        notice["partitions"] = (await Topics(self.around).there(stream)).partition if stream and not off else 0
+        told = (await self.settings(bucket)).notices
+        kept = [each for each in told if (each.queue, each.topic) != own or not (off or each.id == id)]
+        await self.tell(BlobOp.SET, bucket, settings={"notices": kept if off else [*kept, notice]}, fields=["notices"])
 
     async def buckets(self) -> Sequence[Bucket]:
         """All buckets, by their names."""
@@ -244,7 +235,7 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         self,
         bucket: str,
         key: str,
-        data: str | bytes | AsyncIterable[bytes] | Pieces,
+        data: str | bytes | Pieces,
         *,
         content_type: str = "",
         meta: Texts = None,
@@ -253,16 +244,9 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
     ) -> Object:
         """Store an object; what was there is replaced. CONDITION_FAILED if it is there, with `if_absent`, or has another ETag than `if_etag`.
         Large `data` comes in pieces: what gives them may be a function, and is called again where they have to be sent again."""
-        given: dict[str, Any] = {"key": key_of(key), "if_absent": if_absent, "if_etag": if_etag.strip('"')}
-        given["about"] = about_of(content_type, meta)
-
-        async def commit(bodies: list[BlobBody], size: int, digest: str) -> Object:
-            done = await self.tell(BlobOp.PUT, bucket, size=size, etag=digest + NO_MD5, bodies=bodies, **given)
-            return Object(key, size, done.etag, version=done.version)
-
-        if isinstance(data, AsyncIterable):
-            return await self.send(bucket, lambda: data, commit, once=True)
-        return await self.send(bucket, data if callable(data) else partial(one, octets(data, "data")), commit)
+        key, about, if_etag = key_of(key), about_of(content_type, meta), if_etag.strip('"')
+        pieces = data if isinstance(data, AsyncIterable) or callable(data) else partial(one, octets(data, "data"))
+        return await self.send(bucket, key, pieces, about=about, if_absent=if_absent, if_etag=if_etag)
 
     async def stat(self, bucket: str, key: str, *, version: str = "") -> Object | None:
         """What is known of an object; None where there is none."""
@@ -342,8 +326,7 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
     async def copy(self, bucket: str, key: str, to_bucket: str, to_key: str) -> Object:
         """Copy an object as it is."""
         found = await self.find(bucket, key)
-        done = await self.copied(BlobSource(bucket=bucket, key=key), found, to_bucket, key_of(to_key))
-        return Object(to_key, found.size, done.etag, version=done.version)
+        return await self.copied({"bucket": bucket, "key": key}, found, to_bucket, key_of(to_key))
 
     # -- files ---------------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ liberasurecode's header, so that every part of a stripe is one block of its file
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 
 from tenfold.cluster.chunks import BLOCK, CHUNK, parts_of
 
@@ -39,14 +39,10 @@ class Coding:
         self.chunk = CHUNK // BLOCK // self.enough * self.stripe
         kind = "isa_l_rs_cauchy"  # by "vand" some parts cannot be made again
         self._driver = ECDriver(k=self.enough, m=more, ec_type=kind)
-
-    def encode(self, stripe: bytes) -> list[bytes]:
-        """All parts."""
-        return self._driver.encode(stripe)
-
-    def decode(self, parts: Sequence[bytes]) -> bytes:
+        self.encode: Callable[[bytes], list[bytes]] = self._driver.encode
+        """All parts of a stripe."""
+        self.decode: Callable[[Sequence[bytes]], bytes] = self._driver.decode
         """Of any k, which know their places."""
-        return self._driver.decode(parts)
 
     def part(self, number: int, others: Sequence[bytes]) -> bytes:
         """Made again of any k others."""

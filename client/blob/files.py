@@ -10,23 +10,24 @@ import asyncio
 import fcntl
 import os
 import shutil
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager, suppress
 from decimal import Decimal
+from io import FileIO
 from mimetypes import guess_type
 from pathlib import Path
 from stat import S_ISREG
-from typing import IO, TYPE_CHECKING, cast
+from typing import IO, TYPE_CHECKING
 
 from xxhash import xxh3_64_hexdigest, xxh3_128
 
 from tenfold.client.blob.bodies import cut
-from tenfold.client.blob.state import Object, Texts, about_of, key_of, mapped, named, object_of
+from tenfold.client.blob.state import Object, Texts, about_of, key_of, made, mapped, named, object_of
 from tenfold.client.pipes import piped
 from tenfold.client.tasks import several
 from tenfold.cluster.chunks import BLOCK
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobBody, BlobObject, BlobOp, BlobPart, BlobQuery
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobOp, BlobPart, BlobQuery
 
 if TYPE_CHECKING:
     from tenfold.client.blob import Blob
@@ -46,33 +47,21 @@ def nothing(done: int, total: int) -> None:
     """Nobody wants to know."""
 
 
-def opened(path: str | Path, mode: str) -> IO[bytes]:
-    return cast(IO[bytes], open(path, mode))
-
-
-async def pieces_of(file: IO[bytes]) -> AsyncIterator[bytes]:
-    """As they come, to the end."""
-    while piece := await asyncio.to_thread(file.read, BLOCK):
-        yield piece
-
-
 # -- in ----------------------------------------------------------------------------------------------------------------
 
 
-class Source:
-    """A file as it is now."""
+class Source(FileIO):
+    """A file as it is when it is opened."""
 
-    def __init__(self, file: IO[bytes], path: str | Path) -> None:
-        self._file, self._path, self.stat = file, path, os.fstat(file.fileno())
-
-    @property
-    def mtime(self) -> str:
-        return f"{Decimal(self.stat.st_mtime_ns).scaleb(-9).normalize():f}"
+    def __init__(self, path: str | Path) -> None:
+        super().__init__(os.fspath(path))
+        self.stat = os.fstat(self.fileno())
+        self.mtime = f"{Decimal(self.stat.st_mtime_ns).scaleb(-9).normalize():f}"
 
     async def blocks(self, start: int, end: int) -> AsyncIterator[bytes]:
         """The bytes start <= at < end. CONDITION_FAILED if the file has changed."""
         for at in range(start, end, PIECE):
-            piece = await asyncio.to_thread(os.pread, self._file.fileno(), min(PIECE, end - at), at)
+            piece = await asyncio.to_thread(os.pread, self.fileno(), min(PIECE, end - at), at)
             self.check()
             yield piece
 
@@ -83,9 +72,9 @@ class Source:
         return found.hexdigest()
 
     def check(self) -> None:
-        now = os.fstat(self._file.fileno())
+        now = os.fstat(self.fileno())
         if (now.st_size, now.st_mtime_ns) != (self.stat.st_size, self.stat.st_mtime_ns):
-            raise TenfoldError(Code.CONDITION_FAILED, f"{self._path} changed while it was sent: it is not stored")
+            raise TenfoldError(Code.CONDITION_FAILED, f"{self.name} changed while it was sent: it is not stored")
 
 
 async def upload_file(
@@ -103,10 +92,9 @@ async def upload_file(
     meanwhile is refused (CONDITION_FAILED), and no object made of it. With `if_changed` nothing is sent if the object has the file's size and
     time. `progress` is called with the bytes that are there, and how many there will be."""
     content_type = content_type or guess_type(str(path))[0] or ""
-    with opened(path, "rb") as file:
-        source = Source(file, path)
+    with Source(path) as source:
         if not S_ISREG(source.stat.st_mode):  # a pipe
-            return await self.put(bucket, key, piped(file), content_type=content_type, meta=meta)
+            return await self.put(bucket, key, piped(source), content_type=content_type, meta=meta)
         size, meta = source.stat.st_size, {MTIME: source.mtime, **(meta or {})}
         while True:
             there = await self.stat(bucket, key) if if_changed else None
@@ -125,86 +113,71 @@ async def upload_file(
 
 
 async def _in_parts(blob: Blob, source: Source, bucket: str, key: str, about: BlobAbout, progress: Progress) -> Object:
-    upload, held = await _begun(blob, bucket, key, about)
-    size, done = source.stat.st_size, 0
+    """It goes on with an upload for the same file, if there is one."""
+    size, done, held = source.stat.st_size, 0, dict[int, BlobPart]()
     part_bytes = max(PART, -(-size // PARTS_MAX))
+    begun = (await blob.look(BlobQuery.UPLOADS, bucket, prefix=key, count=1000)).uploads
+    if upload := next((each.id for each in begun if (each.key, each.about) == (key, about)), ""):
+        found = await blob.look(BlobQuery.PARTS, bucket, key=key, upload=upload, count=PARTS_MAX)
+        held = {part.number: part for part in found.parts}
+    else:
+        upload = (await blob.tell(BlobOp.BEGIN, bucket, key=key, about=about)).upload
 
     async def send(start: int) -> BlobPart:
         nonlocal done
         number, end = start // part_bytes + 1, min(size, start + part_bytes)
-
-        async def commit(bodies: list[BlobBody], size: int, digest: str) -> BlobPart:
-            part = BlobPart(number=number, etag=digest, size=size, made_ms=blob.now_ms(), body=bodies[0])
-            await blob.tell(BlobOp.PART, bucket, key=key, upload=upload, parts=[part])
-            return part
-
-        part = held.get(number)
+        part: BlobPart | Object | None = held.get(number)
         if part is None or (part.size, part.etag) != (end - start, await source.digest(start, end)):
-            part = await blob.send(bucket, lambda: source.blocks(start, end), commit)
+            part = await blob.send(
+                bucket, key, lambda: source.blocks(start, end), part={"number": number}, upload=upload
+            )
         done += end - start
         progress(done, size)
         return BlobPart(number=number, etag=part.etag)
 
     parts = await several(send, range(0, size, part_bytes), AT_ONCE)
     source.check()
-    made = await blob.tell(BlobOp.COMPLETE, bucket, key=key, upload=upload, parts=parts)
-    return Object(key, size, made.etag, version=made.version)
-
-
-async def _begun(blob: Blob, bucket: str, key: str, about: BlobAbout) -> tuple[str, Mapping[int, BlobPart]]:
-    """An upload for the same file, with the parts that it has, or a new one."""
-    for each in (await blob.look(BlobQuery.UPLOADS, bucket, prefix=key, count=1000)).uploads:
-        if (each.key, each.about) == (key, about):
-            found = await blob.look(BlobQuery.PARTS, bucket, key=key, upload=each.id, count=PARTS_MAX)
-            return each.id, {part.number: part for part in found.parts}
-    return (await blob.tell(BlobOp.BEGIN, bucket, key=key, about=about)).upload, {}
+    return made(key, size, await blob.tell(BlobOp.COMPLETE, bucket, key=key, upload=upload, parts=parts))
 
 
 # -- out ---------------------------------------------------------------------------------------------------------------
 
 
-class Target:
-    """Where an object is to be: at `path` when it is whole, and until then in a scratch file beside it."""
+def _mtime_ns(found: BlobObject) -> int:
+    """Of the file that was stored; else when the object was made."""
+    try:
+        return int(Decimal(mapped(found.about.meta)[MTIME]).scaleb(9))
+    except (KeyError, ArithmeticError, ValueError):
+        return found.made_ms * 1_000_000
 
-    def __init__(self, path: str | Path, found: BlobObject) -> None:
-        self.path = Path(path)
-        self._special = self.path.exists() and not self.path.is_file()  # /dev/null, say, or a folder, which is refused
-        if not self._special:
-            self.path = self.path.resolve()
-        self._own, version = f".{_short(self.path.name)}-", f"{found.version} {found.made_ms} {found.etag}"
-        self._scratch = self.path.with_name(f"{self._own}{_short(version)}.part")
-        try:  # of the file that was stored; else when the object was made
-            mtime_ns = int(Decimal(mapped(found.about.meta)[MTIME]).scaleb(9))
-        except (KeyError, ArithmeticError, ValueError):
-            mtime_ns = found.made_ms * 1_000_000
-        self._whole = found.size, mtime_ns
 
-    def is_there(self) -> bool:
-        there = self.path.stat() if self.path.exists() else None
-        return there is not None and (there.st_size, there.st_mtime_ns) == self._whole
+def _is_there(path: Path, found: BlobObject) -> bool:
+    return path.exists() and (path.stat().st_size, path.stat().st_mtime_ns) == (found.size, _mtime_ns(found))
 
-    def open(self) -> IO[bytes]:
-        """CONDITION_FAILED if somebody else has it open."""
-        if self._special:
-            return opened(self.path, "wb")
-        file = opened(self._scratch, "ab")
+
+@contextmanager
+def _target(path: Path, found: BlobObject) -> Iterator[IO[bytes]]:
+    """Where an object is to be: at `path` when it is whole, and until then in a scratch file beside it. Then nothing stays of what the object
+    was before. CONDITION_FAILED if somebody else has it open."""
+    if path.exists() and not path.is_file():  # /dev/null, say, or a folder, which is refused
+        with path.open("wb") as file:
+            yield file
+        return
+    path = path.resolve()
+    own, version = f".{_short(path.name)}-", f"{found.version} {found.made_ms} {found.etag}"
+    scratch = path.with_name(f"{own}{_short(version)}.part")
+    with scratch.open("ab") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            file.close()
-            raise TenfoldError(Code.CONDITION_FAILED, f"somebody else is fetching {self.path}") from None
-        return file
-
-    def finish(self) -> None:
-        """And nothing stays of what the object was before."""
-        if self._special:
-            return
-        if self.path.exists():
-            shutil.copymode(self.path, self._scratch)
+            raise TenfoldError(Code.CONDITION_FAILED, f"somebody else is fetching {path}") from None
+        yield file
+        if path.exists():
+            shutil.copymode(path, scratch)
         with suppress(OverflowError, OSError):  # of a time that no file can have
-            os.utime(self._scratch, ns=(self._whole[1], self._whole[1]))
-        self._scratch.replace(self.path)
-        for older in self.path.parent.glob(f"{self._own}*.part"):
+            os.utime(scratch, ns=(_mtime_ns(found), _mtime_ns(found)))
+        scratch.replace(path)
+        for older in path.parent.glob(f"{own}*.part"):
             older.unlink(missing_ok=True)
 
 
@@ -225,10 +198,9 @@ async def download_file(
     """Fetch an object into a file, which is there when it is whole and has the time of the file that was stored. After an interruption the same
     call goes on where it stood, if the object is still the same. CONDITION_FAILED if there is none."""
     found = await self.find(bucket, key, version=version)
-    target = Target(path, found)
-    if if_changed and target.is_there():
+    if if_changed and _is_there(Path(path), found):
         return object_of(found)
-    with target.open() as file:
+    with _target(Path(path), found) as file:
         at = file.tell() if file.seekable() else 0
         progress(at, found.size)
         try:
@@ -239,5 +211,4 @@ async def download_file(
             file.flush()
         except OSError as error:  # a full disk
             raise OSError(error.errno, error.strerror, str(path)) from None
-        target.finish()
     return object_of(found)

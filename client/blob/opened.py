@@ -13,7 +13,7 @@ from tempfile import SpooledTemporaryFile
 from typing import IO, TYPE_CHECKING, Any
 
 from tenfold.client.arguments import octets
-from tenfold.client.blob.files import pieces_of
+from tenfold.cluster.chunks import BLOCK
 from tenfold.cluster.errors import invalid
 from tenfold.proto.gen.blob_pb2 import BlobObject
 
@@ -65,12 +65,13 @@ async def opened(blob: Blob, bucket: str, key: str, mode: str, kind: str, versio
         return
     with SpooledTemporaryFile[bytes](IN_MEMORY) as file:
         yield Writer(file)
-        await blob.put(bucket, key, lambda: beginning_of(file), content_type=kind)
+        await blob.put(bucket, key, lambda: all_of(file), content_type=kind)
 
 
-def beginning_of(file: Any) -> AsyncIterator[bytes]:
+async def all_of(file: Any) -> AsyncIterator[bytes]:
     file.seek(0)
-    return pieces_of(file)
+    while piece := await asyncio.to_thread(file.read, BLOCK):
+        yield piece
 
 
 # -- for plain code ----------------------------------------------------------------------------------------------------
@@ -106,7 +107,7 @@ class Written(SpooledTemporaryFile[Any]):
         if not self.closed:
             with self._file as file:
                 file.flush()
-                self._loop.run(self._put(lambda: beginning_of(getattr(file, "buffer", file))))
+                self._loop.run(self._put(lambda: all_of(getattr(file, "buffer", file))))
 
     def __exit__(self, kind: object, *_: object) -> None:
         if kind is None:

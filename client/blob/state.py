@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from tenfold.client.arguments import text
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobNotice, BlobObject, BlobPair, BlobRule
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobNotice, BlobObject, BlobPair, BlobResult, BlobRule
 
 PLAIN = "binary/octet-stream"
 Texts = Mapping[str, str] | None
@@ -49,9 +49,6 @@ class Settings:
     notices: Sequence[BlobNotice]
 
 
-EVENTS = {"created": ("s3:ObjectCreated:*",), "removed": ("s3:ObjectRemoved:*", "s3:LifecycleExpiration:*")}
-
-
 def named(error: TenfoldError) -> str:
     """What S3 calls a refusal; "" if it is none."""
     return error.message.partition(":")[0] if error.code is Code.CONDITION_FAILED else ""
@@ -73,6 +70,10 @@ def mapped(found: Iterable[BlobPair]) -> dict[str, str]:
 
 def about_of(content_type: str, meta: Texts) -> BlobAbout:
     return BlobAbout(headers=pairs({"content-type": content_type} if content_type else {}), meta=pairs(meta or {}))
+
+
+def made(key: str, size: int, done: BlobResult) -> Object:
+    return Object(key, size, done.etag, version=done.version)
 
 
 def object_of(found: BlobObject, *, versions: bool = False) -> Object:

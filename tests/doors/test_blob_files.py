@@ -3,11 +3,11 @@
 import asyncio
 import json
 import os
-from io import BytesIO
 
 import pytest
 
 from tenfold.client.blob import SyncBlob, files
+from tenfold.client.blob.bodies import one
 from tenfold.client.cli.blob import rotated
 from tenfold.client.seen import Loop
 from tenfold.cluster.chunks import BLOCK
@@ -163,7 +163,7 @@ async def test_rules_and_notices_replace_those_for_the_same_keys(nodes):
 async def test_a_new_master_key_takes_over_whatever_interrupts_it(nodes, tmp_path, monkeypatch):
     blob, keys = nodes.client(), MasterKeys(tmp_path / "master-keys")
     await blob.put("b-1", "k", WHOLE)
-    (old,), late = keys.names, await blob.store("b-1", files.pieces_of(BytesIO(b"late")))
+    (old,), late = keys.names, await blob.store("b-1", one(b"late"))
     with monkeypatch.context() as interrupted, pytest.raises(Interrupted):
         interrupted.setattr(MasterKeys, "forget", lambda *_: until(0)(0, 0))
         await rotated(blob, tmp_path, 1)

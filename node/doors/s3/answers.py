@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
+import structlog
+
+from tenfold.client.blob import named
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.doors.aws import documents
 from tenfold.node.doors.aws.documents import Tree
 from tenfold.node.doors.aws.signature import TOLD
-from tenfold.node.doors.http import Response
+from tenfold.node.doors.http import Request, Response
 
 XMLNS = "http://s3.amazonaws.com/doc/2006-03-01/"
 SUM = "x-amz-checksum-"
@@ -31,7 +34,6 @@ ERRORS = {
     "MetadataTooLarge": (400, "User metadata has at most 2048 bytes."),
     "MethodNotAllowed": (405, "Not with this method."),
     "NotImplemented": (501, "This is not supported."),
-    "NotModified": (304, ""),
     "PreconditionFailed": (412, "The condition does not hold."),
     "SlowDown": (503, "Not now, or it is unknown whether it was done. Try again."),
     "XAmzContentSHA256Mismatch": (400, "x-amz-content-sha256 is not that of the bytes that came."),
@@ -67,6 +69,8 @@ SAME: Mapping[str, tuple[str, Tree]] = {
 }
 """What is the same for all."""
 
+log = structlog.get_logger("s3")
+
 
 class Refused(Exception):
     """An S3 error code, what there is to say beyond its row, and headers."""
@@ -76,23 +80,33 @@ class Refused(Exception):
         self.code, self.message, self.headers = code, message, headers
 
 
-def refused(error: TenfoldError) -> Refused:
+def refused(wrong: Exception, request: Request) -> Refused:
     """What S3 has a name for; of others nobody knows whether it was done, unless the client has asked for what makes no sense."""
-    name, _, told = error.message.partition(": ")
-    if error.code is Code.CONDITION_FAILED and name in ERRORS:
-        return Refused(name, told)
-    bad = error.code in (Code.INVALID_ARGUMENT, Code.CONDITION_FAILED)
-    return Refused("InvalidArgument", error.message) if bad else Refused("SlowDown")
+    where = {"method": request.method, "path": request.path}
+    match wrong:
+        case Refused():
+            return wrong
+        case TenfoldError() if named(wrong) in ERRORS:
+            return Refused(named(wrong), wrong.message.partition(": ")[2])
+        case TenfoldError():
+            log.warning("not done", **where, error=str(wrong))
+            bad = wrong.code in (Code.INVALID_ARGUMENT, Code.CONDITION_FAILED)
+            return Refused("InvalidArgument", wrong.message) if bad else Refused("SlowDown")
+        case ValueError() | KeyError():
+            log.warning("not understood", **where, error=repr(wrong))
+            return Refused("InvalidArgument", f"{wrong} is missing" if isinstance(wrong, KeyError) else str(wrong))
+    log.error("request failed", **where, exc_info=wrong)
+    return Refused("InternalError")
 
 
 xml = partial(documents.xml, space=XMLNS)
 
 
 def error(refused: Refused, path: str, number: str) -> Response:
-    code, headers = refused.code, refused.headers
+    code = refused.code
     status, message = ERRORS.get(code, (404 if code in NONE.values() else 400, code))
     told = [("Code", code), ("Message", refused.message or message), ("Resource", path), ("RequestId", number)]
-    return Response(304, headers) if status == 304 else xml("Error", told, headers, status=status, space="")
+    return xml("Error", told, refused.headers, status=status, space="")
 
 
 def sums(checksums: Mapping[str, str]) -> Tree:

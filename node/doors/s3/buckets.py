@@ -11,23 +11,12 @@ from xml.etree.ElementTree import Element
 
 from tenfold.client.blob import BUCKET, named
 from tenfold.client.blob.state import pairs
-from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.doors.aws.documents import Tree, when
 from tenfold.node.doors.http import Response
 from tenfold.node.doors.s3.answers import NONE, OWNER, SAME, Refused, refused, xml
 from tenfold.node.doors.s3.call import Call
-from tenfold.proto.gen.blob_pb2 import (
-    BlobAbout,
-    BlobNotice,
-    BlobObject,
-    BlobOp,
-    BlobPair,
-    BlobQuery,
-    BlobResult,
-    BlobRule,
-    BlobTarget,
-)
+from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobObject, BlobOp, BlobPair, BlobQuery, BlobRule, BlobTarget
 
 PAGE = 1000
 DELETED_AT_ONCE = 250  # others wait meanwhile
@@ -38,8 +27,8 @@ EVENTS = re.compile(
 )
 
 
-async def all_buckets(client: Client) -> Response:
-    buckets = await client.blob.buckets()
+async def all_buckets(call: Call) -> Response:
+    buckets = await call.blob.buckets()
     made = [("Bucket", [("Name", each.name), ("CreationDate", when(each.made))]) for each in buckets]
     return xml("ListAllMyBucketsResult", [("Owner", OWNER), ("Buckets", made)])
 
@@ -104,30 +93,27 @@ def _row(call: Call, each: BlobObject, versions: bool) -> tuple[str, Tree]:
 async def delete_many(call: Call) -> Response:
     """What has a condition is deleted by itself, so that one that does not hold stops nothing else."""
     root = await call.document("Delete")
-    found = root.findall("Object")
+    found, quiet = root.findall("Object"), root.findtext("Quiet") == "true"
     if not 1 <= len(found) <= PAGE or not all(each.findtext("Key") for each in found):
         raise Refused("MalformedXML", f"{len(found)} objects to delete, must be 1 to {PAGE}, each with a Key.")
     if any(child.tag not in ("Key", "VersionId", "ETag") for each in found for child in each):
         raise Refused("NotImplemented", "Of conditions on what is deleted only ETag is supported.")
     texts = [[each.findtext(name) or "" for name in ("Key", "VersionId", "ETag")] for each in found]
     wanted = [BlobTarget(key=key, version=version, etag=etag.strip('"')) for key, version, etag in texts]
-    plain, rows = [each for each in wanted if not each.etag], list[tuple[str, Tree]]()
+    plain, rows = [each for each in wanted if not each.etag], Tree()
     steps = [plain[start : start + DELETED_AT_ONCE] for start in range(0, len(plain), DELETED_AT_ONCE)]
     for targets in [*steps, *([each] for each in wanted if each.etag)]:
         try:
-            done = (await call.run(BlobOp.DELETE, targets=targets)).targets
-            rows += [] if root.findtext("Quiet") == "true" else map(_deleted, targets, done)
+            for target, done in zip(targets, (await call.run(BlobOp.DELETE, targets=targets)).targets, strict=True):
+                row: Tree = [("Key", target.key), ("VersionId", target.version or None)]
+                row += [("DeleteMarker", True), ("DeleteMarkerVersionId", done.version)] if done.marker else []
+                rows += [] if quiet else [("Deleted", row)]
         except TenfoldError as error:
             if not targets[0].etag or not named(error):
                 raise
-            told = refused(error)
+            told = refused(error, call.request)
             rows.append(("Error", [("Key", targets[0].key), ("Code", told.code), ("Message", told.message)]))
     return xml("DeleteResult", rows)
-
-
-def _deleted(target: BlobTarget, done: BlobResult) -> tuple[str, Tree]:
-    row: Tree = [("Key", target.key), ("VersionId", target.version or None)]
-    return "Deleted", row + ([("DeleteMarker", True), ("DeleteMarkerVersionId", done.version)] if done.marker else [])
 
 
 # -- what is set of them -----------------------------------------------------------------------------------------------
@@ -138,20 +124,18 @@ async def none(call: Call) -> Response:
     await (call.found(brief=True) if call.key else call.ask(BlobQuery.SETTINGS))
     if call.request.method == "DELETE":
         return Response(204)
-    mark = next(name for name in call.arguments if name in NONE or name in SAME)
-    if mark in NONE:
-        raise Refused(NONE[mark])
-    return xml(*SAME[mark])
+    if call.mark in NONE:
+        raise Refused(NONE[call.mark])
+    return xml(*SAME[call.mark])
 
 
 async def setting(call: Call) -> Response:
     """One of a bucket: asked for, set or taken away."""
-    mark = next(name for name in call.arguments if name in SETTINGS)
-    root, field, read, tell = SETTINGS[mark]
+    root, field, read, tell = SETTINGS[call.mark]
     if call.request.method == "GET":
         known = getattr((await call.ask(BlobQuery.SETTINGS)).settings, field)
-        if not known and mark in NONE:
-            raise Refused(NONE[mark])
+        if not known and call.mark in NONE:
+            raise Refused(NONE[call.mark])
         return xml(root, tell(known))
     new = {} if call.request.method == "DELETE" else {field: read(await call.document(root))}
     for notice in new.get("notices", []):
@@ -182,7 +166,7 @@ def tags_of(given: Iterable[tuple[str, str]], most: int = 10) -> list[BlobPair]:
     return pairs(found)
 
 
-def _tags_in(root: Element, most: int = 10) -> list[BlobPair]:
+def tags_in(root: Element, most: int = 10) -> list[BlobPair]:
     return tags_of(((each.findtext("Key") or "", each.findtext("Value") or "") for each in root.iter("Tag")), most)
 
 
@@ -195,8 +179,8 @@ async def tagging(call: Call) -> Response:
     if call.request.method == "GET":
         return xml("Tagging", [("TagSet", _tags_told((await call.found(brief=True)).about.tags))])
     gone, version = call.request.method == "DELETE", call.arguments.get("versionId", "")
-    tags = [] if gone else _tags_in(await call.document("Tagging"))
-    await call.run(BlobOp.DESCRIBE, key=call.key, version=version, about=BlobAbout(tags=tags), fields=["tags"])
+    tags = [] if gone else tags_in(await call.document("Tagging"))
+    await call.run(BlobOp.DESCRIBE, key=call.key, version=version, about={"tags": tags}, fields=["tags"])
     return Response(204 if gone else 200)
 
 
@@ -280,7 +264,7 @@ def _leaves(each: Element, path: str = "") -> Iterator[tuple[str, str]]:
 
 def _rule(each: Element, number: int) -> BlobRule:
     status = each.findtext("Status")
-    rule = BlobRule(id=each.findtext("ID") or f"rule-{number}", off=status == "Disabled", tags=_tags_in(each))
+    rule = BlobRule(id=each.findtext("ID") or f"rule-{number}", off=status == "Disabled", tags=tags_in(each))
     for path, text in _leaves(each):
         if path in ("ID", "Status", "Filter/Tag/Key", "Filter/Tag/Value"):
             continue
@@ -307,7 +291,7 @@ AES = [("Rule", [("ApplyServerSideEncryptionByDefault", [("SSEAlgorithm", "AES25
 SETTINGS: Mapping[str, tuple[str, str, Callable[[Element], Any], Callable[[Any], Tree]]] = {
     "versioning": ("VersioningConfiguration", "versioning", _versioning, lambda it: [("Status", it or None)]),
     "encryption": ("ServerSideEncryptionConfiguration", "encrypted", _encryption, lambda _: AES),
-    "tagging": ("Tagging", "tags", lambda root: _tags_in(root, 50), lambda tags: [("TagSet", _tags_told(tags))]),
+    "tagging": ("Tagging", "tags", lambda root: tags_in(root, 50), lambda tags: [("TagSet", _tags_told(tags))]),
     "notification": (
         "NotificationConfiguration",
         "notices",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -19,6 +19,7 @@ from awscrt import checksums
 from tenfold.client.blob.bodies import cut
 from tenfold.client.client import Client
 from tenfold.cluster.chunks import BLOCK
+from tenfold.cluster.doors import USER
 from tenfold.node.doors.aws.documents import parsed
 from tenfold.node.doors.aws.signature import Chain, is_same
 from tenfold.node.doors.http import Request
@@ -36,14 +37,14 @@ BESIDE = 4096  # larger blocks are hashed on a thread
 
 
 class Call:
-    """`secret` is what requests must be signed with, or "". `file` is that of a form; else the body is what came."""
+    """`secret` is what requests must be signed with, or "". `mark` tells the operation from the plain one, as in `?acl`."""
 
     def __init__(self, request: Request, bucket: str, key: str, client: Client, secret: str) -> None:
         self.request, self.bucket, self.key, self.secret = request, bucket, key, secret
         self.client, self.blob = client, client.blob
         self.run, self.ask = partial(self.blob.tell, bucket=bucket), partial(self.blob.look, bucket=bucket)
         self.headers, self.arguments = request.headers, request.arguments
-        self.file: AsyncIterable[bytes] | None = None
+        self.secrets, self.mark = {USER: secret} if secret else {}, ""
 
     def check(self) -> None:
         """What is asked for by a header and not done would be done wrong."""
@@ -72,7 +73,7 @@ class Call:
     # -- the body ------------------------------------------------------------------------------------------------------
 
     def payload(self, checksum: str = "") -> Payload:
-        return Payload(self.headers, self.file or self.request, self.secret, checksum)
+        return Payload(self.headers, self.request, self.secret, checksum)
 
     async def document(self, root: str) -> Element:
         """As XML."""

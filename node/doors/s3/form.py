@@ -9,12 +9,13 @@ from collections.abc import AsyncIterator, Mapping
 from datetime import datetime
 from urllib.parse import quote, urlencode
 
-from tenfold.cluster.doors import USER
+from tenfold.client.blob.state import mapped
 from tenfold.node.doors.aws.documents import parsed
 from tenfold.node.doors.aws.signature import check_form
 from tenfold.node.doors.http import Response
 from tenfold.node.doors.s3.answers import Refused, xml
-from tenfold.node.doors.s3.call import Call
+from tenfold.node.doors.s3.buckets import tags_in
+from tenfold.node.doors.s3.call import Call, Payload
 from tenfold.node.doors.s3.objects import put as put_object
 
 KIND = "multipart/form-data"
@@ -34,15 +35,14 @@ async def put(call: Call) -> Response:
             texts[name] += block
             size += len(block)
             if size > FIELDS_BYTES_MAX:
-                raise Refused(
-                    "MaxPostPreDataLengthExceededError", f"Before its file are over {FIELDS_BYTES_MAX} bytes."
-                )
+                told = f"Before its file are over {FIELDS_BYTES_MAX} bytes."
+                raise Refused("MaxPostPreDataLengthExceededError", told)
     else:
         raise Refused("InvalidArgument", "The last field of a form must be its file.")
     fields = {name: text.decode() for name, text in texts.items()}
     if not fields.get("key"):
         raise Refused("InvalidArgument", "A form must have a key.")
-    least, most = _allowed(fields | {"bucket": call.bucket}, call.secret) if call.secret else (0, 1 << 62)
+    least, most = _allowed(fields | {"bucket": call.bucket}, call.secrets) if call.secret else (0, 1 << 62)
     call.key = fields["key"].replace("${filename}", part.filename or "")
 
     async def file() -> AsyncIterator[bytes]:
@@ -60,11 +60,8 @@ async def put(call: Call) -> Response:
     call.headers = fields | {"x-amz-acl": fields.get("acl", ""), "x-amz-content-sha256": ""}
     call.check()
     if "tagging" in fields:
-        tags = parsed(fields["tagging"].encode()).iter("Tag")
-        pairs = [(each.findtext("Key") or "", each.findtext("Value") or "") for each in tags]
-        call.headers["x-amz-tagging"] = urlencode(pairs)
-    call.file = file()
-    done = (await put_object(call)).headers
+        call.headers["x-amz-tagging"] = urlencode(mapped(tags_in(parsed(fields["tagging"].encode()))))
+    done = (await put_object(call, Payload(call.headers, file()))).headers
     if back := fields.get("success_action_redirect") or fields.get("redirect"):
         place = urlencode({"bucket": call.bucket, "key": call.key, "etag": done["ETag"]})
         return Response(303, done | {"Location": f"{back}{'&' if '?' in back else '?'}{place}"})
@@ -76,9 +73,9 @@ async def put(call: Call) -> Response:
     return xml("PostResponse", row, done, status=201)
 
 
-def _allowed(given: Mapping[str, str], secret: str) -> tuple[int, int]:
+def _allowed(given: Mapping[str, str], secrets: Mapping[str, str]) -> tuple[int, int]:
     """How many bytes, where all the rest is as the policy wants it."""
-    if wrong := check_form(given, {USER: secret}):
+    if wrong := check_form(given, secrets):
         raise Refused(wrong)
     policy = json.loads(b64decode(given["policy"]))
     if datetime.fromisoformat(policy["expiration"]).timestamp() < time.time():

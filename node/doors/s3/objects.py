@@ -8,16 +8,16 @@ from typing import Any
 from urllib.parse import parse_qsl, quote, unquote_to_bytes
 
 from tenfold.client.blob.bodies import chained, one
-from tenfold.client.blob.state import PLAIN, mapped, pairs
+from tenfold.client.blob.state import PLAIN, Object, mapped, pairs
 from tenfold.node.doors.aws.documents import Tree, when
 from tenfold.node.doors.aws.operations import token
 from tenfold.node.doors.conditions import span, unmet
 from tenfold.node.doors.http import Response
 from tenfold.node.doors.s3.answers import SUM, Refused, sums, xml
 from tenfold.node.doors.s3.buckets import tags_of
-from tenfold.node.doors.s3.call import SEALED, Call
+from tenfold.node.doors.s3.call import SEALED, Call, Payload
 from tenfold.node.layers.blob.rules import end_of
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobOp, BlobResult, BlobSource, BlobTarget
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobOp, BlobResult, BlobTarget
 
 META = "x-amz-meta-"
 META_BYTES_MAX = 2048
@@ -27,13 +27,13 @@ RANGE = re.compile(r"bytes=(\d*)-(\d*)")
 """One; S3 answers several as if none was asked for."""
 
 
-async def put(call: Call) -> Response:
-    conditions, about, payload = conditions_of(call), about_of(call), call.payload()
+async def put(call: Call, form: Payload | None = None) -> Response:
+    """Of the request's body, or of the file of a `form`."""
+    conditions, about, payload = conditions_of(call), about_of(call), form or call.payload()
     body = await call.blob.store(call.bucket, payload.blocks(), encrypted=SEALED in call.headers)
     about.checksums.extend(pairs(payload.checksums))
-    new = BlobObject(key=call.key, size=payload.size, etag=payload.etag, about=about, made_ms=call.blob.now_ms())
-    given = conditions | {"key": new.key, "size": new.size, "etag": new.etag, "about": about}
-    done = await call.run(BlobOp.PUT, **given, bodies=[body] if body is not None else [])
+    done = await call.blob.commit(call.bucket, call.key, body, payload.etag, about=about, **conditions)
+    new = BlobObject(key=call.key, size=payload.size, about=about, made_ms=call.blob.now_ms())
     told = written(done) | {SUM + name: value for name, value in payload.checksums.items()}
     return Response(headers=told | await expires(call, new) | ({SEALED: "AES256"} if body and body.key else {}))
 
@@ -62,19 +62,18 @@ def about_of(call: Call) -> BlobAbout:
     return BlobAbout(headers=pairs(kept), meta=pairs(meta), tags=tags)
 
 
-def written(done: BlobResult) -> dict[str, str]:
+def written(done: BlobResult | Object) -> dict[str, str]:
     return {"ETag": f'"{done.etag}"'} | ({"x-amz-version-id": done.version} if done.version else {})
 
 
-async def read_source(call: Call) -> tuple[BlobSource, BlobObject]:
+async def read_source(call: Call) -> tuple[dict[str, str], BlobObject]:
     """What is to be copied, and as it was found."""
     path, _, query = call.headers["x-amz-copy-source"].partition("?")
     bucket, _, key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
-    source = BlobSource(bucket=bucket, key=key, version=query.removeprefix("versionId="))
-    found = await call.blob.find(bucket, key, version=source.version)
+    source = {"bucket": bucket, "key": key, "version": query.removeprefix("versionId=")}
+    found = await call.blob.find(**source)
     if unmet(lambda name: call.headers.get(f"x-amz-copy-source-{name}"), found.etag, found.made_ms // 1000):
         raise Refused("PreconditionFailed")
-    source.etag = found.etag
     return source, found
 
 
@@ -83,11 +82,12 @@ async def copy(call: Call) -> Response:
     source, found = await read_source(call)
     replaced = [each for each in ("metadata", "tagging") if call.headers.get(f"x-amz-{each}-directive") == "REPLACE"]
     described, tagged = (own if each in replaced else found.about for each in ("metadata", "tagging"))
-    about = BlobAbout(headers=described.headers, meta=described.meta, tags=tagged.tags, checksums=found.about.checksums)
-    if not replaced and not any(name.startswith("x-amz-copy-source-if") for name in call.headers):
-        source.etag = ""  # whatever it is by now
-    conditions |= {"about": about if replaced else None, "encrypted": SEALED in call.headers}
-    done = await call.blob.copied(source, found, call.bucket, call.key, **conditions)
+    if replaced:
+        about = {"headers": described.headers, "meta": described.meta, "tags": tagged.tags}
+        conditions["about"] = about | {"checksums": found.about.checksums}
+    if replaced or any(name.startswith("x-amz-copy-source-if") for name in call.headers):
+        source["etag"] = found.etag  # else whatever it is by now
+    done = await call.blob.copied(source, found, call.bucket, call.key, encrypted=SEALED in call.headers, **conditions)
     told = [("ETag", f'"{done.etag}"'), ("LastModified", when(call.blob.now_ms()))]
     return xml("CopyObjectResult", told, written(done))
 
@@ -110,8 +110,10 @@ async def get(call: Call) -> Response:
     head, part = call.request.method == "HEAD", call.arguments.get("partNumber", "")
     found = await call.found(brief=head and not part)
     told = _told(call, found) | await expires(call, found)
-    if status := unmet(call.headers.get, found.etag, found.made_ms // 1000):
-        raise Refused("NotModified", **told) if status == 304 else Refused("PreconditionFailed")
+    if (status := unmet(call.headers.get, found.etag, found.made_ms // 1000)) == 304:
+        return Response(status, told)
+    if status:
+        raise Refused("PreconditionFailed")
     start, end, status = 0, found.size, 200
     if part:
         sizes = [body.size for body in found.bodies] or [0]

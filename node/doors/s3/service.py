@@ -8,18 +8,11 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Mapping
-from email.utils import formatdate
-from itertools import product
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping
+from itertools import count, product
 from urllib.parse import unquote_to_bytes
 
-import structlog
-
-from tenfold.client.blob import named
 from tenfold.client.client import Client
-from tenfold.cluster.doors import USER
-from tenfold.cluster.errors import TenfoldError
 from tenfold.node.doors.aws.signature import check, is_shared
 from tenfold.node.doors.doors import Doors
 from tenfold.node.doors.http import Request, Response
@@ -27,6 +20,7 @@ from tenfold.node.doors.s3 import buckets, form, objects, uploads
 from tenfold.node.doors.s3.answers import NONE, SAME, Refused, error, refused
 from tenfold.node.doors.s3.call import Call
 
+Work = Callable[[Call], Awaitable[Response]]
 TARGETS = ("",)
 KEY_BYTES_MAX = 1024
 NO_BYTES = "AAAAAA=="
@@ -37,10 +31,9 @@ PLAIN = re.compile(
 )
 
 
-def _table(*rows: tuple[str, str, Any]) -> Mapping[tuple[str, str], Any]:
+def _table(*rows: tuple[str, str, Work]) -> Mapping[tuple[str, str], Work]:
     """By method and mark, of rows with some of each."""
-    pairs = [(pair, work) for methods, marks, work in rows for pair in product(methods.split(), marks.split(" "))]
-    return dict(pairs)
+    return {pair: work for methods, marks, work in rows for pair in product(methods.split(), marks.split(" "))}
 
 
 BUCKET = _table(
@@ -70,8 +63,6 @@ OBJECT = _table(
     ("GET", "uploadId", uploads.parts),
 )
 
-log = structlog.get_logger("s3")
-
 
 def open_service(doors: Doors, client: Client) -> S3:
     return S3(client, doors.settings.secret)
@@ -81,24 +72,20 @@ class S3:
     """`secret`: what requests must be signed with, or ""."""
 
     def __init__(self, client: Client, secret: str) -> None:
-        self._client, self._secret = client, secret
-        self._secrets = {USER: secret} if secret else {}
-        self._number = 0
+        self._client, self._secret, self._numbers = client, secret, count(1)
 
     async def __call__(self, request: Request) -> Response:
-        self._number += 1
-        number = f"{self._number:016X}"
+        number = f"{next(self._numbers):016X}"
         try:
             response = await self._answer(request)
         except ConnectionError:
             raise  # there is nobody to be told
         except Exception as wrong:
-            known = wrong if isinstance(wrong, Refused) else _refusal(request, wrong)
-            response = error(known, request.path, number)
+            response = error(refused(wrong, request), request.path, number)
         if (origin := request.headers.get("origin")) and is_shared(request):
             told = {"Allow-Origin": origin, "Expose-Headers": "*"}
             response.headers |= {f"Access-Control-{name}": value for name, value in told.items()} | {"Vary": "Origin"}
-        response.headers |= {"x-amz-request-id": number, "Server": "Tenfold", "Date": formatdate(usegmt=True)}
+        response.headers |= {"x-amz-request-id": number, "Server": "Tenfold"}
         return response
 
     async def _answer(self, request: Request) -> Response:
@@ -114,45 +101,27 @@ class S3:
             bucket, _, key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
         except UnicodeDecodeError:
             raise Refused("InvalidURI") from None
+        call = Call(request, bucket, key, self._client, self._secret)
         if (request.method, key) == ("POST", "") and request.headers.get("content-type", "").startswith(form.KIND):
-            return await form.put(Call(request, bucket, key, self._client, self._secret))
-        resource, secrets = path if "Signature" in request.arguments else request.path, self._secrets
-        if wrong := check(request.method, resource, request.query, request.headers, secrets, time.time()):
+            return await form.put(call)
+        resource = path if "Signature" in request.arguments else request.path
+        if wrong := check(request.method, resource, request.query, request.headers, call.secrets, time.time()):
             raise Refused(wrong)
         # A URL that was signed for others has headers among its arguments; JavaScript's has the checksum of no bytes, as there were none yet.
-        given = {name.lower(): value for name, value in request.arguments.items() if value != NO_BYTES}
-        signed = {name: value for name, value in given.items() if name.startswith("x-amz-")}
-        request.headers = signed | request.headers
+        for name, value in request.arguments.items():
+            if name.lower().startswith("x-amz-") and value != NO_BYTES:
+                request.headers.setdefault(name.lower(), value)
         if not bucket:
             if request.method != "GET" or key:
                 raise Refused("MethodNotAllowed")
-            return await buckets.all_buckets(self._client)
+            return await buckets.all_buckets(call)
         if len(key.encode()) > KEY_BYTES_MAX:
             raise Refused("KeyTooLongError")
-        call = Call(request, bucket, key, self._client, self._secret)
         call.check()
-        response: Response = await _operation(request, bool(key))(call)
-        return response
-
-
-def _refusal(request: Request, wrong: Exception) -> Refused:
-    where = {"method": request.method, "path": request.path}
-    if isinstance(wrong, TenfoldError):
-        if not named(wrong):
-            log.warning("not done", **where, error=str(wrong))
-        return refused(wrong)
-    if isinstance(wrong, ValueError | KeyError):
-        log.warning("not understood", **where, error=repr(wrong))
-        return Refused("InvalidArgument", f"{wrong} is missing" if isinstance(wrong, KeyError) else str(wrong))
-    log.error("request failed", **where, exc_info=wrong)
-    return Refused("InternalError")
-
-
-def _operation(request: Request, on_object: bool) -> Any:
-    given = request.arguments
-    marks = [name for name in STRONG if name in given or name in request.headers][:1]
-    marks += [name for name, value in given.items() if not value and not PLAIN.fullmatch(name) and name not in STRONG]
-    work = (OBJECT if on_object else BUCKET).get((request.method, " ".join(marks)))
-    if work is None:
-        raise Refused("NotImplemented", f"{request.method} {' '.join(marks) or 'of this'} is not supported.")
-    return work
+        given = request.arguments
+        marks = [name for name in STRONG if name in given or name in request.headers][:1]
+        marks += [name for name in given if not given[name] and not PLAIN.fullmatch(name) and name not in STRONG]
+        call.mark = " ".join(marks)
+        if (work := (OBJECT if key else BUCKET).get((request.method, call.mark))) is None:
+            raise Refused("NotImplemented", f"{request.method} {call.mark or 'of this'} is not supported.")
+        return await work(call)

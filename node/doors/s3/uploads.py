@@ -50,14 +50,12 @@ async def put_part(call: Call) -> Response:
     copied = "x-amz-copy-source" in call.headers
     payload = await _copied(call, treated[ALGORITHM]) if copied else call.payload(treated[ALGORITHM])
     body = await call.blob.store(call.bucket, payload.blocks(), encrypted=SEALED in treated)
-    part = BlobPart(number=number, etag=payload.etag, size=payload.size, body=body, made_ms=call.blob.now_ms())
-    part.checksums.extend(pairs(payload.checksums))
-    await call.run(BlobOp.PART, key=call.key, upload=call.arguments["uploadId"], parts=[part])
-    etag = f'"{part.etag}"'
+    part, upload = {"number": number, "checksums": pairs(payload.checksums)}, call.arguments["uploadId"]
+    told = written(await call.blob.commit(call.bucket, call.key, body, payload.etag, part, upload=upload))
     if copied:
-        row = [("ETag", etag), ("LastModified", when(part.made_ms)), *sums(payload.checksums)]
+        row = [*told.items(), ("LastModified", when(call.blob.now_ms())), *sums(payload.checksums)]
         return xml("CopyPartResult", row)
-    return Response(headers={"ETag": etag, **{SUM + name: value for name, value in payload.checksums.items()}})
+    return Response(headers=told | {SUM + name: value for name, value in payload.checksums.items()})
 
 
 async def _copied(call: Call, checksum: str) -> Payload:
