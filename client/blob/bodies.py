@@ -7,8 +7,9 @@ each chunk a majority of the copies is durable, or, where it is coded, every par
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Container, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Container, Iterator
 from functools import partial
+from itertools import chain, product
 
 from tenfold.client.blob.coding import Coding, changed
 from tenfold.client.blob.sending import FAILURES, Files, NotTaken, Remote, SentChunk
@@ -24,6 +25,8 @@ SMALL = 32 * 1024
 AVOIDED_S = 10.0
 PATIENCE_S = 1.0, 30.0
 """Who is asked for bytes and gives none for so long is left for another; in the second round, who is only slow gets more."""
+Source = tuple[str, str, float]
+"""A file, a node that may have it, and the patience with that."""
 
 
 class Bodies:
@@ -181,81 +184,73 @@ class Bodies:
         while start < end:
             number, offset = divmod(start, most)
             size, name = min(end - start, most - offset), f"{body.name}.{number}"
-            until = start + size
-            async for block in self._decoded(name, coding, offset, size) if coding else self._file(name, offset, size):
-                yield block
-                start += len(block)
+            until, skipped = start + size, 0
+            if coding:  # whole stripes, of which each file has a block
+                first, skipped = divmod(offset, coding.stripe)
+                offset, size = first * BLOCK, -(-(skipped + size) // coding.stripe) * BLOCK
+            names, enough = (files_of_coded(name, coding.text), coding.enough) if coding else ([name], 1)
+            async for blocks in self._blocks(names, enough, offset, offset + size):
+                data = coding.decode(blocks)[skipped : skipped + until - start] if coding else blocks[0]
+                yield data
+                start, skipped = start + len(data), 0
             if start != until:
                 raise TenfoldError(Code.UNAVAILABLE, f"{name} is shorter than it was")
 
-    async def _file(
-        self, name: str, offset: int, size: int, patience_s: Iterable[float] = PATIENCE_S, but: Container[str] = ()
-    ) -> AsyncIterator[bytes]:
-        """As far as there are any, from one node after the other, each going on where the last one stood. Unavailable."""
-        end, failed, nodes = offset + size, dict[str, str](), [*self.holders(name), *self.nodes()]  # it may move
-        nodes = sorted((node for node in dict.fromkeys(nodes) if node not in but), key=self._is_avoided)
-        for seconds in patience_s:
-            tried = -1
-            while tried < offset:  # what is damaged here is whole there
-                tried = offset
-                for node in nodes:
-                    try:
-                        async for block in _patient(self.files(node).blocks(name, offset, end), seconds):
-                            yield block
-                            offset += len(block)
-                        return
-                    except FAILURES as error:
-                        failed[node] = str(error) or type(error).__name__
-                        if not isinstance(error, TenfoldError):
-                            self._avoid(node)
-        told = ", ".join(f"{node} ({why})" for node, why in failed.items())
-        raise TenfoldError(Code.UNAVAILABLE, f"no whole copy of {name} answers: {told}")
-
-    async def _decoded(self, chunk: str, coding: Coding, offset: int, size: int) -> AsyncIterator[bytes]:
-        first, skipped = divmod(offset, coding.stripe)
-        count = -(-(skipped + size) // coding.stripe)
-        async for parts in self._parts(files_of_coded(chunk, coding.text), coding, first, count):
-            data = coding.decode(parts)[skipped : skipped + size]
-            yield data
-            skipped, size = 0, size - len(data)
-
-    async def _parts(self, names: list[str], coding: Coding, first: int, count: int) -> AsyncIterator[list[bytes]]:
-        """Of each stripe as many parts as it takes, of those files that can be read. Unavailable."""
-        names = sorted(names, key=lambda name: self._is_avoided(self.holders(name)[0]))
-        left = [(name, seconds) for seconds in PATIENCE_S for name in names]
-        reading = dict[str, AsyncIterator[bytes]]()
-        for number in range(first, first + count):
+    async def _blocks(
+        self, names: list[str], enough: int, at: int, end: int, but: Container[str] = ()
+    ) -> AsyncIterator[list[bytes]]:
+        """Of `enough` of these files a block each, as far as there are any. Where a node fails, the next one goes on. Unavailable."""
+        reading, failed = dict[Source, AsyncIterator[bytes]](), dict[str, str]()
+        left = self._sources(names, lambda: at, but)
+        while True:
             found = dict[str, bytes]()
-            while len(found) < coding.enough:
-                for name in [each for each in reading if each not in found]:
-                    try:
-                        found[name] = await anext(reading[name], b"")
-                    except TenfoldError:
-                        del reading[name]
-                while len(reading) < coding.enough:
-                    if not left:
-                        raise TenfoldError(Code.UNAVAILABLE, f"too few parts answer of {names[0]} and its like")
-                    name, seconds = left.pop(0)
-                    if name not in reading:
-                        at = number * BLOCK
-                        reading[name] = self._file(name, at, (first + count) * BLOCK - at, [seconds])
+            for source in chain([*reading], left):
+                name, node, seconds = source
+                if name in found:
+                    continue
+                try:
+                    reading[source] = reading.get(source) or self.files(node).blocks(name, at, end)
+                    async with asyncio.timeout(seconds):
+                        found[name] = await anext(reading[source], b"")
+                except FAILURES as error:
+                    reading.pop(source, None)
+                    failed[node] = f"{node} ({str(error) or type(error).__name__})"
+                    if not isinstance(error, TenfoldError):
+                        self._avoid(node)
+                if len(found) == enough:
+                    break
+            else:
+                told = "too few parts answer of {} and its like" if names[1:] else "no whole copy of {} answers"
+                raise TenfoldError(Code.UNAVAILABLE, f"{told.format(names[0])}: {', '.join(failed.values())}")
             if not all(found.values()):
                 return
             yield [*found.values()]
+            at += len(found[name])
+
+    def _sources(self, names: list[str], at: Callable[[], int], but: Container[str]) -> Iterator[Source]:
+        """Who should have a file, then all others, as it may move. All come again as long as the reader is further `at` than the last
+        time, since what is damaged here is whole there."""
+        where = [(name, node) for name in names for node in self.holders(name)]
+        where = sorted(dict.fromkeys([*where, *product(names, self.nodes())]), key=lambda it: self._is_avoided(it[1]))
+        for seconds in PATIENCE_S:
+            tried = -1
+            while tried < at():
+                tried = at()
+                yield from ((name, node, seconds) for name, node in where if node not in but)
 
     async def restored(self, name: str) -> AsyncIterator[bytes]:
         """All blocks of a file, for this node, which should have it: from others that do, or computed. TenfoldError Unavailable."""
         found, at = coded(name), 0
         try:
-            async for block in self._file(name, 0, CHUNK, but=self.near):
+            async for (block,) in self._blocks([name], 1, 0, CHUNK, but=self.near):
                 yield block
-                at += 1
+                at += BLOCK
             return
         except TenfoldError:
             if found is None:
                 raise
         coding, others = Coding(found.coding), [each for each in files_of_chunk(name) if each != name]
-        async for parts in self._parts(others, coding, at, CHUNK // BLOCK - at):
+        async for parts in self._blocks(others, coding.enough, at, CHUNK):
             yield coding.part(found.part, parts)
 
 
@@ -267,16 +262,6 @@ async def chained(*parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     for part in parts:
         async for block in part:
             yield block
-
-
-async def _patient(blocks: AsyncIterator[bytes], seconds: float) -> AsyncIterator[bytes]:
-    """TimeoutError when the next one does not come for so long."""
-    while True:
-        async with asyncio.timeout(seconds):
-            block = await anext(blocks, b"")
-        if not block:
-            return
-        yield block
 
 
 async def cut(pieces: AsyncIterable[bytes], size: int = BLOCK) -> AsyncIterator[bytes]:
