@@ -14,7 +14,7 @@ import os
 import re
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from io import BufferedReader, BytesIO, TextIOWrapper
+from io import BufferedReader, TextIOWrapper
 from typing import IO, Any
 
 from xxhash import xxh3_128
@@ -256,12 +256,7 @@ class Blob(Layered[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
     async def get(self, bucket: str, key: str, *, version: str = "") -> bytes | None:
         """The bytes of an object; None where there is none."""
         found = await self._get(bucket, key, version)
-        if found is None:
-            return None
-        held = BytesIO()  # joined in the end they would take twice the memory
-        async for block in self.bytes_of(found):
-            held.write(block)
-        return held.getvalue()
+        return await Reader(self, found).read() if found is not None else None
 
     async def _get(self, bucket: str, key: str, version: str, *, brief: bool = False) -> BlobObject | None:
         try:

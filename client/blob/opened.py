@@ -40,7 +40,10 @@ class Reader:
             yield block
 
     async def read(self, size: int = -1) -> bytes:
-        return b"".join([block async for block in self.blocks(size)])
+        held = io.BytesIO()  # joined in the end they would take twice the memory
+        async for block in self.blocks(size):
+            held.write(block)
+        return held.getvalue()
 
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         at = offset + (0, self._at, self._found.size)[whence]
