@@ -17,6 +17,8 @@ from tenfold.cluster.errors import invalid
 
 BLOCK = 256 * 1024
 """Bytes that are sent, encrypted and checked together."""
+PADDING = bytes(200)
+"""Behind a block on the wire; proto/blob.proto says why."""
 CHUNK = 64 * 1024 * 1024
 NAME = re.compile(
     r"([0-9a-f]{1,8}-[0-9a-f]{1,16}-[0-9a-f]{1,32}\.[0-9]{1,8})(?:\.([0-9]{1,2})\.([0-9]{1,2}\+[0-9]{1,2}))?"

@@ -13,6 +13,7 @@ from typing import Protocol
 
 from tenfold.client.blob.coding import Coding
 from tenfold.client.tasks import Tasks
+from tenfold.cluster.chunks import PADDING
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.proto.gen.blob_pb2 import Block, Chunks, Key, KeyRequest, ListChunks, ReadChunk
@@ -53,7 +54,7 @@ class Remote:
         stream, name = self._channel.stream("Chunk", "Write"), chunk
         try:
             async for block in blocks:
-                await stream.write(Block(chunk=name, data=block))
+                await stream.write(Block(chunk=name, data=block, padding=PADDING))
                 name = ""
             await stream.write(Block(last=True))
             if await stream.read() is None:

@@ -815,21 +815,27 @@ class Block(_message.Message):
     CHUNK_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
+    PADDING_FIELD_NUMBER: _builtins.int
     chunk: _builtins.str
     """in the first message only"""
     data: _builtins.bytes
     last: _builtins.bool
     """make it durable; a stream that ends without it leaves nothing"""
+    padding: _builtins.bytes
+    """Means nothing. Without it `data` is copied from one buffer to the next at nearly the same place in their pages, which takes ten
+    times as long on AMD's processors.
+    """
     def __init__(
         self,
         *,
         chunk: _builtins.str = ...,
         data: _builtins.bytes = ...,
         last: _builtins.bool = ...,
+        padding: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "data", b"data", "last", b"last"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "data", b"data", "last", b"last", "padding", b"padding"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

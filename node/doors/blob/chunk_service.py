@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import structlog
 
-from tenfold.cluster.chunks import BLOCK, CHUNK
+from tenfold.cluster.chunks import BLOCK, CHUNK, PADDING
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import DiskFull, StorageFailed
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
@@ -164,7 +164,7 @@ class ChunkService:
 
     async def read(self, request: ReadChunk, context: Any) -> AsyncIterator[Block]:
         async for block in self.blocks(request.chunk, request.offset, request.offset + request.size):
-            yield Block(data=block)
+            yield Block(data=block, padding=PADDING)
 
     async def list(self, request: ListChunks, context: Any = None) -> Chunks:
         self.used.set()  # there are files elsewhere, and some may belong here
