@@ -5,8 +5,8 @@ else. So who leads nothing, or finds nothing, makes no client.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 import structlog
@@ -58,6 +58,15 @@ async def again(
         except Exception as error:  # nothing is lost by trying later
             log.warning("broken off", work=work.__qualname__, exc_info=error)
         pause_s = max(least_s, min((clock() - began) / BUSY_MAX, most_s))
+
+
+@contextmanager
+def for_later(what: str, **where: object) -> Iterator[None]:
+    """What fails here is told in the log, and the rest is no worse for it: it is tried again the next time."""
+    try:
+        yield
+    except Exception as error:
+        log.warning(what, **where, error=repr(error))
 
 
 def held(replica: Replica, layer: str, query: Message) -> bytes:

@@ -16,8 +16,8 @@ from tenfold.client.blob import Blob
 from tenfold.client.blob.sending import FAILURES
 from tenfold.client.tasks import Monotonic, several
 from tenfold.cluster.chunks import files_of_chunk, shard_of_body
-from tenfold.cluster.errors import TenfoldError
 from tenfold.node.doors.blob.chunk_service import LISTED_MAX, ChunkService
+from tenfold.node.doors.residents import for_later
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, Chunks, ListChunks
 
 FLOOR_EVERY_S = 3600.0
@@ -61,7 +61,11 @@ class Keeper:
         now, names = self._clock.monotonic(), list(self._chunks.names)
         for shard in sorted(map(shard_of_body, {name.partition("-")[0] for name in names})):
             if now - self._raised_s.get(shard, -FLOOR_EVERY_S) >= FLOOR_EVERY_S:
-                await self._raise_floor(shard)
+                with for_later("floor not raised", shard=shard):
+                    rise = self._blob.op(b"", kind=BlobOp.FLOOR, ms=self._clock.wall_ms() - KEPT_MS)
+                    while (await self._blob.run(rise, shard=shard))[0].left:
+                        pass
+                    self._raised_s[shard] = self._clock.monotonic()
         found = await self._garbage(names)
         self._unneeded = {name: self._unneeded.get(name, now) for name in names if name in found}
         left_s = READ_SHORT_S if await self._chunks.short() else READ_S
@@ -72,15 +76,6 @@ class Keeper:
             log.info("swept", garbage=len(over))
         return len(over)
 
-    async def _raise_floor(self, shard: int) -> None:
-        try:
-            rise = self._blob.op(b"", kind=BlobOp.FLOOR, ms=self._clock.wall_ms() - KEPT_MS)
-            while (await self._blob.run(rise, shard=shard))[0].left:
-                pass
-            self._raised_s[shard] = self._clock.monotonic()
-        except TenfoldError as error:
-            log.warning("floor not raised", shard=shard, error=repr(error))
-
     async def _garbage(self, names: list[str]) -> set[str]:
         """Which of these files may go, as far as their shards tell; others are no worse for one that does not."""
         shards: dict[int, dict[str, None]] = defaultdict(dict)
@@ -90,12 +85,10 @@ class Keeper:
         gone = set[str]()
         for shard, some in shards.items():
             bodies = list(some)
-            try:
+            with for_later("not told what is garbage", shard=shard):
                 for start in range(0, len(bodies), ASKED_MAX):
                     asked = self._blob.query(b"", kind=BlobQuery.GARBAGE, bodies=bodies[start : start + ASKED_MAX])
                     gone.update((await self._blob.ask(asked, shard=shard)).garbage)
-            except TenfoldError as error:
-                log.warning("not told what is garbage", shard=shard, error=repr(error))
         return {name for name in names if name.partition(".")[0] in gone}
 
     @staticmethod

@@ -8,9 +8,6 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import structlog
-
-from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.node.doors import residents
 from tenfold.node.doors.blob.chunk_service import ChunkService
@@ -28,8 +25,6 @@ REPAIR_S = 5.0
 SWEEP_S, SWEEP_MAX_S = 30.0, 300.0
 SCRUB_S = 60.0
 PAUSE_S = 0.05  # between two steps of a rule, which are commits: others come first
-
-log = structlog.get_logger("rules")
 
 
 class Resident(residents.Resident):
@@ -73,9 +68,7 @@ async def expire(doors: Doors) -> None:
         found = BlobAnswer.FromString(residents.held(replica, "blob", BlobQuery(kind=BlobQuery.BUCKETS)))
         for bucket in [each.name for each in found.buckets if each.ruled]:
             done = BlobResult(left=True)
-            try:
+            with residents.for_later("rules not run", bucket=bucket):
                 while done.left:
                     done = await (await doors.client()).blob.tell(BlobOp.EXPIRE, bucket, key=done.after)
                     await asyncio.sleep(PAUSE_S)
-            except TenfoldError as error:  # others are no worse for it
-                log.warning("rules not run", bucket=bucket, error=str(error))

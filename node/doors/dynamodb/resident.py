@@ -7,8 +7,6 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-import structlog
-
 from tenfold.node.doors import residents
 from tenfold.node.replica import Replica
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
@@ -18,8 +16,6 @@ if TYPE_CHECKING:
 
 EVERY_S = 5.0
 UNFINISHED = "attribute_exists(Pending) OR TableStatus = :deleting"
-
-log = structlog.get_logger("items")
 
 
 class Resident(residents.Resident):
@@ -33,10 +29,8 @@ class Resident(residents.Resident):
     async def _look(self, doors: Doors) -> None:
         pending: dict[str, str] = {}
         for replica in doors.node.shards.led():
-            try:
+            with residents.for_later("items not looked after", shard=replica.shard):
                 await self._once(replica, doors, pending)
-            except Exception as error:  # nothing is lost by trying later
-                log.warning("items not looked after", shard=replica.shard, error=repr(error))
         self._pending = pending
 
     async def _once(self, replica: Replica, doors: Doors, pending: dict[str, str]) -> None:
