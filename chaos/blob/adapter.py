@@ -20,12 +20,12 @@ from tenfold.chaos.checkers.linearizability import Verdict
 from tenfold.chaos.families import register
 from tenfold.chaos.families.judgement import Judgement
 from tenfold.chaos.history import History
-from tenfold.client.blob import GONE, named
+from tenfold.client.blob.opened import Reader
 from tenfold.client.client import Client
 from tenfold.client.results import KvValue
 from tenfold.cluster.chunks import BLOCK
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, BlobRule, BlobSettings
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobRule, BlobSettings
 
 SIZES = (0, 40_000, 40_000, 2 * BLOCK + 1)
 SLOW_S = 2.0
@@ -72,14 +72,9 @@ class Store:
         return _number((await self._blob.put(bucket, key, _sent(value), **when)).version)
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
-        bucket = await self._bucket(key)
-        try:
-            found = (await self._blob.look(BlobQuery.GET, bucket, key=key)).object
-        except TenfoldError as error:
-            if named(error) in GONE:
-                return None
-            raise
-        data = b"".join([block async for block in self._blob.bytes_of(found)])
+        if (found := await self._blob._get(await self._bucket(key), key, "")) is None:
+            return None
+        data = await Reader(self._blob, found).read()
         value = " ".join(data.decode("latin-1").split())  # whatever it is
         return KvValue(value.encode(), _number(found.version))
 

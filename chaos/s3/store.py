@@ -116,11 +116,8 @@ class Store:
             told = self._client.get_object(**where, **({"Range": f"bytes=0-{PART - 1}"} if ranged else {}))
         except self._client.exceptions.NoSuchKey:
             return None
-        size, digests, body = (
-            int(told.get("ContentRange", f"/{told['ContentLength']}").partition("/")[2]),
-            [],
-            told["Body"],
-        )
+        size = int(told.get("ContentRange", f"/{told['ContentLength']}").partition("/")[2])
+        digests, body = [], told["Body"]
         for start in range(0, size, PART):
             if ranged and start:
                 wanted = {"Range": f"bytes={start}-{start + PART - 1}", "VersionId": told["VersionId"]}

@@ -7,11 +7,9 @@ from __future__ import annotations
 import os
 import socket
 import sys
-import tempfile
 from collections.abc import Callable
 from functools import partial
 from inspect import isawaitable
-from pathlib import Path
 from time import perf_counter
 from typing import Any
 
@@ -39,14 +37,13 @@ async def against_files_and_tcp(rounds: int, seconds: float) -> list[Finding]:
         }
         if not missing:
             works |= by_boto3(subject.cluster.env(), data)
-        with tempfile.TemporaryDirectory(prefix="tenfold-bench-") as directory:
-            for number in range(rounds):
-                figures = {name: await _speed(work, seconds) for name, work in works.items()}
-                written = await floor(seconds, Path(directory), f"--copies={COPIES}", f"--bytes={SIZE}")
-                figures["files"] = written["rounds_per_s"] * SIZE / MIB
-                told = ", ".join(f"{name} {figure:,.0f}" for name, figure in figures.items())
-                note(f"bench: round {number + 1}, MiB/s: {told}")
-                seen.append(figures)
+        for number in range(rounds):
+            figures = {name: await _speed(work, seconds) for name, work in works.items()}
+            written = await floor(seconds, subject.cluster.layout.root, f"--copies={COPIES}", f"--bytes={SIZE}")
+            figures["files"] = written["rounds_per_s"] * SIZE / MIB
+            told = ", ".join(f"{name} {figure:,.0f}" for name, figure in figures.items())
+            note(f"bench: round {number + 1}, MiB/s: {told}")
+            seen.append(figures)
     return [
         ratio("blob, objects of 64 MiB stored, against three files", PUT_RATIO_MIN, "put", "files", seen),
         ratio("blob, objects of 64 MiB read, against plain TCP", GET_RATIO_MIN, "get", "tcp", seen),
