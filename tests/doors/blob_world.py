@@ -12,6 +12,7 @@ from tenfold.client.call import Surroundings
 from tenfold.client.route import Router
 from tenfold.client.shard_map import Placement
 from tenfold.client.tasks import LoopClock, Tasks
+from tenfold.cluster.chunks import BLOCK
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.wire.channel import GrpcChannel
@@ -22,6 +23,8 @@ from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
 from tenfold.node.transport.server import Server
 from tests.layers.layer_world import OneShard
+
+WHOLE = b"".join(bytes([number]) * BLOCK for number in range(5)) + b"end"
 
 
 class Nodes:

@@ -14,10 +14,8 @@ from tenfold.cluster.wire.near import AHEAD_BYTES
 from tenfold.node.doors.blob import chunk_service
 from tenfold.node.doors.blob.keeper import READ_S, READ_SHORT_S
 from tenfold.node.doors.blob.resident import Resident, expire
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobRule, BlobSettings, Block
-from tests.doors.blob_world import Nodes
-
-WHOLE = b"".join(bytes([number]) * BLOCK for number in range(5)) + b"end"
+from tenfold.proto.gen.blob_pb2 import BlobOp, Block
+from tests.doors.blob_world import WHOLE, Nodes
 
 
 @pytest.fixture
@@ -153,13 +151,17 @@ async def test_copies_are_made_good_while_a_shard_does_not_say_what_is_garbage(n
     assert (await keeper.sweep(), await keeper.level()) == (0, (1, 0))
 
 
-async def test_a_file_is_restored_where_every_copy_has_a_damage_of_its_own(nodes):
+@pytest.mark.parametrize("coding", ["", "2+1"])
+async def test_a_body_is_read_where_every_file_has_damages_of_its_own(nodes, tmp_path, coding):
     store = nodes.blobs["n1"].bodies
-    body = await store.store(1, sent())
+    body = await store.store(1, bodies.cut(bodies.one(WHOLE * 5)), coding=coding)
     await nodes.until(1)
-    for place, name in enumerate(nodes.names[1:], 1):
-        spoil(*nodes.files(name), place)
-    assert b"".join([block async for block in store.restored(f"{body.name}.0")]) == WHOLE
+    files = sorted(tmp_path.glob("n?/chunks/*"))
+    for place in range(12):
+        spoil(files[place % 3], place)
+    assert await read(nodes.client(), body) == WHOLE * 5
+    if not coding:
+        assert b"".join([block async for block in store.restored(files[0].name)]) == WHOLE * 5
 
 
 # -- what their bucket wants -------------------------------------------------------------------------------------------
@@ -167,12 +169,10 @@ async def test_a_file_is_restored_where_every_copy_has_a_damage_of_its_own(nodes
 
 async def test_the_leader_of_a_bucket_ends_what_its_rules_say_is_over(nodes):
     blob = nodes.blobs["n1"]
-    for bucket in ("b-1", "b-2"):
-        await blob.create(bucket)
+    for bucket, rules in {"b-1": [], "b-2": [{"prefix": "old/", "gone_at_ms": 1}]}.items():
+        await blob.tell(BlobOp.MAKE, bucket, settings={"rules": rules})
         for key in ("old/1", "new"):
             await blob.put(bucket, key, b"few")
-    rules = BlobSettings(rules=[BlobRule(prefix="old/", gone_at_ms=1)])
-    await blob.tell(BlobOp.SET, "b-2", settings=rules, fields=["rules"])
     await expire(nodes.doors("n1"))
     found = {bucket: [each.key for each in await blob.list(bucket)] for bucket in ("b-1", "b-2")}
     assert found == {"b-1": ["new", "old/1"], "b-2": ["new"]}

@@ -14,9 +14,7 @@ from tenfold.cluster.chunks import BLOCK
 from tenfold.cluster.errors import InvalidArgument, TenfoldError
 from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.proto.gen.blob_pb2 import BlobOp
-from tests.doors.blob_world import Nodes
-
-WHOLE = b"".join(bytes([number]) * BLOCK for number in range(5)) + b"end"
+from tests.doors.blob_world import WHOLE, Nodes
 
 
 @pytest.fixture

@@ -19,28 +19,18 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 # -- bodies as they are sent -------------------------------------------------------------------------------------------
 
 
-class Sent:
-    """A request: its headers, and its body as it arrives."""
-
-    def __init__(self, *pieces, **headers):
-        self.headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        self._pieces = pieces
-
-    async def __aiter__(self):
-        for each in self._pieces:
-            yield each
+class Sent(StreamReader):
+    """The body of a request as it arrives."""
 
     async def reader(self):
-        reader = StreamReader()
-        for each in self._pieces:
-            reader.feed_data(each)
-        reader.feed_eof()
-        return reader
+        return self
 
 
-async def taken(sent, secret=""):
-    payload = Payload(sent.headers, sent, secret)
-    return b"".join([block async for block in payload.blocks()])
+async def taken(pieces, headers):
+    sent = Sent()
+    sent.feed_data(b"".join(pieces))
+    sent.feed_eof()
+    return await Payload(headers, sent, SECRET).document()
 
 
 # The example of AWS's documentation, "Signature calculations for the Authorization header: transferring payload in multiple chunks".
@@ -52,34 +42,34 @@ CHUNKS = [
 SIGNED = {
     "authorization": "AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,"
     "SignedHeaders=host,Signature=4f232c4386841ef735655705268965c44a0e4690baa4adea153f7db9fa80a0a9",
-    "x_amz_date": "20130524T000000Z",
-    "x_amz_content_sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
-    "x_amz_decoded_content_length": "66560",
+    "x-amz-date": "20130524T000000Z",
+    "x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
+    "x-amz-decoded-content-length": "66560",
 }
 
 
 async def test_a_streamed_body_is_whole_and_each_chunk_is_signed():
     pieces = [f"{size:x};chunk-signature={signed}\r\n".encode() + b"a" * size + b"\r\n" for size, signed in CHUNKS]
-    assert await taken(Sent(*pieces, **SIGNED), SECRET) == b"a" * 66560
+    assert await taken(pieces, SIGNED) == b"a" * 66560
     with pytest.raises(Refused, match="SignatureDoesNotMatch"):
-        await taken(Sent(pieces[0].replace(b"aaa", b"aab", 1), *pieces[1:], **SIGNED), SECRET)
+        await taken([pieces[0].replace(b"aaa", b"aab", 1), *pieces[1:]], SIGNED)
     for short in (pieces[:2], pieces[:1], [pieces[0][:-9]], []):
         with pytest.raises(Refused, match="IncompleteBody"):
-            await taken(Sent(*short, **SIGNED), SECRET)
+            await taken(short, SIGNED)
 
 
 @pytest.mark.parametrize(
     ("code", "headers"),
     [
-        ("IncompleteBody", {"content_length": "6"}),
-        ("BadDigest", {"content_md5": "AAAA"}),
-        ("BadDigest", {"x_amz_checksum_crc32c": "AAAAAA=="}),
-        ("XAmzContentSHA256Mismatch", {"x_amz_content_sha256": "0" * 64}),
+        ("IncompleteBody", {"content-length": "6"}),
+        ("BadDigest", {"content-md5": "AAAA"}),
+        ("BadDigest", {"x-amz-checksum-crc32c": "AAAAAA=="}),
+        ("XAmzContentSHA256Mismatch", {"x-amz-content-sha256": "0" * 64}),
     ],
 )
 async def test_a_body_that_is_not_what_was_claimed_is_refused(code, headers):
     with pytest.raises(Refused, match=code):
-        await taken(Sent(b"hello", **headers))
+        await taken([b"hello"], headers)
 
 
 # -- programs ----------------------------------------------------------------------------------------------------------
@@ -102,7 +92,8 @@ PROGRAMS = {
 
 
 async def run(name, step, folder, variables):
-    command = " && ".join(f"{name} {each}" for each in PROGRAMS[name][step].split(", "))
+    program = f"aws --endpoint-url {variables['AWS_ENDPOINT_URL']}" if name == "aws" else name
+    command = " && ".join(f"{program} {each}" for each in PROGRAMS[name][step].split(", "))
     process = await asyncio.create_subprocess_exec(
         "bash", "-c", command, cwd=folder, env=os.environ | variables, stdout=-1, stderr=asyncio.subprocess.STDOUT
     )

@@ -68,6 +68,22 @@ class Bucket:
             after = done.after
 
 
+@pytest.mark.parametrize("count", [1, 2, 9])
+def test_objects_and_uploads_are_listed_in_pages_where_a_common_prefix_counts_as_one(count):
+    bucket = Bucket(versioning="Enabled")
+    for key in ("a", "b/1", "b/2", "b/c/3", "c", "d/1", "e"):
+        bucket.put(key)
+        bucket.op(BlobOp.BEGIN, key=key)
+    bucket.delete("d/1")
+    for kind, field, more in ((BlobQuery.LIST, "objects", []), (BlobQuery.UPLOADS, "uploads", ["d/"])):
+        for prefix, wanted in (("", ["a", "b/", "c", *more, "e"]), ("b/", ["b/1", "b/2", "b/c/"])):
+            found = [""]
+            for start in range(0, len(wanted), count):
+                page = bucket.ask(kind, prefix=prefix, delimiter="/", after=found[-1], count=count)
+                found += [each.key for each in getattr(page, field)]
+                assert (found[1:], page.more) == (wanted[: start + count], start + count < len(wanted))
+
+
 def test_rules_end_what_they_are_about_and_nothing_before_its_time():
     rules = [{"prefix": "tmp/", "gone_ms": HOUR, "size_min": 1}, {"prefix": "tmp/", "off": True, "gone_ms": 1}]
     bucket = Bucket(rules=[*rules, {"prefix": "a", "upload_gone_ms": HOUR}])
