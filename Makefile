@@ -27,11 +27,13 @@ BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(fro
 help: ## this list
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-14s %s\n' "$$name" "$$what"; done
 
+# pip comes first: the pinned one installs the rest in half the time of that which Python 3.11 brings.
 $(READY): requirements.txt pyproject.toml tenfold/old_names.py
 	@$(PYTHON) -c 'import sys; sys.exit(0 if sys.version_info >= (3, 11) else "Python 3.11 or newer is needed; say make PYTHON=...")'
 	@echo "setup: virtual environment in $(VENV)"
 	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@echo "setup: $$(grep -c '==' requirements.txt) pinned packages, hashes checked"
+	@$(PIP) --no-compile --require-hashes -r <(sed -n '/^pip==/,/[^\\]$$/p' requirements.txt) | $(BRIEF)
 	@$(PIP) --no-compile --require-hashes -r requirements.txt | $(BRIEF)
 	@echo "setup: their bytecode, on all cores"
 	@$(BIN)/python -m compileall -qq -j 0 $(VENV)/lib >/dev/null 2>&1 || true # as pip, which passes over what is no Python
@@ -61,7 +63,7 @@ test-long: $(COMPILED) ## the long ones: sweeps of seeds, and clusters of proces
 
 test-all: test test-long ## both
 
-check: $(READY) ## everything a change must pass; ten minutes on two cores
+check: $(READY) ## everything a change must pass; ten to eleven minutes on two cores
 	@$(MAKE) types & $(MAKE) format-check lint contracts generated $(COMPILED) || { wait; exit 1; }; wait $$!
 	@$(MAKE) test-all
 
