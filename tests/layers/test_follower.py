@@ -263,3 +263,23 @@ def test_files_that_a_kill_left_unfinished_go_with_the_next_change(tmp_path):
     found.add([(1, world.number, "a", 1, 1, b"{}")])
     found.commit(1)
     assert not unfinished(killed) and found.search({"size": 1})["total"] == 1
+
+
+def test_a_document_that_changes_while_its_index_is_fed_is_never_missed(tmp_path, monkeypatch):
+    """Its row moves behind all others: an index that has read up to where it was has not met it."""
+    monkeypatch.setattr(follower, "SLICE", 2)
+    monkeypatch.setattr(follower, "REFRESH_S", -1)  # each round ends after a slice, as under load
+    add = Found.add
+
+    @followed(tmp_path)
+    async def _(world):
+        def meanwhile(found, rows):
+            monkeypatch.setattr(Found, "add", add)
+            for id in "xyzc":
+                world.put(id, n=2)
+            add(found, rows)
+
+        for id in "abc":
+            world.put(id, n=1)
+        monkeypatch.setattr(Found, "add", meanwhile)
+        assert "c" in await world.search(SearchQuery.REFRESH)
