@@ -37,15 +37,19 @@ class Known(Generic[T]):
                         self.found[name] = now + self._believed_s, known
         return known
 
+    def at_hand(self, name: str) -> T | None:
+        """For who can do without: what is believed, or None, and then it is asked for beside him."""
+        return self._believed(name, wanted=True)
+
     def forget(self, name: str) -> None:
         """It has changed."""
         self.found.pop(name, None)
         self._asking.pop(name, None)
 
-    def _believed(self, name: str) -> T | None:
+    def _believed(self, name: str, *, wanted: bool = False) -> T | None:
         until, known = self.found.get(name, (-1.0, None))
         left_s = until - asyncio.get_running_loop().time()
-        if 0 <= left_s < self._believed_s / 2 and name not in self._renewing:
+        if (wanted or left_s >= 0) and left_s < self._believed_s / 2 and name not in self._renewing:
             self._renewing.add(name)
             self._tasks(self._renew(name), f"renew {name}")
         return known if left_s >= 0 else None

@@ -37,7 +37,7 @@ async def persistent(call: Callable[P, Awaitable[R]], *args: P.args, **kwargs: P
 async def patient(around: Surroundings, shard: int, capability: str, body: bytes, wait_s: float) -> bytes | None:
     """The answer of the shard's leader, which `body` tells to wait for up to `wait_s`. None if it leads no more or cannot be reached: then there
     is another one, and what it knows may be new. An error that is not retriable."""
-    found = await _asked(around, shard, Kind(capability, node_pb2.QUERY), body, wait_s)
+    found = await asked(around, shard, Kind(capability, node_pb2.QUERY), body, wait_s)
     if not isinstance(found, TenfoldError):
         answer: bytes = found.body
         return answer
@@ -54,7 +54,7 @@ async def alone(around: Surroundings, shard: int, kind: Kind, body: bytes, deadl
     while True:
         attempts += 1
         left_s = max(0.001, deadline - around.clock.monotonic())
-        found = await _asked(around, shard, kind, body, min(left_s, attempt_s(attempts, around.limits)))
+        found = await asked(around, shard, kind, body, min(left_s, attempt_s(attempts, around.limits)))
         if not isinstance(found, TenfoldError):
             return found
         pause_s, now = backoff_s(attempts, around.limits, around.random), around.clock.monotonic()
@@ -65,12 +65,12 @@ async def alone(around: Surroundings, shard: int, kind: Kind, body: bytes, deadl
         await asyncio.sleep(pause_s)
 
 
-async def _asked(
-    around: Surroundings, shard: int, kind: Kind, body: bytes, wait_s: float
+async def asked(
+    around: Surroundings, shard: int, kind: Kind, body: bytes, wait_s: float, node: str = ""
 ) -> node_pb2.SubReply | TenfoldError:
-    """By whom the leader is thought to be. What that teaches is learnt."""
+    """Once: by `node`, or by whom the leader is thought to be. What that teaches is learnt."""
     router = around.router
-    node, hint = router.leader(shard), ""
+    node, hint = node or router.leader(shard), ""
     request = node_pb2.CallRequest(cluster_id=router.cluster_id, deadline_ms=int((wait_s + GRACE_S) * 1000))
     version = router.placement.versions[shard]
     sub = request.requests.add(shard=shard, shard_version=version, capability=kind.capability, body=body)

@@ -1,4 +1,5 @@
-"""Documents are registers, too. Some reads are searches of all that is applied, so the index that answers them is judged with the rows."""
+"""Documents are registers, too. Some reads are searches of all that is applied, by the leader or after a refresh by any replica, so the indexes that answer
+them are judged with the rows."""
 
 from __future__ import annotations
 
@@ -62,8 +63,10 @@ class Store:
         asked: dict[str, Any] = {"index": (await self._index(deadline_s))["number"], "deadline_s": deadline_s}
         shard = self._shard_of(key.encode())
         if self._chance.random() < SEARCHED:
-            query = {"query": {"ids": {"values": [key]}}, "size": 9}
-            told = await self._search.ask(shard, kind=SearchQuery.REFRESH, body=_json.encode(query), **asked)
+            body, anywhere = _json.encode({"query": {"ids": {"values": [key]}}, "size": 9}), self._chance.random() < 0.5
+            told = await self._search.ask(shard, kind=SearchQuery.REFRESH, body=b"" if anywhere else body, **asked)
+            if anywhere:
+                told = await self._search.find(shard, body=body, **asked)
             found = [(each["_source"], each["_seq_no"]) for each in told["hits"]] if told else []
         else:
             (row,) = await self._search.ask(shard, kind=SearchQuery.GET, ids=[key], **asked)

@@ -40,8 +40,14 @@ def born_again(layer: Layer, op: SearchOp, source: bytes | None, *known: Any) ->
 
 
 @plant(Follower, "_see", workload="search")
-async def searches_wait_for_nothing(follower: Follower, request: SearchQuery) -> None:
+async def searches_wait_for_nothing(follower: Follower, request: SearchQuery) -> str:
     """A search that is to see all answers with what its index has."""
+    return "" if follower._held(request.index) else "the index is being built anew"
+
+
+@plant(Follower, "_outlast", workload="search")
+async def refreshes_outlast_no_lease(follower: Follower) -> None:
+    """A refresh is done while other replicas may still answer without it."""
 
 
 BUGS = planted(vars())

@@ -57,7 +57,9 @@ class Index:
     def check(self) -> bool:
         return True
 
-    def search(self, body: bytes) -> bytes:
+    def at_once(self, body: bytes) -> None: ...
+
+    def answer(self, body: bytes) -> bytes:
         """Of one document by its id."""
         (name,) = msgspec.json.decode(body)["query"]["ids"]["values"]
         return msgspec.json.encode({"hits": self._kept[self._path][1].get(name, ())})
@@ -72,7 +74,7 @@ class Indexes:
         self._folder = NOWHERE / host.name
 
     def open(self, node: Node, spawn: Spawn) -> None:
-        Followers(self._folder, node.shards, spawn)
+        Followers(self._folder, node.shards, spawn, node.peers.all_know)
 
 
 class Load(FamilyLoad):
@@ -80,7 +82,7 @@ class Load(FamilyLoad):
 
     def __init__(self, cluster: SimCluster, *given: Any, **more: Any) -> None:
         kept: Kept = {}
-        self.short = Patch(follower, "_open", partial(Index, kept)), Patch(follower, "_searched", Index.search)
+        self.short = Patch(follower, "_open", partial(Index, kept)), Patch(follower, "CALM_S", 0.0)
         super().__init__(cluster, *given, **more)
         cluster.beside.append(Indexes)
 

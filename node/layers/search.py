@@ -183,7 +183,7 @@ class Layer(Tables[SearchOps, SearchQuery]):
         """What only an index can answer comes here where none is kept."""
         raise TenfoldError(Code.UNKNOWN_CAPABILITY, "the node that leads this shard keeps no search index")
 
-    refresh = seen = search
+    refresh = seen = reached = search
 
     def get(self, query: SearchQuery, call: Call) -> bytes:
         sql = "SELECT id, seq, version, source FROM doc WHERE idx=? AND id=? AND source IS NOT NULL"

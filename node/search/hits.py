@@ -32,7 +32,7 @@ _json = msgspec.json
 
 
 class Search:
-    """`body`: query, size, sort as [field, order], after as [values, born or null], until, highlight, aggs.
+    """`body`: query, size, sort as [field, order], after as [values, born or null], until, highlight, aggs, plain for hits without their versions.
     `analyzer` is that of a slot."""
 
     def __init__(self, searcher: Any, schema: Any, fields: Any, analyzer: Callable[[str], Any], body: Any) -> None:
@@ -54,12 +54,14 @@ class Search:
         if size:
             hits = self._sorted(size) if self._keys else [(score, [], 0, at) for score, at in found.hits]
         marked, places = self._highlights(self._body.get("highlight")), [at for *_, at in hits]
-        seqs, versions = (searcher.fast_field_values(name, places) for name in ("_seq", "_version"))
-        told, weight = [], 0
-        for (score, values, born, at), seq, version in zip(hits, seqs, versions, strict=True):
+        counts = {} if self._body.get("plain") else {"_seq_no": "_seq", "_version": "_version"}
+        columns, told, weight = {name: searcher.fast_field_values(of, places) for name, of in counts.items()}, [], 0
+        for number, (score, values, born, at) in enumerate(hits):
             document = searcher.doc(at)
             source = bytes(document.get_first("_source"))
-            hit = {"_id": document.get_first("_id"), "_seq_no": seq, "_version": version, "_score": score}
+            hit = {"_id": document.get_first("_id"), "_score": score} | {
+                name: of[number] for name, of in columns.items()
+            }
             hit |= {"sort": values, "born": born} if values else {}
             if marked and (parts := _highlighted(marked, _json.decode(source))):
                 hit["highlight"] = parts

@@ -233,6 +233,8 @@ class SearchQuery(_message.Message):
         """answered once `seq` is found by searches"""
         INDEXES: SearchQuery._Kind.ValueType  # 4
         """bodies of the indexes whose home this is"""
+        REACHED: SearchQuery._Kind.ValueType  # 5
+        """as SEARCH, by any replica, once its index has come to `seq`, which the leader has confirmed"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     GET: SearchQuery.Kind.ValueType  # 0
@@ -245,6 +247,8 @@ class SearchQuery(_message.Message):
     """answered once `seq` is found by searches"""
     INDEXES: SearchQuery.Kind.ValueType  # 4
     """bodies of the indexes whose home this is"""
+    REACHED: SearchQuery.Kind.ValueType  # 5
+    """as SEARCH, by any replica, once its index has come to `seq`, which the leader has confirmed"""
 
     KIND_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
@@ -252,11 +256,18 @@ class SearchQuery(_message.Message):
     BODY_FIELD_NUMBER: _builtins.int
     SEQ_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    HANDS_ON_FIELD_NUMBER: _builtins.int
+    LEASE_MS_FIELD_NUMBER: _builtins.int
     kind: Global___SearchQuery.Kind.ValueType
     index: _builtins.int
     body: _builtins.bytes
     seq: _builtins.int
     name: _builtins.str
+    hands_on: _builtins.bool
+    """Of a SEARCH. Without a body, or where the leader's index is behind, the answer is {"confirmed": seq}: an index that has come so far finds all that was
+    refreshed. That holds for `lease_ms` from when it was asked, if the answer has "leased", too.
+    """
+    lease_ms: _builtins.int
     @_builtins.property
     def ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -268,10 +279,12 @@ class SearchQuery(_message.Message):
         body: _builtins.bytes = ...,
         seq: _builtins.int = ...,
         name: _builtins.str = ...,
+        hands_on: _builtins.bool = ...,
+        lease_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "ids", b"ids", "index", b"index", "kind", b"kind", "name", b"name", "seq", b"seq"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "hands_on", b"hands_on", "ids", b"ids", "index", b"index", "kind", b"kind", "lease_ms", b"lease_ms", "name", b"name", "seq", b"seq"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

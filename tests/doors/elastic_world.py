@@ -3,9 +3,9 @@
 import json
 from urllib.parse import quote
 
+from tenfold.client.tasks import Tasks
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.doors.elastic.door import Elastic
-from tenfold.node.search.follower import _searched
 from tenfold.node.search.found import Found
 from tenfold.proto.gen.search_pb2 import SearchOps, SearchOutcomes, SearchQuery
 from tests.layers.layer_world import LayerWorld
@@ -35,6 +35,7 @@ class ElasticWorld:
 
     def __init__(self, folder):
         self.held = [Shard(folder / str(number)) for number in range(self.shards)]
+        self.tasks, self.leased = Tasks(), lambda shard, index: 1
         self.door = Elastic(self, lambda: ["n1"], "")
 
     def home(self, name):
@@ -58,7 +59,10 @@ class ElasticWorld:
             return json.loads(at.ask(asked))
         found = at.found.get(asked.index) if asked.kind == SearchQuery.SEARCH else None
         found = found or at.follow(asked.index)
-        return json.loads(_searched(found, asked.body)) if found and asked.body else None
+        return json.loads(found.at_once(asked.body) or found.answer(asked.body)) if found and asked.body else None
+
+    async def find(self, shard, index, body):
+        return await self.ask(shard, kind=SearchQuery.SEARCH, index=index, body=body)
 
     async def __call__(self, method, path, body=None, **args):
         """Status and body of the answer. A list is sent as lines."""

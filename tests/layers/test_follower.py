@@ -35,7 +35,7 @@ class FollowedWorld(World):
             shard=1, closed=False, leading=True, core=SimpleNamespace(term=1), state=SimpleNamespace(view=lambda name: self.followed)
         )  # fmt: skip
         self.tasks = []
-        self.index = Follower(folder / "shard", self.replica, self.follower, Inline(), self.spawn)
+        self.index = Follower(folder / "shard", self.replica, self.follower, Inline(), self.spawn, lambda: True)
 
     def spawn(self, work, name):
         self.tasks.append(asyncio.get_running_loop().create_task(work))

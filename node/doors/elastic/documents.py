@@ -33,7 +33,7 @@ TOLD = {SearchOutcome.CREATED: ("created", 201), SearchOutcome.UPDATED: ("update
 ABOUT = "_index _id if_seq_no if_primary_term version version_type retry_on_conflict"
 WRITTEN = "refresh if_seq_no if_primary_term version version_type wait_for_active_shards"
 READ = "realtime refresh preference _source _source_includes _source_excludes _source_exclude_vectors"
-TURN = 100  # so many documents are looked at before others have their turn
+TURN = 20  # so many documents are looked at before others have their turn
 _json = msgspec.json
 
 

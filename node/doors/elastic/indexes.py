@@ -1,7 +1,7 @@
 """Indexes: what they are, where their documents lie, and which are meant by a name.
 
 An index lies in `number_of_shards` shards of the cluster, beginning at its home, the shard of its name, which holds what it is. An alias is at
-home in the shard of its own name.
+home in the shard of its own name. Law: who drops an index or changes an alias is answered when no door believes any more what the name meant before.
 """
 
 from __future__ import annotations
@@ -10,18 +10,21 @@ import asyncio
 import re
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from types import MappingProxyType
 from typing import Any
 
 import msgspec
 
-from tenfold.client.search import Search
+from tenfold.client.known import Known
+from tenfold.client.search import LEASE_S, Search
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.doors.elastic.answers import Asked, missing, undone
 from tenfold.node.layers.search import SLOTS
+from tenfold.node.search.follower import DRIFT
 from tenfold.node.search.found import ANALYZERS
-from tenfold.node.search.queries import matching, only, refused
+from tenfold.node.search.queries import Refused, matching, only, refused
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 
 NAME = re.compile(r"(?!\.\.?$)[^A-Z\\/*?\"<>| ,#:_+-][^A-Z\\/*?\"<>| ,#:]{,254}")
@@ -56,7 +59,7 @@ class Index:
 
 class Indexes:
     def __init__(self, search: Search) -> None:
-        self._search = search
+        self._search, self._known = search, Known(self._named, LEASE_S, search.tasks)
 
     async def ask(self, shard: int, **query: Any) -> Any:
         """What rows say."""
@@ -118,6 +121,17 @@ class Indexes:
     async def asked(self, asked: Asked) -> list[Index]:
         return await self.many(asked.names, lenient=asked.flag("ignore_unavailable"))
 
+    def believed(self, names: str) -> list[Index] | None:
+        """What they meant a moment ago, where searches follow each other closely. A lease shows that all doors know of that."""
+        known = self._known.at_hand(names)
+        return known if known and self._search.leased(known[0].home, known[0].number) else None
+
+    async def _named(self, names: str) -> list[Index]:
+        """None for patterns, since who makes an index waits for nobody."""
+        with suppress(Refused):
+            return await self.many(names) if names and not re.search(r"\*|_all", names) else []
+        return []
+
     async def make(self, name: str, given: Any) -> tuple[Index, bool]:
         """With whether it is new."""
         _checked(name)
@@ -159,6 +173,7 @@ class Indexes:
         op = SearchOp(kind=SearchOp.ALIAS, name=name, source=_json.encode(indexes))
         if (await self._search.run(self._search.home(name), [op]))[0].kind == SearchOutcome.CONFLICT:
             raise refused(f"an index has the name [{name}]", "invalid_alias_name_exception")
+        await asyncio.sleep(LEASE_S * DRIFT)
 
     async def drop(self, index: Index) -> None:
         """The name first: what is left of the documents if this ends half-way is found by nobody."""
@@ -167,6 +182,7 @@ class Indexes:
         for shard in index.shards:
             while (await self._search.run(shard, forget))[0].kind == SearchOutcome.UPDATED:
                 pass
+        await asyncio.sleep(LEASE_S * DRIFT)
 
     async def seen(self, indexes: Iterable[Index], **query: Any) -> list[Any]:
         """What each shard answered, or failed with."""

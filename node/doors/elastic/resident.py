@@ -14,6 +14,7 @@ from tenfold.node.replica import Replica
 from tenfold.node.search.followers import Followers
 
 if TYPE_CHECKING:
+    from tenfold.client.client import Client
     from tenfold.node.doors.doors import Doors
 
 LOOK_S = 1.0
@@ -28,10 +29,16 @@ class Resident(residents.Resident):
         """By name, and whether it is to end, which another task sees to."""
         self._seen: dict[Replica, int] = {}
         """How far each shard led here was when it was looked at."""
+        self._followers: Followers | None = None
+
+    def meet(self, client: Client, node: str) -> None:
+        if self._followers is not None:
+            client.search.near = self._followers.reached
 
     async def run(self, doors: Doors) -> None:
         if "elastic" in doors.ports:
-            Followers(Path("search"), doors.node.shards, doors.node.ports.spawn)
+            node = doors.node
+            self._followers = Followers(Path("search"), node.shards, node.ports.spawn, node.peers.all_know)
             await residents.again(lambda: self._look(doors), LOOK_S)
 
     async def _look(self, doors: Doors) -> None:

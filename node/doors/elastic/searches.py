@@ -70,9 +70,11 @@ class Searches:
         body = _with_arguments(asked, asked.json("search", BODY))
         if "pit" in body:
             return await self._since(asked, body)
-        indexes = await self._indexes.asked(asked)
         if "scroll" not in asked.args:
-            return (await self.find(indexes, body))[0]
+            by_fields = body.keys() & {"sort", "aggs", "aggregations"}  # which may be new
+            indexes = not by_fields and self._indexes.believed(asked.names)
+            return (await self.find(indexes or await self._indexes.asked(asked), body))[0]
+        indexes = await self._indexes.asked(asked)
         if "search_after" in body or body.get("from"):
             raise refused("a scroll begins at the first hit", "action_request_validation_exception")
         return _going_on(*await self.find(indexes, {"sort": ["_doc"]} | body, {"names": asked.names}), body)
@@ -144,11 +146,13 @@ class Searches:
         order = _sorting(body.get("sort") or [], indexes, tied)
         asked = {"query": body.get("query"), "size": size + skip, "sort": order, "highlight": body.get("highlight")}
         asked["aggs"] = body.get("aggs") or body.get("aggregations")
+        asked["plain"] = not (body.get("version") or body.get("seq_no_primary_term"))
         if after := body.get("search_after"):
             if not isinstance(after, list) or not order or len(after) != len(order) or order[0][0] == "_doc" or skip:
                 raise refused("search_after has a value for each field that sorts, and no from")
             asked["after"] = [after, None]
-        answers = await asyncio.gather(*(self._one(at, each, asked, mark) for at, each in enumerate(places)), return_exceptions=True)  # fmt: skip
+        same = bool(after or body.get("preference"))
+        answers = await asyncio.gather(*(self._one(at, each, asked, mark, same) for at, each in enumerate(places)), return_exceptions=True)  # fmt: skip
         told = shards(answers)
         good = [(at, each) for at, each in enumerate(answers) if isinstance(each, dict)]
         hits = [(at, hit) for at, each in good for hit in each["hits"]]
@@ -170,14 +174,17 @@ class Searches:
                 raise refused("a field that is aggregated is of another type in each index") from None
         return found, mark
 
-    async def _one(self, at: int, place: Place, asked: Any, mark: Any) -> Any:
+    async def _one(self, at: int, place: Place, asked: Any, mark: Any, same: bool) -> Any:
         if mark and "until" in mark:
             asked = asked | {"until": mark["until"][place.name]}
         if mark and "after" in mark:
             values, born, of = mark["after"]
             asked = asked | {"after": [values, born if at <= of else born - 1]}
-        body = _json.encode(asked)
-        answer = await self._search.ask(place.shard, kind=SearchQuery.SEARCH, index=place.of.number, body=body)
+        body = _json.encode({name: each for name, each in asked.items() if each or name in ("query", "size", "until")})
+        if mark is None and not same:
+            answer = await self._search.find(place.shard, place.of.number, body)
+        else:  # replicas differ a little in their scores, and pages are to fit
+            answer = await self._search.ask(place.shard, kind=SearchQuery.SEARCH, index=place.of.number, body=body)
         if answer and "error" in answer:
             raise Refused(*answer["error"])
         return answer
@@ -254,6 +261,7 @@ def _with_arguments(asked: Asked, body: Any) -> Any:
     """The parameters of a search, as parts of its body."""
     args = asked.args
     body = body | {name: int(number(args, name, 0)) for name in ("size", "from") if name in args}
+    body["preference"] = args.get("preference")
     if "q" in args:
         more = {"default_field": args.get("df"), "default_operator": args.get("default_operator")}
         body["query"] = {"query_string": {"query": args["q"]} | {name: each for name, each in more.items() if each}}
