@@ -40,6 +40,7 @@ from tenfold.client.scan import Pages, Scan, ScanQuery, SyncScan, count
 from tenfold.client.seen import Seen, seen
 from tenfold.client.watch import SyncWatch, Watch
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.groups import grouped
 from tenfold.cluster.limits import KIB, Limits
 from tenfold.proto.gen import kv_pb2, node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
@@ -196,9 +197,7 @@ class Kv:
     ) -> list[KvValue | None]:
         """One answer per key, in order; each key is read on its own, not all at one moment."""
         wanted = [self._operations.key(key, f"keys[{position}]") for position, key in enumerate(each_of(keys, "keys"))]
-        by_shard: dict[int, list[int]] = {}
-        for position, key in enumerate(wanted):
-            by_shard.setdefault(self._router.shard_of(key), []).append(position)
+        by_shard = grouped((self._router.shard_of(key), position) for position, key in enumerate(wanted))
         bound, deadline = self._limits.batch_ops_max, self._around.deadline(deadline_s)
         parts = [at[first : first + bound] for at in by_shard.values() for first in range(0, len(at), bound)]
         asked = [(part, self._read([wanted[each] for each in part], consistency, deadline)) for part in parts]

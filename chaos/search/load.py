@@ -17,7 +17,7 @@ from tenfold.chaos.sim.family_load import FamilyLoad
 from tenfold.cluster.ports import Spawn
 from tenfold.node.app import Node
 from tenfold.node.search import follower
-from tenfold.node.search.followers import Followers
+from tenfold.node.search.follower import Followers
 
 NOWHERE = Path(os.devnull)
 Kept = dict[Path, tuple[int, dict[str, tuple[Any, ...]]]]

@@ -9,13 +9,12 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial
-from itertools import groupby
-from operator import itemgetter
 from typing import Any
 
 import msgspec
 from tantivy import FieldType, Occur, Order, Query
 
+from tenfold.cluster.groups import grouped
 from tenfold.node.layers.search import ANSWER_BYTES_MAX
 from tenfold.node.search.merge import below, filters, wanted
 from tenfold.node.search.queries import Translator, matching, only, refused
@@ -209,11 +208,9 @@ class Search:
 
 def _highlighted(asked: Any, document: Any) -> Any:
     """The best fragments of each field, as they follow each other."""
-    texts, told = dict[str, list[str]](), {}
-    for path, value in leaves(document):
-        texts.setdefault(path, []).append(str(value))
+    texts, told = grouped(leaves(document)), {}
     for path, of, most, mark in asked:
-        pieces = [piece for text in texts.get(of, ()) for piece in mark(text)]
+        pieces = [piece for text in texts.get(of, ()) for piece in mark(str(text))]
         best = sorted(range(len(pieces)), key=lambda at: -pieces[at][0])[:most]
         if best:
             told[path] = [pieces[at][1] for at in sorted(best)]
@@ -227,12 +224,12 @@ def _marked(analyzer: Any, tests: list[Callable[[str], bool]], tags: list[str], 
         if end - cuts[-1] > size and start > cuts[-1]:
             cuts.append(start)
         if any(test(token.text) for test in tests):
-            marks.append((len(cuts), start, end))
+            marks.append((len(cuts), (start, end)))
     cuts.append(len(text))
     found = []
-    for piece, some in groupby(marks, itemgetter(0)):
-        at, told, own = cuts[piece - 1], "", list(some)
-        for _, start, end in own:
+    for piece, own in grouped(marks).items():
+        at, told = cuts[piece - 1], ""
+        for start, end in own:
             told, at = told + text[at:start] + tags[0] + text[start:end] + tags[1], end
         found.append((len(own), (told + text[at : cuts[piece]]).strip()))
     return found

@@ -11,8 +11,9 @@ import tantivy
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.search import follower
-from tenfold.node.search.follower import Follower, Panic
+from tenfold.node.search.follower import Follower
 from tenfold.node.search.found import Found
+from tenfold.node.storage.threads import Panic, _guarded
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchQuery
 from tenfold.proto.gen.txn_pb2 import TxnOp, TxnQuery
 from tests.client.virtual_time import passes, run
@@ -25,7 +26,7 @@ class Inline:
 
     async def run(self, call, *arguments):
         await asyncio.sleep(0)
-        return call(*arguments)
+        return _guarded(call, *arguments)
 
 
 class FollowedWorld(World):

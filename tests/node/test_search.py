@@ -2,13 +2,14 @@
 
 import asyncio
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from tenfold.chaos.search.adapter import Store
 from tenfold.chaos.search.load import NOWHERE, Index
 from tenfold.node.search import follower
-from tenfold.node.search.followers import Followers
+from tenfold.node.search.follower import Followers
 from tenfold.proto.gen.search_pb2 import SearchQuery
 
 
@@ -18,15 +19,15 @@ class Searched:
     async def open(self, world, client, patch):
         self.store, self.search, self.stuck, self.by = Store(client), client.search, set(), None
         patch(follower, "_open", partial(Index, {}))
-        patch(follower.Follower, "_in_thread", lambda *given: self.work(*given))
         self.leader, self.near = (await world.led()).config.node, (await world.follower()).config.node
         for name, node in world.nodes.items():
+            patch(follower, "Threads", lambda *_, name=name: SimpleNamespace(run=partial(self.work, name)))
             followers = Followers(NOWHERE / name, node.shards, node.ports.spawn, node.peers.all_know)
             self.search.near = followers.reached if name == self.near else self.search.near
         self.number = (await self.store._index(5))["number"]
 
-    async def work(self, index, call, *given):
-        node, answers = index.folder.parent.name, getattr(call, "__func__", None) is Index.answer
+    async def work(self, node, call, *given):
+        answers = getattr(call, "__func__", None) is Index.answer
         while node in self.stuck and not answers:
             await asyncio.sleep(0.01)
         self.by = node if answers else self.by

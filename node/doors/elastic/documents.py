@@ -10,7 +10,7 @@ import asyncio
 import os
 import time
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -19,6 +19,7 @@ import msgspec
 
 from tenfold.client.search import Search
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.groups import grouped
 from tenfold.node.doors.elastic.answers import Asked, Filter, Route, error, given, missing, number, refusal, undone
 from tenfold.node.doors.elastic.indexes import Index, Indexes
 from tenfold.node.layers.search import SOURCE_BYTES_MAX, Fields
@@ -84,7 +85,7 @@ class Documents:
         """Each gets its outcome."""
         if refresh not in ("true", "false", "wait_for", ""):
             raise refused(f"refresh is [{refresh}], must be true, false or wait_for")
-        by_name = _by(lambda each: each.name, writes)
+        by_name = grouped((each.name, each) for each in writes)
         await asyncio.gather(*(self._write_index(name, some, refresh) for name, some in by_name.items()))
 
     async def _write_index(self, name: str, writes: list[Write], refresh: str) -> None:
@@ -97,7 +98,7 @@ class Documents:
         fit = [each for each in writes if each.outcome is None]
         for each in fit:
             each.name, each.op.index, each.op.mapping = index.name, index.number, index.version
-        shards = _by(lambda each: index.shard(each.op.id), fit)
+        shards = grouped((index.shard(each.op.id), each) for each in fit)
         await asyncio.gather(*(self._write_shard(index, shard, some, refresh) for shard, some in shards.items()))
 
     async def _fitting(self, name: str, writes: list[Write]) -> Index:
@@ -153,7 +154,7 @@ class Documents:
         if asked.method in ("GET", "HEAD"):
             asked.takes(READ)
             index = await self._indexes.get(asked.names)
-            (found,) = await self._fetch(index, _id(asked), Filter(given(asked.args)))
+            (found,) = (await self._fetch(index, _id(asked), Filter(given(asked.args)))).values()
             return (200 if found["found"] else 404), found
         asked.takes(f"{WRITTEN} op_type")
         kind = asked.args.get("op_type", "index")
@@ -169,16 +170,13 @@ class Documents:
         await self.write([write], asked.args.get("refresh", "false"))
         return write.told()
 
-    async def _fetch(self, index: Index, names: Sequence[str], only: Filter) -> list[Any]:
+    async def _fetch(self, index: Index, names: Sequence[str], only: Filter) -> dict[str, Any]:
         ask = partial(self._indexes.ask, kind=SearchQuery.GET, index=index.number)
-        answers = await asyncio.gather(*(ask(shard, ids=some) for shard, some in _by(index.shard, names).items()))
-        held = {row[0]: row for rows in answers for row in rows if row}
-        found: list[Any] = []
-        for name in names:
-            found.append({"_index": index.name, "_id": name, "found": name in held})
-            if name in held:
-                _, seq, version, source = held[name]
-                found[-1] |= {"_version": version, "_seq_no": seq, "_primary_term": 1} | only.told(source)
+        shards = grouped((index.shard(each), each) for each in names)
+        answers = await asyncio.gather(*(ask(shard, ids=some) for shard, some in shards.items()))
+        found = {name: {"_index": index.name, "_id": name, "found": False} for name in names}
+        for name, seq, version, source in (row for rows in answers for row in rows if row):
+            found[name] |= {"found": True, "_version": version, "_seq_no": seq, "_primary_term": 1} | only.told(source)
         return found
 
     async def _mget(self, asked: Asked) -> Any:
@@ -186,12 +184,10 @@ class Documents:
         docs = body.get("docs") or [{"_id": each} for each in body.get("ids") or []]
         if not 0 < len(docs) <= 10_000 or not all("_id" in only("docs", each, "_index _id") for each in docs):
             raise refused("mget takes 1 to 10000 documents by their ids", "action_request_validation_exception")
-        by_name: dict[str, dict[str, Any]] = {}
-        for each in docs:
-            by_name.setdefault(each.get("_index", asked.names), {})[str(each["_id"])] = None
-        for name, ids in by_name.items():
-            ids |= zip(ids, await self._fetch(await self._indexes.get(name), [*ids], shown), strict=True)
-        return {"docs": [by_name[each.get("_index", asked.names)][str(each["_id"])] for each in docs]}
+        wanted, found = [(each.get("_index", asked.names), str(each["_id"])) for each in docs], {}
+        for name, ids in grouped(dict.fromkeys(wanted)).items():
+            found[name] = await self._fetch(await self._indexes.get(name), ids, shown)
+        return {"docs": [found[name][id] for name, id in wanted]}
 
     async def _bulk(self, asked: Asked) -> Any:
         lines, writes, kinds = iter(asked.body.split(b"\n")), list[Write](), list[str]()
@@ -219,13 +215,6 @@ def _id(asked: Asked) -> list[str]:
     if len(asked.rest) != 1:
         raise refused("an id is missing, or more than one was given", "action_request_validation_exception")
     return asked.rest
-
-
-def _by(key: Callable[[Any], Any], many: Iterable[Any]) -> dict[Any, list[Any]]:
-    found: dict[Any, list[Any]] = {}
-    for each in many:
-        found.setdefault(key(each), []).append(each)
-    return found
 
 
 def _groups(writes: list[Write]) -> Iterable[list[Write]]:

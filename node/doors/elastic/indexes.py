@@ -38,11 +38,11 @@ _json = msgspec.json
 
 
 class Index:
-    def __init__(self, name: str, body: Any, home: int, all_shards: int) -> None:
-        self.name, self.body, self.home = name, body, home
+    def __init__(self, name: str, body: Any, search: Search) -> None:
+        self.name, self.body, self.home = name, body, search.home(name)
         self.number, self.version, self.fields = body["number"], body["version"], body["fields"]
         self.width = body["shards"]
-        self.shards = [1 + (home - 1 + each) % all_shards for each in range(self.width)]
+        self.shards = [1 + (self.home - 1 + each) % search.shards for each in range(self.width)]
 
     def shard(self, key: str) -> int:
         return self.shards[shard_of(key.encode(), self.width) - 1]
@@ -73,16 +73,13 @@ class Indexes:
         rows = await self.ask(self._search.home(name), kind=SearchQuery.INDEXES, name=name) if name else ()
         return rows[0][1] if rows else None
 
-    def _index(self, name: str, body: Any) -> Index:
-        return Index(name, body, self._search.home(name), self._search.shards)
-
     async def _meant(self, name: str, body: Any = None) -> list[Index]:
         """The index, or those of the alias. `body`: what is known of it, if anything."""
         body = body or await self._body(name)
         if not body or "alias" not in body:
-            return [self._index(name, body)] if body else []
+            return [Index(name, body, self._search)] if body else []
         bodies = zip(body["alias"], await asyncio.gather(*map(self._body, body["alias"])), strict=True)
-        return [self._index(each, body) for each, body in bodies if body and "number" in body]
+        return [Index(each, body, self._search) for each, body in bodies if body and "number" in body]
 
     async def get(self, name: str, *, make: bool = False) -> Index:
         """The one whose documents are written and read by their ids."""
@@ -141,7 +138,7 @@ class Indexes:
         (done,) = await self._search.run(home, [SearchOp(kind=SearchOp.MAKE, name=name, index=home, source=source)])
         if "alias" in (held := _json.decode(done.source)):
             raise refused(f"an alias has the name [{name}]", "invalid_index_name_exception")
-        return self._index(name, held), done.kind != SearchOutcome.CONFLICT
+        return Index(name, held, self._search), done.kind != SearchOutcome.CONFLICT
 
     def _settled(self, given: Any) -> Any:
         flat = {name.removeprefix("index."): value for name, value in given.items() if name != "index"}
@@ -163,7 +160,7 @@ class Indexes:
             raise refused(done.source.decode())
         if done.kind == SearchOutcome.GONE:
             raise missing(index.name)
-        return self._index(index.name, _json.decode(done.source))
+        return Index(index.name, _json.decode(done.source), self._search)
 
     async def alias(self, name: str, indexes: Mapping[str, Any]) -> None:
         """The indexes it stands for from now on, with None for those it no longer does."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from tenfold.client.tasks import stopped
 from tenfold.node.doors import residents
 from tenfold.node.replica import Replica
-from tenfold.node.search.followers import Followers
+from tenfold.node.search.follower import Followers
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client

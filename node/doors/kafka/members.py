@@ -12,6 +12,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from tenfold.cluster.groups import grouped
 from tenfold.cluster.records import TOPIC
 from tenfold.node.doors.kafka.broker import NO_COORDINATOR, NOT_COORDINATOR, Broker
 from tenfold.node.doors.kafka.groups import CONSUMERS, Group
@@ -93,9 +94,7 @@ class Members:
         }
         if asked.topics is not None:
             return [rows.get((topic, partition), {"committed_offset": -1}) for topic, partition, _ in parts(asked)]
-        topics: dict[str, list[dict[str, Any]]] = {}
-        for (topic, partition), row in rows.items():
-            topics.setdefault(topic, []).append({"partition_index": partition, **row})
+        topics = grouped((topic, {"partition_index": partition, **row}) for (topic, partition), row in rows.items())
         return {"topics": [{"name": name, "partitions": each} for name, each in topics.items()]}
 
     # -- for tools -----------------------------------------------------------------------------------------------------
