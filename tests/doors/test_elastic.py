@@ -1,8 +1,11 @@
 """What clients of Elasticsearch are answered: by several shards as by one, in the shapes they parse, and never by half."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.search.found import Found
 from tests.doors.elastic_world import ElasticWorld
 
 LINES = [{"n": number, "word": f"w{number % 4}", "text": f"a fox and {number} dogs"} for number in range(40)]
@@ -80,6 +83,16 @@ async def test_refresh_means_it_and_a_get_is_always_current(ask):
     await ask("PUT", "/lines/_doc/200", {"text": "late"})
     await ask("POST", "/lines/_refresh")
     assert await count(ask, q="late") == 1
+
+
+async def test_a_small_match_needs_no_thread(ask, monkeypatch):
+    monkeypatch.delattr(Found, "answer")
+    assert ids(await found(ask, query={"match": {"text": "7 cats"}})) == [7]
+
+
+async def test_nothing_is_done_by_a_query_whose_refresh_has_failed(ask, monkeypatch):
+    monkeypatch.setattr(ask.held[1], "follow", Mock(side_effect=TenfoldError(Code.UNAVAILABLE, "behind")))
+    assert (await ask("POST", "/lines/_update_by_query"))[0] == 503
 
 
 async def test_a_shard_that_is_away_is_told_and_all_are_an_error(ask):
@@ -170,8 +183,9 @@ async def test_an_alias_moves_at_once_and_ends_with_its_index(ask):
     assert (await ask("PUT", "/now/_doc/1", {}))[1]["_index"] == "lines"
     assert (await ask("PUT", "/both/_doc/1", {}))[0] == 400, "which of them?"
     assert await count(ask, "now") == await count(ask, "bo*") == 40
+    assert ids(await found(ask, "now")) and ids(await found(ask, "now")), "the door believes the name by now"
     actions = [{"remove": {"index": "lines", "alias": "now"}}, {"add": {"index": "new", "alias": "now"}}]
-    assert (await ask("POST", "/_aliases", {"actions": actions}))[0] == 200
+    assert (await ask("POST", "/_aliases", {"actions": actions}))[0] == 200 and not ids(await found(ask, "now"))
     assert await ask("GET", "/_alias/now") == (200, {"new": {"aliases": {"now": {}}}})
     assert (await ask("PUT", "/now"))[0] == (await ask("DELETE", "/now"))[0] == 400
     assert (await ask("DELETE", "/new"))[0] == 200

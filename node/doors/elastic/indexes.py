@@ -124,7 +124,7 @@ class Indexes:
         return known if known and self._search.leased(known[0].home, known[0].number) else None
 
     async def _named(self, names: str) -> list[Index]:
-        """None for patterns, since who makes an index waits for nobody."""
+        """Nothing for patterns, since who makes an index waits for nobody."""
         with suppress(Refused):
             return await self.many(names) if names and not re.search(r"\*|_all", names) else []
         return []

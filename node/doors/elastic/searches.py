@@ -70,21 +70,24 @@ class Searches:
         body = _with_arguments(asked, asked.json("search", BODY))
         if "pit" in body:
             return await self._since(asked, body)
+        by_fields = body.keys() & {"sort", "aggs", "aggregations"}  # which may be new
+        indexes = (not by_fields and self._indexes.believed(asked.names)) or await self._indexes.asked(asked)
         if "scroll" not in asked.args:
-            by_fields = body.keys() & {"sort", "aggs", "aggregations"}  # which may be new
-            indexes = not by_fields and self._indexes.believed(asked.names)
-            return (await self.find(indexes or await self._indexes.asked(asked), body))[0]
-        indexes = await self._indexes.asked(asked)
+            return (await self.find(indexes, body))[0]
         if "search_after" in body or body.get("from"):
             raise refused("a scroll begins at the first hit", "action_request_validation_exception")
-        return _going_on(*await self.find(indexes, {"sort": ["_doc"]} | body, {"names": asked.names}), body)
+        return await self._page(indexes, {"names": asked.names, "body": body})
 
     async def _scrolled(self, asked: Asked) -> Any:
         body = asked.json("scroll", "scroll_id scroll")
         mark = _read(body.get("scroll_id") or asked.args.get("scroll_id"))
-        given = mark.pop("body", {})
-        found = await self.find(await self._indexes.many(mark["names"]), {"sort": ["_doc"]} | given, mark)
-        return _going_on(*found, given)
+        return await self._page(await self._indexes.many(mark["names"]), mark)
+
+    async def _page(self, indexes: list[Index], mark: Any) -> Any:
+        body = mark.get("body", {})
+        found, mark = await self.find(indexes, {"sort": ["_doc"]} | body, mark)
+        kept = {name: each for name, each in body.items() if name not in ("aggs", "aggregations")}
+        return {"_scroll_id": _written(mark | {"body": kept})} | found
 
     async def _moment(self, asked: Asked) -> Any:
         if asked.method == "DELETE":
@@ -220,10 +223,10 @@ class Searches:
         totals, refresh = dict.fromkeys(RESULTS, 0), str(asked.flag("refresh")).lower()
         page = {"query": body.get("query"), "_source": body.get("_source", True), "size": PAGE, "sort": ["_doc"], "seq_no_primary_term": True}  # fmt: skip
         mark: Any = {"names": ""}
-        await self._indexes.seen(indexes, kind=SearchQuery.REFRESH)
+        refreshed = shards(await self._indexes.seen(indexes, kind=SearchQuery.REFRESH))
         while True:
             found, mark = await self.find(indexes, page, mark)
-            if found["_shards"]["failed"]:
+            if found["_shards"]["failed"] or refreshed["failed"]:
                 raise refused("a shard did not answer; some may be done", "no_shard_available_action_exception", 503)
             if not (writes := [write(hit) for hit in found["hits"]["hits"]]):
                 return {"took": 0, "timed_out": False, "failures": []} | totals
@@ -250,11 +253,6 @@ def _read(text: Any) -> Any:
         return {"names": mark["names"], "until": mark["until"]} | mark
     except (LookupError, ValueError, TypeError):
         raise refused("Cannot parse scroll id, or that of a point in time") from None
-
-
-def _going_on(found: Any, mark: Any, body: Any) -> Any:
-    kept = {name: each for name, each in body.items() if name not in ("aggs", "aggregations")}
-    return {"_scroll_id": _written(mark | {"body": kept})} | found
 
 
 def _with_arguments(asked: Asked, body: Any) -> Any:
