@@ -156,6 +156,17 @@ def test_an_index_that_is_built_anew_makes_no_document_of_another_twice(tmp_path
             await passes(0.1)
 
 
+def test_no_refresh_of_a_new_index_is_done_while_its_name_may_be_taken_for_a_dropped_one(tmp_path):
+    @followed(tmp_path)
+    async def _(world):
+        await world.count()
+        await passes(5)
+        world.another()
+        start = asyncio.get_running_loop().time()
+        await world.index.search(SearchQuery(kind=SearchQuery.REFRESH, index=world.other))
+        assert asyncio.get_running_loop().time() > start + follower.LEASE_S_MAX
+
+
 def test_a_new_leader_refreshes_as_leaders_do(tmp_path):
     @followed(tmp_path)
     async def _(world):
