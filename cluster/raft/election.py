@@ -25,6 +25,9 @@ from tenfold.cluster.raft.state import (
 )
 from tenfold.cluster.types import Role
 
+HASTE_MAX = 4
+"""Then it waits as always: elections may take longer than a short wait."""
+
 
 def promised(state: State, candidate: int) -> bool:
     """Whether `candidate` must not be helped yet. A leader that asks for votes has given its lease up."""
@@ -66,6 +69,11 @@ def tick_election(state: State, ticks: int) -> None:
 
 
 def leader_unreachable(state: State) -> None:
+    state.haste = HASTE_MAX
+    _hurry(state)
+
+
+def _hurry(state: State) -> None:
     """Stop waiting as soon as the promise allows it; never wait longer than before."""
     settings = state.settings
     promise = max(0, settings.election_ticks_min - state.heard_elapsed)
@@ -101,9 +109,14 @@ def _count(state: State, voter: int, granted: bool) -> None:
         if state.role is Role.PRE_CANDIDATE:
             _elect(state, transfer=False)
         else:
+            state.haste = 0
             become_leader(state)
-    elif any(quorum.lost(votes, voters) for voters in majorities):
+        return
+    if any(quorum.lost(votes, voters) for voters in majorities):
         become_follower(state, state.term, 0)
+    elif not granted and state.haste:  # votes are split, or a promise had a tick left; the dead one will not decide it
+        state.haste -= 1
+        _hurry(state)
 
 
 def up_to_date(state: State, message: Message) -> bool:

@@ -28,7 +28,7 @@ def heard(state: State, message: Message) -> None:
     else:
         state.leader = sender
         draw_timeout(state)
-    state.heard_elapsed = 0
+    state.heard_elapsed = state.haste = 0
 
 
 def on_append(state: State, message: Message) -> None:

@@ -69,6 +69,7 @@ class State:
     election_elapsed: int = 0
     heard_elapsed: int = NEVER
     election_timeout: int = 0
+    haste: int = 0  # refusals after which it asks again soon, since its leader is thought to be dead
     # Leader.
     progress: dict[int, Progress] = field(default_factory=dict)  # of every member, also of itself
     voter_progress: list[Progress] = field(default_factory=list)  # those that count, and those of outgoing voters

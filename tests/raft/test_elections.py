@@ -7,6 +7,7 @@ import itertools
 
 import pytest
 
+from tenfold.cluster.raft.election import HASTE_MAX
 from tenfold.cluster.raft.messages import MessageKind, NotLeader
 from tenfold.cluster.types import Role
 from tests.raft.network import LEADER_KINDS, Cluster, entry
@@ -157,6 +158,25 @@ def test_a_broken_connection_shortens_the_wait_to_the_promise():
         solo.core.peer_disconnected(2)
         wait = solo.core.election_timeout - solo.core.election_elapsed
         assert 10 - heard < wait <= 10 - heard + solo.core.settings.heartbeat_ticks
+
+
+@pytest.mark.parametrize("refused", [MessageKind.PRE_VOTE_REPLY, MessageKind.VOTE_REPLY])
+def test_who_is_refused_after_his_leader_has_died_asks_again_soon_but_not_for_ever(refused):
+    """Of three the other one may stand at the same moment, or keep its promise a tick longer."""
+    solo = Solo(1)
+    core = solo.core
+    solo.step(MessageKind.HEARTBEAT)
+    core.peer_disconnected(2)
+    solo.time_out()
+    waits = []
+    for _ in range(HASTE_MAX + 1):
+        if refused == MessageKind.VOTE_REPLY:
+            solo.step(MessageKind.PRE_VOTE_REPLY, 3, core.term + 1)
+        solo.step(refused, 3, reject=True)
+        waits.append(core.election_timeout - core.election_elapsed)
+        solo.run(waits[-1])
+        assert core.role is Role.PRE_CANDIDATE and core.election_elapsed == 0
+    assert max(waits[:-1]) <= core.settings.heartbeat_ticks and waits[-1] >= core.settings.election_ticks_min
 
 
 def test_a_stall_of_the_process_is_not_the_silence_of_the_leader():
