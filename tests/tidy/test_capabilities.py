@@ -8,6 +8,7 @@ import ast
 import re
 from collections.abc import Iterable, Iterator, Mapping, Set
 from dataclasses import fields
+from importlib.util import resolve_name
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,8 @@ LAYERED = frozenset({"txn"})
 
 FIRST = "kv"
 """What the client, the workloads and the benches grew up with, and what others stand on: it has no walls around it."""
+
+DOOR = re.compile(r"node/doors/\w+/")
 
 WALLS = (
     ("a generator lists the facades", "client/facades.py", ""),
@@ -46,6 +49,7 @@ WALLS = (
     ),
     ("a key is put in the moment in which a message is done", "client/queue", "kv"),
     ("indexes follow what others hold", "client/search.py", "items kv stream"),
+    ("indexes follow what others hold", "node/doors/changes.py", "items kv stream"),
     ("states that were made of events are kept as keys", "client/stream", "kv"),
     ("scans, watches and operations are of keys", "client/operations.py client/scan.py client/watch.py", "kv"),
     ("benchmarks load keys, and every simulated run is checked by them", "client/bench chaos/sim", "kv"),
@@ -56,7 +60,7 @@ WALLS = (
     ),
     (
         "layers stand on an engine of that name",
-        "chaos/blob chaos/bugs chaos/sim node/app.py node/layers node/services",
+        "chaos/blob chaos/bugs chaos/sim node/app.py node/doors node/layers node/services",
         "sql",
     ),
     ("what the edge serves has a cache of its own", "client/bench/edge.py client/edge", "cache"),
@@ -192,10 +196,15 @@ def touches(stem: str, name: str, nodes: Iterable[ast.AST]) -> Iterator[str]:
         imported: list[str] = []
         if isinstance(each, ast.Import):
             imported = [alias.name for alias in each.names]
-        elif isinstance(each, ast.ImportFrom) and each.module:
-            imported = [each.module, *(f"{each.module}.{alias.name}" for alias in each.names)]
+        elif isinstance(each, ast.ImportFrom):
+            source = resolve_name(
+                "." * each.level + (each.module or ""), ".".join(("tenfold", *Path(name).parent.parts))
+            )
+            imported = [source, *(f"{source}.{alias.name}" for alias in each.names)]
         elif isinstance(each, ast.Constant) and each.value == stem:
             yield f"{name}:{each.lineno}: names {stem!r}"
+        elif isinstance(each, ast.Constant) and isinstance(each.value, str):
+            imported = [each.value]
         elif (
             isinstance(each, ast.Attribute)
             and each.attr == stem != FIRST
@@ -216,13 +225,13 @@ def leaves() -> set[tuple[str, str]]:
 
 
 def outside() -> dict[tuple[str, str], list[str]]:
-    """Where modules know a capability that is not their own, by module and capability. Doors may."""
+    """Where modules know a capability that is not their own, by module and capability. A door may; what all doors share may not."""
     names = set(tree.files())
     known, doors = capabilities(), foreign()
     own = {stem: rooms(stem, names) for stem in {*known} | doors}
     found = {}
     for name in tree.python_files():
-        if name.startswith(("cluster/", "node/", "client/", "chaos/", "tenfold/")) and "/doors/" not in name:
+        if name.startswith(("cluster/", "node/", "client/", "chaos/", "tenfold/")) and not DOOR.match(name):
             text = tree.read(name)
             named = [stem for stem in own if name not in own[stem] and re.search(rf"\b{stem}(_pb2)?\b", text)]
             nodes = list(ast.walk(tree.syntax(name))) if named else []
@@ -262,6 +271,9 @@ def test_nothing_else_is_touched_and_every_leave_is_needed() -> None:
         ("from tenfold.node.machines.lock.table import LockTable", 1),
         ("from tenfold.client import lock", 1),
         ("import tenfold.proto.gen.lock_pb2", 1),
+        ("from .lock import Lock", 1),
+        ("from . import lock", 1),
+        ("import_module('tenfold.client.lock')", 1),
         ("machines['lock']", 1),
         ("self._client.lock.acquire('a')", 1),
         ("threading.lock", 0),
@@ -270,4 +282,4 @@ def test_nothing_else_is_touched_and_every_leave_is_needed() -> None:
     ],
 )
 def test_a_touch_is_seen(source: str, count: int) -> None:
-    assert len(list(touches("lock", "x.py", ast.walk(ast.parse(source))))) == count
+    assert len(list(touches("lock", "client/x.py", ast.walk(ast.parse(source))))) == count
