@@ -83,7 +83,7 @@ contracts: $(READY) ## who may import whom
 	@echo "check: import contracts"
 	@$(BIN)/lint-imports --no-logo
 
-generated: $(READY) ## whether `make proto` would
+generated: $(READY) ## whether `make proto` would change anything
 	@echo "check: generated code"
 	@$(BIN)/python -m tenfold.proto.generate --check
 	@$(BIN)/python -m tenfold.client.generate --check
