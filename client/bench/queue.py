@@ -79,14 +79,20 @@ def theirs(queue: QuorumQueue) -> Operation:
 
 
 async def against_rabbitmq(rounds: int, seconds: float) -> list[Finding]:
-    """In turn, each on three nodes of which the other's idle."""
+    """In turn, each on three nodes of which the other's idle. Sends that nobody receives tell what no cycle can pass."""
     lacking = missing()
     seen: list[dict[str, float]] = []
     async with AsyncExitStack() as stack:
         subject = await stack.enter_async_context(Subject(nodes=3, replicas=3))
         await _fill(subject.client.queue, "bench", FEW)
         cycle = await stack.enter_async_context(ours(subject.client.queue, "bench"))
-        compared = {"tenfold": partial(window, cycle, CALLERS, subject.usage(), seconds)}
+
+        async def send() -> int:
+            await subject.client.queue.send("unread", BODY)
+            return 1
+
+        works = {"tenfold": cycle, "sends": send}
+        compared = {name: partial(window, work, CALLERS, subject.usage(), seconds) for name, work in works.items()}
         if not lacking:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tenfold-bench-")))
             cluster = await stack.enter_async_context(RabbitMQ(directory))
