@@ -42,6 +42,7 @@ from tenfold.client.watch import SyncWatch, Watch
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.groups import grouped
 from tenfold.cluster.limits import KIB, Limits
+from tenfold.cluster.ring.ring import shard_of
 from tenfold.proto.gen import kv_pb2, node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
 from tenfold.proto.gen.kv_pb2 import KvOp
@@ -346,7 +347,7 @@ class Kv:
         key = op.key
         fences = fences_of(if_fence, self._limits) if if_fence is not None else ()
         size, deadline = len(key) + len(op.value) + OP_BYTES, self._around.deadline(deadline_s)
-        shard, write = self._router.shard_of(key), self._writes
+        shard, write = shard_of(key, self._router.placement.shards), self._writes
         outcome = await self._around.send(shard, write, [op], size, deadline, keys=(key,), fences=fences).future
         result: BatchResult = outcome[0] if type(outcome) is list else checked(outcome)
         if result.error is not None:

@@ -91,7 +91,7 @@ class Router:
 
     def channel(self, node: str) -> Channel:
         """ChannelBroken if the node has left meanwhile."""
-        return self._channel_to(self._address(node))
+        return self._channels.get(self.placement.addresses.get(node, "")) or self._channel_to(self._address(node))
 
     def apart(self, node: str) -> Channel:
         """As `channel`, but another connection: for so much that others would wait behind it."""

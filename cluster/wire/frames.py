@@ -123,12 +123,16 @@ class Frames(asyncio.Protocol):
         elif kind != PONG:
             self._came.append(error_in(body) if kind == ERROR else None)
         else:
+            self._answered()
             return
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(None)
         elif (len(self._came) >= AHEAD or len(body) > TOGETHER_BYTES) and not self._paused:
             self._paused = True
             self._transport.pause_reading()
+
+    def _answered(self) -> None:
+        """The other end is there."""
 
     def connection_lost(self, error: Exception | None) -> None:
         self._timer.cancel()
@@ -180,7 +184,9 @@ class Frames(asyncio.Protocol):
         if self._paused and len(self._came) < AHEAD / 2:
             self._paused = False
             self._transport.resume_reading()
-        return self._came.popleft()
+        if isinstance(found := self._came.popleft(), TenfoldError):
+            raise found
+        return found
 
     def _ended(self, why: ChannelBroken) -> None:
         """Of a node."""
@@ -219,12 +225,11 @@ class Dialled(Frames):
             self._lost(ChannelBroken("the node does not answer", sent=False))
         super().connection_lost(error)
 
-    def data_received(self, data: bytes) -> None:
+    def _answered(self) -> None:
         if not self._greeted:
             self._greeted = True
             self._late.cancel()
             self.resume_writing()
-        super().data_received(data)
 
     def write_now(self, message: Any) -> bool:
         """Unless it would have to wait or would fail: that is left to `write`."""
@@ -245,12 +250,6 @@ class Dialled(Frames):
         if self._why is not None and self._came:
             await self.read()  # says why
         await super()._send(kind, body)
-
-    async def read(self) -> Any | None:
-        found = await super().read()
-        if isinstance(found, TenfoldError):
-            raise found
-        return found
 
     def _ended(self, why: ChannelBroken) -> None:
         raise why

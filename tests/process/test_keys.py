@@ -1,8 +1,10 @@
 """The client and `tenfold kv` against real nodes, also while they are killed."""
 
+import asyncio
 import json
 import signal
 import subprocess
+import sys
 import threading
 import time
 from contextlib import ExitStack, suppress
@@ -10,6 +12,7 @@ from contextlib import ExitStack, suppress
 import psutil
 import pytest
 
+from tenfold.client.client import Client
 from tenfold.client.results import Put
 from tenfold.client.sync import SyncClient
 from tenfold.cluster.errors import TenfoldError
@@ -18,6 +21,27 @@ from tenfold.cluster.wire.frames import PING, PONG
 from tenfold.cluster.wire.near import FRAME, reach
 from tenfold.cluster.wire.services import METHODS
 from tests.process.command import LIMIT_S, REPOSITORY, TENFOLD, asked, began, line_of, refused, tenfold, told
+
+
+async def test_a_put_passes_few_calls_in_few_files(home):
+    """Who follows one has to read them. A coroutine counts each time that it goes on; of many puts the least, since timers come between."""
+    passed = []
+
+    def seen(frame, event, _):
+        if event == "call" and frame.f_code.co_filename.startswith(str(REPOSITORY / "tenfold")):
+            passed[-1].append(frame.f_code.co_filename)
+
+    async with Client.from_directory(home) as client:
+        for _ in range(20):
+            await asyncio.sleep(0)  # what the last one has left to do
+            passed.append([])
+            sys.setprofile(seen)
+            try:
+                await client.kv.put("path", "v")
+            finally:
+                sys.setprofile(None)
+    least = min(passed, key=len)
+    assert 20 < len(least) <= 45 and len(set(least)) <= 8
 
 
 def test_the_synchronous_client_from_many_threads(home):
