@@ -4,6 +4,7 @@ adapter.py      its load and its judge, by the family whose promise it keeps: `A
 load.py         a load of its own in the simulator: `LOAD`
 bugs.py         the bugs that are planted in it alone: `BUGS`
 rounds.py       faults that come in rounds: `ROUNDS`, by the names that `chaos run` takes
+mix.py          its command under `chaos run`: the text of its help, the options that are `SETTLED`, and those `HIDDEN`
 """
 
 from __future__ import annotations

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from pathlib import Path
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from typer.core import TyperGroup
 
+from tenfold.chaos.capabilities import FIRST, found
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
@@ -70,7 +70,7 @@ def named(field: str, names: str, possible: Iterable[str]) -> tuple[str, ...]:
 async def run(
     output: Output,
     name: str = "",
-    load: Annotated[str, typer.Option(help="What is loaded, with commas, such as kv,queue,bank.")] = "kv",
+    load: Annotated[str, typer.Option(help="What is loaded, with commas, such as kv,queue,bank.")] = FIRST,
     faults: Annotated[
         str,
         typer.Option(
@@ -92,7 +92,6 @@ async def run(
     ] = True,
 ) -> int:
     from tenfold.chaos import experiment
-    from tenfold.chaos.capabilities import found
     from tenfold.cluster.local.cluster_file import check_settings
 
     replicas = min(3, nodes) if replicas is None else replicas
@@ -113,114 +112,65 @@ async def run(
     return code
 
 
-MIXES: Mapping[str, tuple[str, dict[str, Any], frozenset[str]]] = MappingProxyType(
-    {
-        "any": (
-            """Any mix of loads and faults, as in `tenfold chaos run --load kv,queue --faults kill,cut`.
+MIXES = (
+    (
+        "any",
+        """Any mix of loads and faults, as in `tenfold chaos run --load kv,queue --faults kill,cut`.
 
-            The other commands are mixes with a name. Exit code 0: verdict ok; 1: a violation; 2: undecided; 3: the cluster never healed; 4:
-            the run itself crashed.""",
-            {},
-            frozenset(),
-        ),
-        "kill": (
-            """Kill nodes under load and prove that nothing acknowledged was lost.
+        The other commands are mixes with a name. Exit code 0: verdict ok; 1: a violation; 2: undecided; 3: the cluster never healed; 4:
+        the run itself crashed.""",
+        (),
+        "",
+    ),
+    (
+        "kill",
+        """Kill nodes under load and prove that nothing acknowledged was lost.
 
-            Exit code 0: verdict ok; 1: a violation; 2: undecided; 3: the cluster never healed; 4: the run itself crashed.""",
-            {"load": "kv", "faults": "kill"},
-            frozenset({"load", "faults", "rounds", "fencing"}),
-        ),
-        "members": (
-            """Nodes join, die for good and are drained under load, again and again; nothing acknowledged may be lost.
+        Exit code 0: verdict ok; 1: a violation; 2: undecided; 3: the cluster never healed; 4: the run itself crashed.""",
+        (),
+        "load faults rounds fencing",
+    ),
+    (
+        "members",
+        """Nodes join, die for good and are drained under load, again and again; nothing acknowledged may be lost.
 
-            A round: two nodes join and get their share; one is killed, its folder removed, and its replicas are rebuilt elsewhere; another
-            is drained; both leave. Exit codes as of `chaos run kill`.""",
-            {"load": "kv", "faults": "members", "nodes": 3},
-            frozenset({"load", "faults", "fencing"}),
-        ),
-        "rolling": (
-            """Restart every node, one after the other, under load; no operation may fail, and no outcome be unknown.
+        A round: two nodes join and get their share; one is killed, its folder removed, and its replicas are rebuilt elsewhere; another
+        is drained; both leave. Exit codes as of `chaos run kill`.""",
+        (("faults", "members"), ("nodes", 3)),
+        "load faults fencing",
+    ),
+    (
+        "rolling",
+        """Restart every node, one after the other, under load; no operation may fail, and no outcome be unknown.
 
-            Exit codes as of `chaos run kill`, and 1 also if an operation failed, 2 if an outcome is unknown.""",
-            {"load": "kv", "faults": "rolling", "nodes": 3},
-            frozenset({"load", "faults", "fencing"}),
-        ),
-        "lock": (
-            """Kill, pause and cut off nodes and holders of locks, and let clocks lie; no two may hold at once, and no stale write may be
-            accepted.
-
-            What cannot be done on this machine is skipped, and the result says so. Exit codes as of `chaos run kill`.""",
-            {"load": "lock", "faults": "kill,pause,cut,clock"},
-            frozenset({"load", "rounds"}),
-        ),
-        "queue": (
-            """Kill, pause and cut off nodes while boto3 sends and receives; every message arrives, in order within its group, and none twice.
-
-            `--load queue` asks by Tenfold's own client instead, and `--load queue,sqs` by both. Exit codes as of `chaos run kill`.""",
-            {"load": "sqs", "faults": "kill,pause,cut"},
-            frozenset({"rounds", "fencing"}),
-        ),
-        "stream": (
-            """Kill, pause and cut off nodes while confluent_kafka produces and a group consumes, whose members are killed, leave and are stopped.
-
-            Every record arrives, in order, and once but where a commit was not acknowledged. Exit codes as of `chaos run kill`.""",
-            {"load": "kafka", "faults": "kill,pause,cut"},
-            frozenset({"rounds", "fencing"}),
-        ),
-        "search": (
-            """Kill, pause and cut off nodes while elasticsearch-py writes, deletes and searches; what is there is found, and nothing else.
-
-            `--load search` asks by Tenfold's own client instead, and `--load search,elastic` by both. Exit codes as of `chaos run kill`.""",
-            {"load": "elastic", "faults": "kill,pause,cut"},
-            frozenset({"rounds", "fencing"}),
-        ),
-        "edge": (
-            """Change routes, kill services and restart every node while aiohttp asks, posts and talks through the edge.
-
-            No request fails that may be repeated, no POST is served twice, and a WebSocket ends with its node or its service alone. Exit codes as
-            of `chaos run rolling`.""",
-            {"load": "edge", "faults": "rolling", "nodes": 3},
-            frozenset({"load", "fencing"}),
-        ),
-        "sql": (
-            """Kill, pause and restart nodes while psycopg moves money, let standbys lag as the primary dies, and lose disks.
-
-            No acknowledged commit is lost, every sum is right and no answer stale. Exit codes as of `chaos run kill`.""",
-            {"load": "postgres", "faults": "kill,pause,rolling,standby,disk", "nodes": 3},
-            frozenset({"fencing"}),
-        ),
-        "blob": (
-            """Kill, pause and cut off nodes, fill their disks and damage files while boto3 writes, reads and lists objects of up to 256 MiB.
-
-            Each name is linearizable, every acknowledged object is there, and all nodes have its files whole again. Exit codes as of `chaos run
-            kill`.""",
-            {"load": "s3", "faults": "kill,pause,cut,full,damage"},
-            frozenset({"rounds", "fencing"}),
-        ),
-    }
+        Exit codes as of `chaos run kill`, and 1 also if an operation failed, 2 if an outcome is unknown.""",
+        (("faults", "rolling"), ("nodes", 3)),
+        "load faults fencing",
+    ),
 )
-"""What each is for, where it begins, and what cannot be chosen."""
+"""Name, what it is for, where it begins, and what cannot be chosen. A capability's own is `mix.py` in its folder."""
 
 
-def _mix(name: str, purpose: str, settled: Mapping[str, Any], hidden: frozenset[str]) -> None:
+def _mix(name: str, purpose: str, begins: Iterable[tuple[str, Any]], hidden: str) -> None:
     """`run` as a command of that name."""
+    settled = dict(begins)
 
     async def mix(**given: Any) -> int:
-        return await run(**{"name": "" if name == "any" else name} | dict(settled) | given)
+        return await run(**{"name": "" if name == "any" else name} | settled | given)
 
     own = inspect.signature(run, eval_str=True, locals={"LocalCluster": object, "Judgement": object}).parameters
     offered = [
         each.replace(default=settled.get(each.name, each.default))
         for each in own.values()
-        if each.name not in hidden | {"name"}
+        if each.name not in ("name", *hidden.split())
     ]
     mix.__signature__ = inspect.Signature(offered)  # type: ignore[attr-defined]
     mix.__doc__ = purpose
     command(run_app, name, interrupted=UNDOING)(mix)
 
 
-for _name, _about in MIXES.items():
-    _mix(_name, *_about)
+for _about in (*MIXES, *((name, each.__doc__, each.SETTLED, each.HIDDEN) for name, each in found("mix").items())):
+    _mix(*_about)
 
 
 def _tell(judgement: Judgement, output: Output, page: Path | None = None) -> int:

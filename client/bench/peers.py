@@ -10,25 +10,20 @@ import asyncio
 import tempfile
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from functools import partial
+from importlib import import_module
 from pathlib import Path
+from pkgutil import iter_modules
 from typing import Annotated
 
 import typer
 
-from tenfold.client.bench.blob import against_files_and_tcp
-from tenfold.client.bench.cache import against_redis
-from tenfold.client.bench.edge import against_nginx
-from tenfold.client.bench.etcd import EtcdClient, EtcdCluster, against_etcd, lacking
+from tenfold.client.bench.etcd import EtcdClient, EtcdCluster, lacking
 from tenfold.client.bench.findings import Finding, drawn, missed, ratio
-from tenfold.client.bench.items import against_keys
 from tenfold.client.bench.load import Operation, Usage, window
 from tenfold.client.bench.plain import PlainClient
-from tenfold.client.bench.queue import against_rabbitmq, full
 from tenfold.client.bench.report import OUT, Out, Quick, publish
-from tenfold.client.bench.search import against_fts5
 from tenfold.client.bench.servers import floor
-from tenfold.client.bench.sql import against_postgres
-from tenfold.client.bench.stream import against_nats
 from tenfold.client.bench.subject import Puts, Subject
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
@@ -48,6 +43,9 @@ RESIDENT_MIB_MAX = 500.0
 IDLE_NODES = 5
 IDLE_SETTLE_S = 5.0
 MEMORY_KEYS = 1_000_000
+
+Part = Callable[[int, float], Awaitable[list[Finding]]]
+"""Takes how many rounds, and the seconds of a window."""
 
 
 async def batches(rounds: int, seconds: float) -> list[Finding]:
@@ -134,6 +132,17 @@ async def resident() -> list[Finding]:
     return [Finding(name, "MiB resident", RESIDENT_MIB_MAX, at_least=False, figure=max(sizes), rounds=rounds)]
 
 
+def _parts() -> dict[str, Part]:
+    """A module beside this one that has a function `against_…` is the part of its name; `…_part` is one more of it."""
+    found: dict[str, Part] = {"batches": batches, "singles": singles}
+    for stem in [each.name for each in iter_modules([str(Path(__file__).parent)]) if each.name != "cli"]:
+        module = import_module(f"{__package__}.{stem}")
+        for name, each in vars(module).items():
+            if name.startswith("against_") or name.endswith("_part"):
+                found[stem if name.startswith("against_") else name.removesuffix("_part")] = each
+    return found
+
+
 @command(app, "compare")
 @command(app, hidden=True)
 async def peers(
@@ -142,32 +151,13 @@ async def peers(
     out: Out = OUT,
     quick: Quick = False,
     memory: Annotated[bool, typer.Option("--memory", help="Also load a million keys and weigh the nodes.")] = False,
-    only: Annotated[
-        str,
-        typer.Option(
-            "--only",
-            help="Only this part: batches, singles, etcd, queue, full, stream, items, search, blob, cache, edge, sql, idle or memory.",
-        ),
-    ] = "",
+    only: Annotated[str, typer.Option("--only", help=f"Only this part: {', '.join(_parts())}, idle or memory.")] = "",
 ) -> None:
     """The promised ratios against the disk alone, etcd, RabbitMQ, NATS, Redis, nginx, Postgres and a plain client, interleaved; idle CPU; memory."""
     rounds, seconds = (2, 1.0) if quick else (5, 4.0)
-    parts: dict[str, Callable[[], Awaitable[list[Finding]]]] = {
-        "batches": lambda: batches(rounds, seconds),
-        "singles": lambda: singles(rounds, seconds),
-        "etcd": lambda: against_etcd(rounds, seconds),
-        "queue": lambda: against_rabbitmq(rounds, seconds),
-        "full": lambda: full(rounds, seconds),
-        "stream": lambda: against_nats(rounds, seconds),
-        "items": lambda: against_keys(rounds, seconds),
-        "search": lambda: against_fts5(rounds, seconds),
-        "blob": lambda: against_files_and_tcp(rounds, seconds),
-        "cache": lambda: against_redis(rounds, seconds),
-        "edge": lambda: against_nginx(rounds, seconds),
-        "sql": lambda: against_postgres(rounds, seconds),
-        "idle": lambda: idle(3.0 if quick else 10.0),
-        "memory": lambda: resident(),
-    }
+    parts: dict[str, Callable[[], Awaitable[list[Finding]]]]
+    parts = {name: partial(each, rounds, seconds) for name, each in _parts().items()}
+    parts |= {"idle": partial(idle, 3.0 if quick else 10.0), "memory": resident}
     if only and only not in parts:
         raise typer.BadParameter(f"{only!r} is not a part", param_hint="--only")
     chosen = [only] if only else [each for each in parts if memory or each != "memory"]

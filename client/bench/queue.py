@@ -105,7 +105,7 @@ async def against_rabbitmq(rounds: int, seconds: float) -> list[Finding]:
     return [ratio(name, PEER_RATIO_MIN, "tenfold", "rabbitmq", seen, lacking)]
 
 
-async def full(rounds: int, seconds: float, many: int = MANY) -> list[Finding]:
+async def full_part(rounds: int, seconds: float, many: int = MANY) -> list[Finding]:
     """A queue in which so many messages wait against one with a thousand, in shards of their own."""
     seen: list[dict[str, float]] = []
     async with AsyncExitStack() as stack:

@@ -54,11 +54,6 @@ WALLS = (
     ("scans, watches and operations are of keys", "client/operations.py client/scan.py client/watch.py", "kv"),
     ("benchmarks load keys, and every simulated run is checked by them", "client/bench chaos/sim", "kv"),
     (
-        "the promised ratios are asked for together",
-        "client/bench/peers.py",
-        "blob cache edge items queue search sql stream",
-    ),
-    (
         "layers stand on an engine of that name",
         "chaos/blob chaos/bugs chaos/sim node/app.py node/doors node/layers node/services",
         "sql",
@@ -67,7 +62,6 @@ WALLS = (
     ("a history that names nobody is of keys", "chaos/capabilities.py", "kv"),
     ("the election of Postgres is simulated", "chaos/sql", "postgres"),
     ("what redis-py writes is read by ours, too", "chaos/redis", "cache"),
-    ("each experiment has its command", "chaos/cli.py", "blob edge kv lock queue search sql stream"),
 )
 """Who else knows capabilities: why, files or folders, which (all where none is named)."""
 
