@@ -18,7 +18,7 @@ from tenfold.client.layer import Layered
 from tenfold.client.operations import Operations
 from tenfold.client.queue.consumer import Consumer, Handler
 from tenfold.client.queue.places import Places
-from tenfold.client.queue.sends import AT_ONCE, SENDS
+from tenfold.client.queue.sends import SENDS, Place, rounds
 from tenfold.client.queue.state import State as State
 from tenfold.client.queue.state import state_of
 from tenfold.client.results import Delete, Put
@@ -228,7 +228,7 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         """The message's id. The highest `priority`, 0 to 9, is received first. It is not received before `at`, a date or seconds since 1970,
         or for `delay` seconds; else as the queue says. A second one with the same `once` within five minutes is answered like the first, and
         not kept. QueueFull tells by `retry_after` when there may be room."""
-        places, transactions = self._places, self._transactions
+        places, transactions, place = self._places, self._transactions, None
         body = body if type(body) is bytes else octets(body, "body")
         if at is None and delay is None and group == "" == once and not priority:
             place, deadline = places.of(_named(queue)), transactions.deadline(deadline_s)
@@ -249,18 +249,18 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
             {"group": group, "once": once, "priority": whole(priority, "priority", 0, 9)} if name or priority else {}
         )
         fields |= {"body": body, "delay_ms": _ms(delay, "delay")}
-        result = await self._placed_by(_named(queue), name, deadline_s, fields)
+        result = await self._placed_by(_named(queue), name, deadline_s, fields, place)
         places.learn(queue, result.partitions)
         return result.id
 
     async def _placed_by(
-        self, queue: str, name: str, deadline_s: float | None, fields: Mapping[str, Any]
+        self, queue: str, name: str, deadline_s: float | None, fields: Mapping[str, Any], place: Place | None
     ) -> QueueOpResult:
-        """Sends to the partition of `name`. Where there are not as many as was thought it asks, and tries again while the queue is being made."""
+        """Sends to `place`, or the partition of `name`. Where there are not as many as was thought it asks, and tries again while the queue is being made."""
         now = asyncio.get_running_loop().time
         until = now() + MADE_S
         while True:
-            _, key, partitions = self._places.of(queue, name)
+            (_, key, partitions), place = place or self._places.of(queue, name), None
             try:
                 return await self._one(op(QueueOp.SEND, queue, key=key, partitions=partitions, **fields), deadline_s)
             except TenfoldError as error:
@@ -303,7 +303,7 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         most = whole(count, "count", 1, 1000) if count is not None else 1
         asked = {"count": most, "delay_ms": _ms(visibility, "visibility")}
         wait_s = milliseconds(wait, "wait", 0, WAIT_MS_MAX) / 1000 if wait else 0.0
-        key = self._places.all(_named(queue))[0]
+        key = self._places.turn(_named(queue), "receive")
         messages = await self._taken(queue, key, deadline_s, asked)
         if not messages:
             now = asyncio.get_running_loop().time
@@ -311,7 +311,7 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
             while not (messages := await self._elsewhere(queue, key, now() >= until, deadline_s, asked)):
                 if (left_s := until - now()) <= 0:
                     break
-                key = await self.news(queue, left_s) or self._places.all(queue)[0]
+                key = await self.news(queue, left_s) or self._places.turn(queue, "receive")
                 if messages := await self._taken(queue, key, deadline_s, asked):
                     break
         return messages if count is not None else messages[0] if messages else None
@@ -334,8 +334,8 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         self, queue: str, key: bytes, deadline_s: float | None, asked: Mapping[str, int]
     ) -> Sequence[Message]:
         async def give_back(result: bytes) -> None:
-            for message in _messages(queue, key, QueueOpResult.FromString(result)):
-                await self.release(message, delay=0, tried=False)
+            taken = _messages(queue, key, QueueOpResult.FromString(result))
+            await asyncio.gather(*(self.release(each, delay=0, tried=False) for each in taken))
 
         receive, left = op(QueueOp.RECEIVE, queue, key=key, **asked), True
         while left:
@@ -362,9 +362,8 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
 
         Nobody else receives a message while the program works on it, however long that takes. It is given back when the loop ends by an
         exception or `break`, or `work` raises, which the event loop's exception handler is told; should the program die, it comes again
-        after `visibility` seconds. A loop fetches up to `concurrency` messages ahead. It ends when nothing has come for `idle` seconds."""
-        whole(concurrency, "concurrency", 1, 1000)
-        milliseconds(visibility, "visibility", 100)
+        after `visibility` seconds. A loop fetches up to `concurrency` messages ahead. It ends when nothing has come for `idle` seconds
+        after the last work."""
         return Consumer(self, self._transactions.tasks, _named(queue), handler, concurrency, visibility, idle)
 
     async def news(self, queue: str, wait_s: float) -> bytes:
@@ -430,11 +429,8 @@ class Queue(Layered[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
 
     async def all_done(self, messages: Iterable[Message]) -> None:
         """As `done` of each, for less. What cannot be told comes again."""
-        alike: dict[tuple[str, bytes, int], list[Message]] = {}
-        for each in messages:
-            alike.setdefault((each.queue, each.key, each.receives), []).append(each)
-        parts = [some[at : at + AT_ONCE] for some in alike.values() for at in range(0, len(some), AT_ONCE)]
-        await (self._part_done(*parts) if len(parts) == 1 else asyncio.gather(*map(self._part_done, parts)))
+        for parts in rounds(messages):
+            await (self._part_done(*parts) if len(parts) == 1 else asyncio.gather(*map(self._part_done, parts)))
 
     async def _part_done(self, messages: Sequence[Message]) -> None:
         first, ids = messages[0], [each.id for each in messages]

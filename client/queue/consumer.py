@@ -13,8 +13,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from inspect import isawaitable, iscoroutinefunction
+from math import inf
 from typing import TYPE_CHECKING, Any
 
+from tenfold.client.arguments import milliseconds, whole, wrong
 from tenfold.client.patience import persistent
 from tenfold.client.tasks import Tasks, stopped
 from tenfold.cluster.errors import TenfoldError
@@ -28,6 +30,9 @@ EXTENDED = 3
 
 GIVE_BACK_S = 5.0
 """It is not worth waiting for longer: what is not given back comes again by itself."""
+
+LOOK_S = 0.01, 1.0
+"""While some work, the others wait on beyond `idle`, for so long at a time at least and at most: only then they see that all is over."""
 
 Handler = Callable[["Message"], Awaitable[Any] | Any]
 
@@ -45,8 +50,14 @@ class Consumer:
         visibility: float,
         idle: float | None,
     ) -> None:
+        whole(concurrency, "concurrency", 1, 1000)
+        milliseconds(visibility, "visibility", 100)
+        if idle is not None and idle != inf:
+            milliseconds(idle, "idle")
         self._queue, self._tasks, self._name, self._handler = queue, tasks, name, handler
-        self._concurrency, self._visibility, self._idle = concurrency, visibility, idle
+        self._concurrency, self._visibility, self._idle = concurrency, visibility, inf if idle is None else idle
+        self._working = 0  # messages that workers have
+        self._active = 0.0  # when the last of them was done with one
         self._held: dict[Message, bool] = {}  # and whether the program has begun with it
         self._free: deque[asyncio.Future[Message | None]] = deque()  # workers that wait for one
         self._freed: asyncio.Future[None] | None = None  # until there is one more
@@ -59,13 +70,15 @@ class Consumer:
         return self._one_by_one()
 
     def __await__(self) -> Generator[Any, None, None]:
+        if not callable(self._handler):
+            raise wrong("handler", self._handler, "a function that takes a message; without one `async for` gives them")
         return self._work().__await__()
 
     async def _one_by_one(self) -> AsyncGenerator[Message, None]:
         keeping = asyncio.create_task(self._keep())
         async with self._tasks.during(self._leave):
             try:
-                while found := await self._take(self._concurrency, self._until()):
+                while found := await self._take(self._concurrency, self._now() + self._idle):
                     for message in found:
                         self._held[message] = True
                         try:
@@ -85,7 +98,8 @@ class Consumer:
         self._threads, self._future = ThreadPoolExecutor(self._concurrency), asyncio.get_running_loop().create_future
         keeping, workers = asyncio.create_task(self._keep()), list[asyncio.Task[None]]()
         try:
-            if first := await self._take(1, self._until()):
+            self._active = self._now()
+            if first := await self._next(1):
                 if first[0].group:
                     wanted: Callable[[], Awaitable[Message | None]] = self._own
                 else:
@@ -118,6 +132,7 @@ class Consumer:
                 raise
             else:
                 self._done(message)
+            self._working, self._active = self._working - 1, self._now()
             message = await wanted()
 
     async def _call(self, message: Message) -> None:
@@ -143,7 +158,7 @@ class Consumer:
 
     async def _own(self) -> Message | None:
         """What has a group is received together with others of it, which must wait; so of a fifo queue each worker asks for himself."""
-        found = await self._take(1, self._until())
+        found = await self._next(1)
         return found[0] if found else None
 
     def _wanted(self) -> asyncio.Future[Message | None]:
@@ -154,15 +169,15 @@ class Consumer:
         return future
 
     async def _fetch(self) -> None:
-        """Asks for all workers that are free, and again as soon as it is answered. They end when all of them have waited in vain."""
-        free, in_vain = self._free, 0
-        while in_vain < self._concurrency:
-            while len(free) <= in_vain:
+        """Asks for all workers that are free, and again as soon as it is answered."""
+        free = self._free
+        while True:
+            while not free:
                 self._freed = self._future()
                 await self._freed
-            self._freed, count = None, len(free)
-            found = await self._take(count, self._until())
-            in_vain = 0 if found else count
+            self._freed = None
+            if not (found := await self._next(len(free))):
+                break
             for message in found:
                 if not (worker := free.popleft()).done():
                     worker.set_result(message)
@@ -170,8 +185,18 @@ class Consumer:
             if not worker.done():
                 worker.set_result(None)
 
-    def _until(self) -> float:
-        return asyncio.get_running_loop().time() + self._idle if self._idle is not None else float("inf")
+    def _now(self) -> float:
+        return asyncio.get_running_loop().time()
+
+    async def _next(self, count: int) -> Sequence[Message]:
+        """For workers. None only when nobody works, and nothing has come for `idle` since the last one did."""
+        while True:
+            working, active, now = self._working, self._active, self._now()
+            look_s = min(max(LOOK_S[0], now - active), LOOK_S[1]) if working else 0.0
+            found = await self._take(count, max(active + self._idle, now + look_s))
+            self._working += len(found)
+            if found or not (working or self._working or active != self._active):
+                return found
 
     async def _take(self, count: int, until: float) -> Sequence[Message]:
         """Waits as long as it takes; none only after `until`."""
@@ -179,15 +204,21 @@ class Consumer:
 
         async def receive() -> Sequence[Message]:
             if now() - self._kept > self._visibility / 2:  # the program kept the loop: what is done could come again
-                await asyncio.gather(*self._telling)
+                await self._told()
             wait_s = max(0.0, min(WAIT_S, until - now()))
             return await self._queue.receive(self._name, count=count, wait=wait_s, visibility=self._visibility)
 
         while True:
+            untold = bool(self._telling)  # so the next of its group may not be there yet
             found = await persistent(receive)
-            if found or now() >= until:
+            if found or (now() >= until and not untold):
                 self._held |= dict.fromkeys(found, False)
                 return found
+            await self._told()
+
+    async def _told(self) -> None:
+        """Who is cancelled here does not keep it from being told."""
+        await asyncio.shield(asyncio.gather(*self._telling, return_exceptions=True))
 
     def _done(self, message: Message) -> None:
         """It is told beside what comes next, with all that are done by then, and before the consumer ends."""
@@ -206,8 +237,12 @@ class Consumer:
         """At the latest it comes again when its time is over."""
         if message in self._held:
             del self._held[message]
-            with suppress(TenfoldError):
-                await self._queue.release(message, delay=None if tried else 0, tried=tried, deadline_s=GIVE_BACK_S)
+            try:
+                with suppress(TenfoldError):
+                    await self._queue.release(message, delay=None if tried else 0, tried=tried, deadline_s=GIVE_BACK_S)
+            except asyncio.CancelledError:  # perhaps before it was sent, so it is left to `_leave`
+                self._held[message] = tried
+                raise
 
     async def _keep(self) -> None:
         while True:

@@ -24,6 +24,7 @@ class Places:
         self._transactions = transactions
         self._known: dict[str, tuple[bytes, ...]] = {}  # keys that are routed to each partition
         self._next = 0
+        self._turns: dict[tuple[str, str], int] = {}
 
     def __contains__(self, queue: str) -> bool:
         return queue in self._known
@@ -35,6 +36,7 @@ class Places:
         if len(keys) != max(1, partitions):
             if len(self._known) >= KNOWN_MAX:
                 self._known.clear()
+                self._turns.clear()
             self._known[queue] = self.keys(queue, partitions)
 
     def know(self, queue: str, partitions: int) -> None:
@@ -66,9 +68,17 @@ class Places:
         turn = self._next % len(keys)
         return keys[turn:] + keys[:turn]
 
+    def turn(self, queue: str, to: str) -> bytes:
+        """One after the other. Each queue counts for itself, and for what is done `to` it: two that took turns would each skip every second."""
+        keys = self._known.get(queue)
+        if keys is None or len(keys) == 1:
+            return queue.encode()
+        turn = self._turns[queue, to] = self._turns.get((queue, to), 0) + 1
+        return keys[turn % len(keys)]
+
     def of(self, queue: str, name: str = "") -> Place:
         """Of what has this name; without one they take turns. Of 0 partitions: nobody has told, so it is the first."""
         keys = self._known.get(queue)
         if keys is None or len(keys) == 1:
             return queue, queue.encode(), 0 if keys is None else 1
-        return queue, keys[shard_of(name.encode(), len(keys)) - 1] if name else self.all(queue)[0], len(keys)
+        return queue, keys[shard_of(name.encode(), len(keys)) - 1] if name else self.turn(queue, "send"), len(keys)

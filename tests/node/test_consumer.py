@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from tenfold.client.queue import delete_op
+from tenfold.cluster.errors import InvalidArgument, QueueFull
 from tenfold.proto.gen.txn_pb2 import Txn
 from tests.node.cluster_world import first
 
@@ -207,3 +208,96 @@ async def test_what_is_done_does_not_come_again_though_the_program_kept_the_loop
         receives.append(message.receives)
         asyncio.get_running_loop().spend(0.15)
     assert receives == [1]
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+@pytest.mark.parametrize("idle", [0, 1])
+async def test_workers_stay_and_take_what_comes_while_one_works_for_longer_than_idle(world, client, fifo, idle):
+    await client.queue.create("q", fifo=fifo)
+    await client.queue.send("q", "long", group="long" * fifo)
+    at_work, going = [], asyncio.Event()
+
+    async def work(message):
+        at_work.append(message.body)
+        await going.wait()
+
+    consumer = asyncio.ensure_future(client.queue.consume("q", work, concurrency=4, idle=idle))
+    before = client.txn.counts["transactions"]
+    await world.passes(5)
+    assert client.txn.counts["transactions"] - before < 100, "they wait, and do not ask all the time"
+    await asyncio.gather(*(client.queue.send("q", each, group=each * fifo) for each in "ab"))
+    await world.passes(1)
+    assert len(at_work) == 3
+    going.set()
+    async with asyncio.timeout(idle + 1.5):
+        await consumer
+    assert await left(client) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+@pytest.mark.parametrize("how", ["loop", "handler"])
+async def test_a_group_is_emptied_by_who_does_not_wait(client, how, concurrency):
+    """Its next message is there only when the last one is told to be done."""
+    await client.queue.create("q", fifo=True)
+    await fill(client, 7)
+    seen = []
+
+    async def work(message):
+        seen.append(int(message.body))
+
+    if how == "handler":
+        await client.queue.consume("q", work, concurrency=concurrency, idle=0)
+    else:
+        async for message in client.queue.consume("q", concurrency=concurrency, idle=0):
+            await work(message)
+    assert seen == list(range(7))
+
+
+@pytest.mark.parametrize("refused", [False, True])
+async def test_a_receive_that_is_cancelled_gives_back_all(world, client, refused):
+    """Also soon after a refusal, when operations travel each by itself."""
+    await client.queue.create("q", max_length=250)
+    await asyncio.gather(*(client.queue.send("q", "x") for _ in range(250)))
+    for turns in (1, 2, 3, 5, 8):
+        if refused:
+            with pytest.raises(QueueFull):
+                await client.queue.send("q", "x")
+        receiving = asyncio.ensure_future(client.queue.receive("q", count=250))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        assert receiving.cancel()
+        began = asyncio.get_running_loop().time()
+        await asyncio.gather(receiving, return_exceptions=True)
+        assert await left(client) == (250, 0, 0) and asyncio.get_running_loop().time() - began < 0.2
+
+
+async def test_what_failed_is_given_back_though_the_consumer_is_stopped_just_then(client):
+    await fill(client, 1)
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(lambda loop, context: None)
+
+    async def work(message):
+        loop.call_soon(consumer.cancel)
+        raise ValueError
+
+    consumer = asyncio.ensure_future(client.queue.consume("q", work))
+    await asyncio.gather(consumer, return_exceptions=True)
+    assert await left(client) == (1, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("given", "how", "field"),
+    [
+        ((), {}, "handler"),
+        (("work",), {}, "handler"),
+        ((print,), {"idle": "1"}, "idle"),
+        ((print,), {"idle": -1}, "idle"),
+    ],
+)
+async def test_a_consumer_that_cannot_work_is_refused_before_it_spoils_a_message(client, given, how, field):
+    await client.queue.create("q", max_receives=2, dead_letters="dead")
+    await fill(client, 1)
+    with pytest.raises(InvalidArgument, match=f"^{field}"):
+        async with asyncio.timeout(5):
+            await client.queue.consume("q", *given, **how)
+    assert (await client.queue.receive("q")).receives == 1

@@ -118,3 +118,28 @@ async def test_a_queue_is_whole_though_who_made_it_goes_at_once(world):
     async with world.client() as client:
         await client.queue.drop("q")
         assert not await client.queue.list()
+
+
+@pytest.mark.parametrize("how", ["large", "beside another queue", "beside receives"])
+async def test_each_partition_has_its_turn(world, client, how):
+    await client.queue.create("q", partitions=SHARDS, delay=100)
+    await client.queue.create("other", partitions=2)
+    for _ in range(2 * SHARDS):
+        await client.queue.send("q", "x" * (5000 if how == "large" else 1))
+        if how == "beside another queue":
+            await client.queue.send("other", "x")
+        elif how == "beside receives":
+            assert await client.queue.receive("q", wait=0) is None
+            assert (await client.queue.state("q")).ready == 0
+    assert lengths(world) == [2] * SHARDS
+
+
+async def test_no_partition_is_passed_over_by_who_receives_from_two_queues(world, client):
+    for name in ("q", "other"):
+        await client.queue.create(name, partitions=SHARDS)
+        for _ in range(3 * SHARDS):
+            await client.queue.send(name, "x")
+    for _ in range(SHARDS):
+        for name in ("q", "other"):
+            assert await client.queue.done(await client.queue.receive(name))
+    assert lengths(world) == [2] * SHARDS

@@ -6,6 +6,7 @@ import pytest
 
 from tenfold.cluster.errors import InvalidArgument, QueueFull
 from tenfold.node.layers.queue import Layer
+from tests.node.cluster_world import first
 
 
 async def all_of(client, queue):
@@ -51,3 +52,33 @@ async def test_they_are_delayed_as_their_queue_says_and_wake_who_waits(world, cl
     await asyncio.gather(*(client.queue.send("q", each) for each in "abc"))
     assert [each.body for each in await waiting] == [b"a", b"b", b"c"]
     assert 3 <= asyncio.get_running_loop().time() - began < 3.5
+
+
+async def test_large_messages_that_many_receive_at_once_are_not_read_for_an_entry_that_they_cannot_fit(
+    client, monkeypatch
+):
+    """That would hold up the leader for so long that it loses its shard, and then the next one."""
+    ids = [await client.queue.send("q", bytes(600_000)) for _ in range(12)]
+    read, ready = [], Layer._ready
+
+    def counted(*given):
+        rows = ready(*given)
+        read.extend(row[0] for row in rows)
+        return rows
+
+    monkeypatch.setattr(Layer, "_ready", counted)
+    found = await asyncio.gather(*(client.queue.receive("q") for _ in ids))
+    assert sorted(each.id for each in found) == ids == read
+
+
+@pytest.mark.parametrize("how", ["purge", "drop", "all_done"])
+async def test_large_messages_are_deleted_a_few_at_a_time(world, client, monkeypatch, how):
+    monkeypatch.setattr("tenfold.node.layers.queue.REMOVED_BYTES", 20_000, raising=False)
+    monkeypatch.setattr("tenfold.client.queue.sends.DONE_BYTES", 20_000, raising=False)
+    for _ in range(12):
+        await client.queue.send("q", bytes(10_000))
+    found, core = await all_of(client, "q"), first(await world.led()).core
+    before = core.applied_index
+    await getattr(client.queue, how)(found if how == "all_done" else "q")
+    assert core.applied_index >= before + 6
+    assert (await client.queue.state("q")).in_flight == 0

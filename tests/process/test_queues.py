@@ -89,3 +89,13 @@ async def test_plain_functions_work_in_threads_of_their_own(home):
             await client.queue.send("plain", f"{number}")
         await client.queue.consume("plain", lambda message: both.wait(), concurrency=2, idle=0.1)
         assert (await client.queue.state("plain")).ready == 0 and not both.broken
+
+
+def test_the_lines_of_a_file_keep_their_order_in_a_fifo_queue(home):
+    lines = [f"{number} {'x' * (5000 if number % 3 == 1 else 1)}" for number in range(12)]
+    told(home, "queue", "create", "ordered", "--fifo")
+    assert (
+        tenfold("queue", "send", "ordered", "--file", "-", "--dir", home, stdin="\n".join(lines).encode()).returncode
+        == 0
+    )
+    assert [body for body, _ in received(home, "ordered", "--count", 12)] == lines

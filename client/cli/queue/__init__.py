@@ -61,7 +61,8 @@ async def send(
         number = await client.queue.send(queue, body, once=once, **how)
         output.result({"id": number}, str(number))
         return
-    sent = await each_line(file, partial(client.queue.send, queue, **how), 1 if group else SENDERS)
+    ordered = group or (queue and (await client.queue.states(queue, counted=False))[0].settings.fifo)
+    sent = await each_line(file, partial(client.queue.send, queue, **how), 1 if ordered else SENDERS)
     output.result({"sent": sent}, counted(sent, "message", "messages"))
 
 

@@ -32,6 +32,8 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 VISIBILITY_MS = 30_000
 ONCE_MS = 300_000
 REMOVED_AT_ONCE = 1000
+REMOVED_BYTES = 4 << 20
+"""Every page of a message is read to free it."""
 MOVED_AT_ONCE = 100
 RECEIVED_BYTES = 1 << 20
 """What one receive answers or moves to the dead letters, which has to fit an entry; a message counts `ROW_BYTES` more than it has."""
@@ -57,6 +59,8 @@ class Layer(Tables[QueueOp, QueueQuery]):
         super().__init__(database)
         self._last = self._sql("SELECT coalesce(max(id), 0) FROM message").fetchone()[0]
         self._known = Remembered(self._made)
+        self._entry: object = None
+        self._entry_bytes = 0  # of the messages that receives have taken for that entry of the log
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """A message that is new, or that nobody else can have received, needs none."""
@@ -179,7 +183,12 @@ class Layer(Tables[QueueOp, QueueQuery]):
     # -- to receive ----------------------------------------------------------------------------------------------------
 
     def receive(self, op: QueueOp, call: Call) -> QueueOpResult:
+        """Many may be one transaction, which has to fit an entry and must not hold up its node: when they have enough, the others are told `left`."""
         settings, now_ms = self._settings(op, call), call.now_ms
+        if self._entry is not call.txns.came:  # which is made anew for each
+            self._entry, self._entry_bytes = call.txns.came, 0
+        if self._entry_bytes >= RECEIVED_BYTES and not call.txns.promised:
+            return QueueOpResult(left=True, partitions=settings.partitions)
         self._remove_old(op.queue, settings, now_ms)
         self._raise_urgent(op.queue, now_ms)
         call.txns.came.append(("queue", call.key))
@@ -199,6 +208,7 @@ class Layer(Tables[QueueOp, QueueQuery]):
                     result.left = not hidden
                     break
                 spent += size
+                self._entry_bytes += size - ROW_BYTES
                 tries = receives and self._tries(number, receives)
                 if tries >= receives_max > 0:
                     message = QueueOp(body=body, about=about, group=group, priority=-(due // LEVEL_MS))
@@ -340,9 +350,15 @@ class Layer(Tables[QueueOp, QueueQuery]):
 
     def _remove(self, queue: str, before: int) -> bool:
         """Whether there may be more: what is done in one step must not hold up the others."""
-        some = "SELECT id FROM message WHERE queue=? AND id<? LIMIT ?"
-        gone = self._sql(f"DELETE FROM message WHERE id IN ({some}) RETURNING 1", (queue, before, REMOVED_AT_ONCE))
-        return len(gone.fetchall()) == REMOVED_AT_ONCE
+        some = "SELECT id, length(body)+coalesce(length(about), 0) FROM message WHERE queue=? AND id<? LIMIT ?"
+        ids, spent = [], 0
+        for number, size in self._sql(some, (queue, before, REMOVED_AT_ONCE)).fetchall():
+            if spent < REMOVED_BYTES:
+                ids.append(number)
+                spent += size
+        if ids:
+            self._sql("DELETE FROM message WHERE id IN carray(?)", (numbers(ids),))
+        return len(ids) == REMOVED_AT_ONCE or spent >= REMOVED_BYTES
 
     def redrive(self, op: QueueOp, call: Call) -> QueueOpResult:
         """In the order in which they came. One that somebody has received stays, and so does one of which nobody knows where it came from,
