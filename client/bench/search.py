@@ -135,7 +135,7 @@ async def _round(subject: Subject, index: Index, table: Table, texts: Texts, sec
     finally:
         await writes.stop()
     waits = list[float]()
-    for _ in range(found.operations):
+    while sum(waits) < seconds and len(waits) < found.operations:
         words, begun = texts.words(2), perf_counter()
         table.match(words)
         waits.append(perf_counter() - begun)
