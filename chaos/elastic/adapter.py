@@ -9,6 +9,7 @@ from collections.abc import Awaitable
 from contextlib import suppress
 from random import Random
 from typing import Any
+from urllib.parse import quote
 
 from tenfold.chaos.families.family import Adapter, World
 from tenfold.chaos.families.register import FINAL_ATTEMPTS, Options, Registers, judge
@@ -17,6 +18,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 
 INDEX = "chaos-elastic"
 OPEN_S, ANSWER_S = 60, 8
+JSON = {"content-type": "application/json", "accept": "application/json"}
 DRAFTS = 0.3
 """Of the puts have one."""
 
@@ -79,8 +81,10 @@ class Load(Registers):
         when: dict[str, Any] = {"if_seq_no": version, "if_primary_term": 1} if version else {"op_type": "create"}
         return await self._write(key, value, **when)
 
-    async def _write(self, key: str, value: str, **how: Any) -> int:
-        call = self._elastic.index(**{"index": INDEX, "id": key, "document": {"name": key, "value": value}} | how)
+    async def _write(self, key: str, value: str, id: str = "", **how: Any) -> int:
+        """By POST: aiohttp sends a PUT again when its connection breaks, whatever `max_retries` says."""
+        path, body = f"/{INDEX}/_doc/{quote(id or key, safe='')}", {"name": key, "value": value}
+        call = self._elastic.perform_request("POST", path, params=how, headers=JSON, body=body)
         return int((await self._ask(call))["_seq_no"])
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
