@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -49,6 +50,7 @@ class Blobs(Beside):
         self.handlers = self._resident.handlers
 
     async def run(self) -> None:
+        self.cluster.restless.append(asyncio.current_task())  # it raises floors
         await self._resident.run(self)  # type: ignore[arg-type]  # of doors it needs no more than this
 
     def meet(self, client: Client) -> None:

@@ -120,6 +120,8 @@ class SimCluster:
         self.client_processes: list[Process] = []
         self.beside: list[Callable[[SimCluster, Host], Any]] = []
         """What each life of a node has beside it, where loads need that (`beside.py`)."""
+        self.restless: list[asyncio.Task[Any] | None] = []
+        """Those of them that write again and again by themselves; they end before the logs are to stand still."""
         self._seed = seed
         self.missing: dict[str, None] = {}
         """Members whose machine was taken away without asking: their copies are lost."""

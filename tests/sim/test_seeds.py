@@ -53,6 +53,11 @@ def test_a_seed_is_ok(workload, seed):
     assert result.operations > 10 and result.applied > 20
 
 
+@pytest.mark.long
+def test_a_run_ends_well_though_floors_are_raised_more_often_than_followers_hear_of_commits():
+    good(73, 6.0, kinds=kinds_in(("prompt",)), workload="blob", shards=2)
+
+
 @pytest.mark.parametrize("seed", [6, long(1)])
 def test_all_loads_at_once(seed):
     """Every one takes part."""
