@@ -106,8 +106,8 @@ async def test_an_older_node_gets_no_delta_that_it_cannot_read(world):
     leader.peers.admit(other.peers.identity.hello())
     assert await in_pieces(b"c")
     silent = other.config.node
-    await world.crash("n1", "n2", "n3")  # whoever leads next has forgotten what he heard
-    await world.start(*sorted({"n1", "n2", "n3"} - {silent}))
+    await world.crash(silent)
+    await world.restart(*(each for each in world.names if each != silent))  # whoever leads next has not heard it
     leader = await world.led()
     assert not await in_pieces(b"d")
     await world.start(silent)
