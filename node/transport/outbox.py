@@ -32,9 +32,10 @@ class Outbox:
         return bool(self._frames)
 
     def add(self, shard: int, message: Message) -> bool:
-        """False if it was dropped because the queue is full. The message is encoded now and not referred to later."""
+        """False if it was dropped because the queue is full; an empty one takes any, or a large append would never arrive. The message is encoded
+        now and not referred to later."""
         size = size_bound(message)
-        if self.bytes + size > self._bytes_max:
+        if self.bytes and self.bytes + size > self._bytes_max:
             return False
         if self._frames and self._last_bytes + size <= self._frame_bytes_max:
             frame, _ = self._frames.pop()

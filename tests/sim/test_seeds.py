@@ -58,6 +58,11 @@ def test_a_run_ends_well_though_floors_are_raised_more_often_than_followers_hear
     good(73, 6.0, kinds=kinds_in(("prompt",)), workload="blob", shards=2)
 
 
+@pytest.mark.long
+def test_a_follower_catches_up_though_an_append_is_larger_than_what_may_wait_for_a_peer():
+    good(154, 12.0, kinds=GROUPS["all"], workload="queue")
+
+
 @pytest.mark.parametrize("seed", [6, long(1)])
 def test_all_loads_at_once(seed):
     """Every one takes part."""
