@@ -13,13 +13,13 @@ from redis.backoff import NoBackoff
 from tenfold.client.cache import Settings
 from tenfold.cluster.doors import DoorSettings
 from tenfold.node.doors.doors import Doors
-from tenfold.node.doors.redis import scripts, wire
+from tenfold.node.doors.redis import wire
 from tenfold.node.doors.redis.across import Locked, lock, wait
 from tenfold.node.doors.redis.blocking import blocked
-from tenfold.node.doors.redis.reply import SLICE, Cell, Context, awaited, decode
+from tenfold.node.doors.redis.reply import Cell, Context, awaited, decode
 from tenfold.node.doors.redis.routing import TABLE, Door
 from tenfold.node.doors.redis.space import Refused
-from tenfold.node.doors.redis.wire import LARGE_BYTES, UNSENT_BYTES_MAX, Stream, pack, packed, send
+from tenfold.node.doors.redis.wire import Stream
 from tenfold.node.hand_over import hand_on
 from tests.doors.loopback_world import LoopbackWorld
 
@@ -117,67 +117,9 @@ async def test_what_cannot_be_is_refused_and_changes_nothing():
         ):
             with pytest.raises(redis.ResponseError, match=said):
                 await client.execute_command(*command)
+        with pytest.raises(redis.ResponseError, match="unknown command"):
+            await client.pipeline().execute_command("_RESTORE", "list", "").execute()
         assert await client.llen("list") == 1 and await client.dbsize() == 1 and await client.ttl("list") == -1
-
-
-async def test_a_script_that_runs_away_is_ended(monkeypatch):
-    monkeypatch.setattr(scripts, "BUSY_S", 0.05)
-    async with asyncio.timeout(30), World() as world:
-        client = world.client()
-        for text in ("while true do end", "while true do pcall(function() while true do end end) end"):
-            with pytest.raises(redis.ResponseError, match="BUSY"):
-                await client.eval(text, 0)
-        with pytest.raises(redis.ResponseError, match="memory"):
-            await client.eval("local t = {} while true do t[#t + 1] = ('x'):rep(1e7) .. #t end", 0)
-        assert await client.eval("return {pcall(redis.call, 'INCR', KEYS[1]), ARGV[1]}", 1, "key", "x") == [1, b"x"]
-
-
-async def test_what_takes_long_leaves_others_their_turns():
-    """A short command is answered within one turn of the loop, a long one goes on for many."""
-    size, counting = 5 * SLICE, b"local n = 0 for i = 1, 3e6 do n = n + 1 end return n"
-    async with asyncio.timeout(30), World(nodes=1) as world:
-        door = Door(world.doors["n1"], {})
-        await door.led(1)
-        members = [b"%d" % n for n in range(size)]
-        for words in ([b"SADD", b"k", *members], [b"RPUSH", b"l", *members], [b"HSET", b"h", *members]):
-            await door.ask(Context(), words)
-
-        async def turns(work):
-            task, count = asyncio.ensure_future(work), 0
-            while not task.done():
-                await asyncio.sleep(0)
-                count += 1
-            return count, decode(task.result())
-
-        assert await turns(door.ask(Context(), [b"SCARD", b"k"])) == (1, size)
-        count, value = await turns(scripts.run(door, Context(), counting, [], []))
-        assert count > 4 and value == 3_000_000
-        count, value = await turns(door.ask(Context(), b"SORT l DESC LIMIT 0 1".split()))
-        assert count > 4 and value == [members[-1]]
-        for command in "SUNIONSTORE copy k l2", "COPY k copy REPLACE":
-            count, value = await turns(door.ask(Context(), command.encode().split()))
-            assert count > 4 and value in (1, size) and len(door.homes[1].space(0).find(b"copy")) == size, command
-        for command in "SMEMBERS k", "HGETALL h", "LRANGE l 0 -1", "SORT l", "SINTER k k", "ZUNION 2 k k WITHSCORES":
-            count, value = await turns(door.ask(Context(proto=3), command.encode().split()))
-            assert count > 4 and len(value) == size // (2 if command[0] == "H" else 1), command
-
-
-def test_a_huge_value_is_passed_on_without_a_copy():
-    value, written = b"x" * LARGE_BYTES, []
-    send(Mock(write=written.append), packed([b"SET", b"key", value]))
-    assert any(each is value for each in written) and b"".join(written) == pack(b"SET", b"key", value)
-
-
-def test_who_does_not_read_is_not_served():
-    served, transport = [], Mock(is_closing=lambda: False)
-    stream = Stream(Mock(turn=0))
-    transport.write.side_effect = lambda data: stream.full or stream.pause_writing()
-    stream.take = lambda args: served.append(args) or b"x" * (UNSENT_BYTES_MAX // 2)
-    stream.connection_made(transport)
-    stream.data_received(b"*1\r\n$1\r\nx\r\n" * 100)
-    assert len(served) == 3
-    stream.resume_writing()
-    assert len(served) == 6
 
 
 async def test_a_script_in_a_transaction_comes_in_its_turn():
@@ -316,8 +258,9 @@ async def test_who_is_told_a_protocol_error_is_not_heard_again(sent, said, monke
         ([b"*2\r\n$4\r\nECHO\r\n$11\r\n", b"*20261224\r\n", b"\r\n"], [[b"ECHO", b"*20261224\r\n"]]),
         ([b"*2\r\n$4\r\nECHO\r\n$7\r\na\r\nPING\r\n"], [[b"ECHO", b"a\r\nPING"]]),
         ([b"*2\r\n$4\r\nAUTH\r\n$1\r\na\r\nPING\r\nPI", b"NG\r\n"], [[b"AUTH", b"a"], [b"PING"], [b"PING"]]),
+        ([b"*", b"2\r\n$", b"4\r\nECHO\r\n$", b"1\r\na\r\n"], [[b"ECHO", b"a"]]),
     ],
-    ids=["a value like a header", "a value of lines", "lines after an array"],
+    ids=["a value like a header", "a value of lines", "lines after an array", "cut after a mark"],
 )
 def test_commands_come_as_they_were_sent(pieces, commands):
     heard = []

@@ -13,9 +13,12 @@ NOT_INT = "-ERR value is not an integer or out of range"
 LEAST, MOST = -(1 << 63), (1 << 63) - 1
 
 
-def told(commands):
-    """What the last one answers, in RESP2."""
-    space = Space(0, lambda: 1000, Memory(1 << 30), lambda db, key: None)
+def fresh():
+    return Space(0, lambda: 1000, Memory(1 << 30), lambda db, key: None)
+
+
+def answer(space, commands):
+    """Of the last one, in RESP2."""
     for text in commands.split("; "):
         args = [b"" if word == "''" else word.encode() for word in text.split()]
         row = TABLE.get(args[0])
@@ -63,6 +66,12 @@ def told(commands):
         ("ZADD k 1 a; ZCOUNT k 0 x", "-ERR min or max is not a float"),
         ("ZADD k inf a; ZINCRBY k -inf a", "-ERR resulting score is not a number (NaN)"),
         ("SET k abc; GETRANGE k 0 -9", "$1 a"),
+        ("SET k abc; GETRANGE k -8 -9", "$0 "),
+        ("SET k abc; BITCOUNT k 0 -9", ":3"),
+        ("SET k abc; BITPOS k 1 -9 -9", ":1"),
+        (r"HSET k a* 1 ab 2; HSCAN k 0 MATCH a\*", "*2 $1 0 *2 $2 a* $1 1"),
+        (r"HSET k [ 1 ! 2 a 3; HSCAN k 0 MATCH [!\[]", "*2 $1 0 *4 $1 [ $1 1 $1 ! $1 2"),
+        ("HSET k a 1 b 2; HSCAN k 0 MATCH [^a]", "*2 $1 0 *2 $1 b $1 2"),
         ("ZADD k NX XX 1 a", "-ERR XX and NX options at the same time are not compatible"),
         ("ZADD k INCR 1 a 2 b", "-ERR INCR option supports a single increment-element pair"),
         ("SETBIT k 9 1; SETBIT k 1 1; GET k", "$2 @@"),
@@ -99,7 +108,7 @@ def told(commands):
     ],
 )
 def test_a_command_answers_as_redis_does(commands, reply):
-    assert told(commands) == reply
+    assert answer(fresh(), commands) == reply
 
 
 def test_a_range_leaves_a_sorted_set_in_one_go(monkeypatch):
@@ -107,13 +116,13 @@ def test_a_range_leaves_a_sorted_set_in_one_go(monkeypatch):
     alone, take = [], Sorted.take
     monkeypatch.setattr(Sorted, "take", lambda *given: (alone.append(given), take(*given))[1])
     ranges = ("ZREMRANGEBYRANK k 0 0", "ZREMRANGEBYSCORE k 2 2", "ZREMRANGEBYLEX k [c [c", "ZPOPMIN k", "ZPOPMAX k")
-    assert told(f"ZADD k 1 a 2 b 3 c 4 d 5 e 6 f; {'; '.join(ranges)}; ZRANGE k 0 -1") == "*1 $1 e"
+    assert answer(fresh(), f"ZADD k 1 a 2 b 3 c 4 d 5 e 6 f; {'; '.join(ranges)}; ZRANGE k 0 -1") == "*1 $1 e"
     assert len(alone) == 6  # as they came
 
 
 @pytest.mark.parametrize("size", [10, 1000, 30_000])
 def test_distinct_elements_are_counted_with_an_error_below_one_percent(size):
-    space = Space(0, lambda: 1000, Memory(1 << 30), lambda db, key: None)
+    space = fresh()
     for start in range(0, size, 1000):
         bits.PFADD(space, b"k", *(b"%d" % each for each in range(start, min(size, start + 1000))))
     assert bits.PFCOUNT(space, b"k") == pytest.approx(size, rel=0.01)
@@ -121,7 +130,7 @@ def test_distinct_elements_are_counted_with_an_error_below_one_percent(size):
 
 
 def test_a_value_is_dumped_and_restored():
-    space = Space(0, lambda: 1000, Memory(1 << 30), lambda db, key: None)
+    space = fresh()
     sorted_sets.ZADD(space, b"k", b"1", b"a")
     dumped = strings.DUMP(space, b"k")
     for damaged in (b"", dumped[:-1], b"x" + dumped):

@@ -112,6 +112,16 @@ def test_memory_stays_within_its_room(policy, size):
     assert room * 0.9 < space.memory.held <= room and room * (0.9 if size > 1000 else 0.6) < held < room * 1.05
 
 
+@pytest.mark.parametrize("command", ["RPUSH k _", "HSET k # _", "SADD k _", "ZADD k 1 _", "XADD k * field _"])
+async def test_a_container_counts_with_all_its_elements_though_the_first_are_small(command):
+    async with asyncio.timeout(30), World(nodes=1, shards=1) as world:
+        client = world.client()
+        for number in range(200):
+            said = {"#": number, "_": str(number).ljust(0 if number < 100 else 10_000)}
+            await client.execute_command(*(said.get(word, word) for word in command.split()))
+        assert 1_000_000 < (await client.info())["used_memory"] < 1_200_000
+
+
 def test_each_database_has_its_own_room():
     memory = Memory(1_000_000)
     memory.pool(2, Settings(bytes_max=100_000))

@@ -12,11 +12,10 @@ from msgspec import msgpack
 
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.node.doors.redis.bound import PIECE_KEYS, WINDOW_S, proposed
-from tenfold.node.doors.redis.eviction import weight
 from tenfold.node.doors.redis.reply import Cell, Context, awaited
 from tenfold.node.doors.redis.routing import Door
 from tenfold.node.doors.redis.settings import Settings
-from tenfold.node.doors.redis.space import MAGIC, Refused, pack
+from tenfold.node.doors.redis.space import MAGIC, Refused, pack, weight
 from tenfold.node.hand_over import hand_on
 from tenfold.node.tickets import Latch
 from tenfold.proto.gen.kv_pb2 import KvOp
@@ -138,6 +137,12 @@ async def test_long_containers_are_in_the_store_what_they_are_in_memory():
                 lambda: ("LTRIM", "list", chance.randrange(3), -1 - chance.randrange(3)),
                 lambda: ("LSET", "list", chance.choice((5, -5)), "set"),
                 lambda: ("LREM", "list", chance.choice((1, -1, 0)), some("job")[0]),
+                lambda: (
+                    "LREM",
+                    "list",
+                    (side := chance.choice((1, -1))),
+                    bound.home.space(0).data[b"list"][min(side, 0)],
+                ),
                 lambda: ("LINSERT", "list", chance.choice(("BEFORE", "AFTER")), some("job")[0], "new"),
                 lambda: ("LMOVE", "list", "other", *chance.choices(("LEFT", "RIGHT"), k=2)),
                 lambda: ("RPOPLPUSH", "other", "list"),

@@ -14,7 +14,7 @@ from typing import Any
 
 from xxhash import xxh3_64_intdigest
 
-from tenfold.node.doors.redis.command import OK, fitting, integer, one_of, part, refuse
+from tenfold.node.doors.redis.command import OK, fitting, integer, one_of, refuse, stretch
 from tenfold.node.doors.redis.space import Refused
 
 COMMANDS = MappingProxyType(
@@ -61,7 +61,7 @@ def span(value: bytes, words: tuple[bytes, ...]) -> tuple[int, int, int]:
     if len(words) == 1 or len(words) > 3:
         raise refuse("syntax error")
     size = 1 if words[2:] and one_of(words[2], b"BYTE", b"BIT") == b"BIT" else 8
-    chosen = part(len(value) * 8 // size, *(words[:2] or (b"0", b"-1")))
+    chosen = stretch(len(value) * 8 // size, *(words[:2] or (b"0", b"-1")))
     start, stop = chosen.start * size, max(chosen.start, chosen.stop) * size
     held = int.from_bytes(value[start // 8 : (stop + 7) // 8])
     if size == 1:  # else nothing is to be cut off
@@ -70,7 +70,8 @@ def span(value: bytes, words: tuple[bytes, ...]) -> tuple[int, int, int]:
 
 
 def BITCOUNT(s: Any, key: bytes, *words: bytes) -> int:
-    return span(s.find(key, bytes) or b"", words)[0].bit_count()
+    held = span(s.find(key, bytes) or b"", words)[0]
+    return 0 if words and integer(words[1]) < integer(words[0]) < 0 else held.bit_count()
 
 
 def BITPOS(s: Any, key: bytes, bit: bytes, *words: bytes) -> int:

@@ -143,7 +143,7 @@ class Bound(Space):
         elif type(value) is Stream:
             self.packed[key] = len(text)
         self.data[key] = value
-        self.memory.weigh(self, key, value)
+        self.weigh(key, value)
         return value
 
     @property
@@ -158,7 +158,7 @@ class Bound(Space):
         """Out of memory; it is in the store."""
         for held in (self.data, self.ends, self.packed, self.rows):
             held.pop(key, None)
-        self.memory.forget(self, key)
+        self.unweigh(key)
 
     def evict(self, key: bytes) -> bool:
         if key in self.dirty or self.flight(key):

@@ -227,9 +227,25 @@ def part(size: int, start: bytes, stop: bytes) -> slice:
     return slice(max(0, low + size if low < 0 else low), max(0, min(size, (high + size if high < 0 else high) + 1)))
 
 
+def stretch(size: int, start: bytes, stop: bytes) -> slice:
+    """Of a string, where Redis takes an end before the first letter as that letter."""
+    return part(size, start, b"%d" % max(integer(stop), -size))
+
+
+def _as_fnmatch(found: re.Match[str]) -> str:
+    """An escaped letter, or a class of letters."""
+    if found[1] is not None:
+        return f"[{found[1]}]" if found[1] in "*?[" else found[1]
+    among = re.sub(r"\\(.)", r"\1", found[3], flags=re.DOTALL)
+    if not found[2] and among.startswith("!"):  # fnmatch would take it for `not`
+        return f"[{among.lstrip('!')}!]" if among.lstrip("!") else "!"
+    return f"[{'!' * len(found[2])}{among}]"
+
+
 @lru_cache(1000)
 def pattern(glob: bytes) -> re.Pattern[bytes]:
-    return re.compile(translate(glob.decode("latin-1").replace("[^", "[!")).encode("latin-1"), re.DOTALL)
+    text = re.sub(r"\\(.)|\[(\^?)((?:\\.|[^]\\])+)]", _as_fnmatch, glob.decode("latin-1"), flags=re.DOTALL)
+    return re.compile(translate(text).encode("latin-1"), re.DOTALL)
 
 
 def paged(items: Any, cursor: bytes, words: tuple[bytes, ...], *, pairs: bool = True) -> list[Any]:

@@ -100,7 +100,7 @@ class Connection(Stream):
         return None
 
     def _queued(self, name: bytes, args: list[bytes]) -> bytes:
-        row = TABLE.get(name)
+        row = None if name[:1] == b"_" else TABLE.get(name)
         wrong = b"" if name in QUEUED else misused(row, args)
         if row is None and name in self.special and name not in QUEUED:
             wrong = b"-ERR Command not allowed inside a transaction\r\n"

@@ -40,6 +40,8 @@ COMMANDS = MappingProxyType(
     }
 )
 
+NEAR = 100
+"""So far from its end an element leaves a list in place; in the store only the last one, since the others move."""
 LPOS_DEFAULTS = (("RANK", b"1"), ("COUNT", b"1"), ("MAXLEN", b"0"))
 
 
@@ -186,7 +188,9 @@ def LLEN(s: Any, key: bytes) -> int:
 def LRANGE(s: Any, key: bytes, start: bytes, stop: bytes) -> list[bytes]:
     rows = s.find(key, deque) or ()
     place = part(len(rows), start, stop)
-    return list(islice(rows, place.start, place.stop))
+    if place.start <= len(rows) - place.stop:
+        return list(islice(rows, place.start, place.stop))
+    return list(islice(reversed(rows), len(rows) - place.stop, max(0, len(rows) - place.start)))[::-1]
 
 
 def LINDEX(s: Any, key: bytes, index: bytes) -> Any:
@@ -203,6 +207,10 @@ def LSET(s: Any, key: bytes, index: bytes, value: bytes) -> str:
 
 def LREM(s: Any, key: bytes, count: bytes, value: bytes) -> int:
     rows, most = s.find(key, deque) or deque(), integer(count)
+    near = list(islice(rows if most > 0 else reversed(rows), NEAR if s.plain else 1))
+    if abs(most) == 1 and value in near:
+        del rows[near.index(value) if most > 0 else ~near.index(value)]
+        return 1
     stays = bytearray(map(value.__ne__, rows))  # for each element
     gone = min(stays.count(0), abs(most) or len(rows))
     if gone:
@@ -219,9 +227,13 @@ def LREM(s: Any, key: bytes, count: bytes, value: bytes) -> int:
 
 
 def LTRIM(s: Any, key: bytes, start: bytes, stop: bytes) -> str:
-    rows = LRANGE(s, key, start, stop)
-    if s.find(key) is not None:
-        s.keep(key, deque(rows))
+    rows = s.find(key, deque) or deque()
+    kept = part(len(rows), start, stop)
+    if rows and 2 * (kept.stop - kept.start) < len(rows):
+        s.keep(key, deque(LRANGE(s, key, start, stop)))
+    elif rows:
+        for pop in [rows.pop] * (len(rows) - kept.stop) + [rows.popleft] * kept.start:
+            pop()
     return OK
 
 

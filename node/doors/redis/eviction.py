@@ -9,10 +9,7 @@ from __future__ import annotations
 import time
 from array import array
 from collections import Counter, OrderedDict
-from collections.abc import Mapping
-from itertools import islice
 from random import random
-from sys import getsizeof
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -27,23 +24,8 @@ TURN = 16
 """Then another shard is asked, if it has more."""
 HOT_EVERY, HOT_MAX, HOT_S = 61, 64, 5.0
 """One find of so many is looked at, for so many keys, and told for the last whole period of so many seconds."""
-KEY_BYTES, RANK_BYTES, OBJECT_BYTES = 330, 60, 40
-"""What a key takes in tables, which Python makes three to six times as large as need be, for `lfu` more; and a text beside its letters."""
-TAGGED_BYTES = 250
-SAMPLE = 4
-
-
-def weight(key: bytes, value: Any) -> int:
-    """Bytes, hardly ever too few. Elements of containers are taken as large as the first ones."""
-    if type(value) is bytes:
-        return KEY_BYTES + 2 * OBJECT_BYTES + len(key) + len(value)
-    size = 0
-    for each in islice(value, SAMPLE):
-        size += OBJECT_BYTES + len(each)
-        if isinstance(value, dict):
-            held = value[each]
-            size += OBJECT_BYTES + len(held) if isinstance(held, bytes) else 140
-    return KEY_BYTES + OBJECT_BYTES + len(key) + getsizeof(value) + size * len(value) // min(len(value), SAMPLE)
+RANK_BYTES = 60
+"""What a key takes in the tables of `lfu`."""
 
 
 class Fifo:
@@ -259,17 +241,7 @@ class Memory:
             self.full = True
         return self.pools[db]
 
-    def weigh(self, space: Space, key: bytes, value: Any) -> None:
-        tagged = TAGGED_BYTES if space.tags and key in space.tags else 0
-        self._grown(space, space.queue.weigh(key, weight(key, value) + tagged))
-
-    def weigh_strings(self, space: Space, pairs: Mapping[bytes, bytes]) -> None:
-        weigh, beside = space.queue.weigh, KEY_BYTES + 2 * OBJECT_BYTES
-        self._grown(space, sum([weigh(key, beside + len(key) + len(value)) for key, value in pairs.items()]))
-        for key in space.tags.keys() & pairs.keys():
-            self.weigh(space, key, pairs[key])
-
-    def _grown(self, space: Space, more: int) -> None:
+    def grown(self, space: Space, more: int) -> None:
         pool = space.pool
         space.size += more
         pool.held += more
@@ -277,18 +249,11 @@ class Memory:
         if self.held > self.room or pool.held > pool.room:
             self.full = True
 
-    def forget(self, space: Space, key: bytes) -> None:
-        size = space.queue.forget(key)
-        space.size -= size
-        space.pool.held -= size
-        self.held -= size
-
     def close(self, space: Space) -> None:
         """All of it."""
         space.pool.spaces.pop(space, None)
-        space.pool.held -= space.size
-        self.held -= space.size
-        space.queue, space.size = space.pool.queue(), 0
+        self.grown(space, -space.size)
+        space.queue = space.pool.queue()
 
     def make_room(self, steps: int = STEPS) -> None:
         """What needs more steps is gone on with by whoever calls next. Shards have as many bytes each, near enough."""

@@ -52,6 +52,7 @@ QUICK = MappingProxyType(
 )
 """On one key, by the names that clients send."""
 GET, SET = TABLE[b"GET"], TABLE[b"SET"]
+Gets = Callable[[], Any]
 
 
 class Door(Leads):
@@ -81,20 +82,21 @@ class Door(Leads):
         assert row is not None
         return self._routed(row, context, args, here, order)
 
-    def series(self, context: Context, gets: Callable[[], Any], told: Any, *, here: bool = False) -> Any:
+    def series(self, context: Context, gets: Gets, told: Any, *, here: bool = False, ahead: int = 1 << 30) -> Any:
         """Nearly all commands: those on one key, while nothing is special about its shard. Their replies go to `told`. What comes then is given
-        back; False: nothing; None: the last reply should leave, or come, before there are more."""
+        back; False: nothing; None: the last reply should leave, or come, before there are more; so it is after a read at another node once there
+        are `ahead` replies, since nobody knows how large they will be."""
         if self.looked != self.turn:  # another client is served: where keys are is looked up anew
             self.looked = self.turn
             self.ways.clear()
         puts: dict[int, Puts] = {}
         try:
-            return self._series(context, gets, told, puts, here)
+            return self._series(context, gets, told, puts, here, ahead)
         finally:
             for each in puts.values():
                 self._put(each)
 
-    def _series(self, context: Context, gets: Callable[[], Any], told: Any, puts: dict[int, Puts], here: bool) -> Any:
+    def _series(self, context: Context, gets: Gets, told: Any, puts: dict[int, Puts], here: bool, ahead: int) -> Any:
         """`puts`: plain SETs that wait, for the log or another node, are joined by shard, until another command comes to that."""
         db, rows, count, ways, unsent = context.db, self.quick, self.count, self.ways, 0
         store = self.stores[db]
@@ -133,6 +135,8 @@ class Door(Leads):
                     told.append(put)
                 else:
                     told.append(way.ask(context, args, Order(self, shard, context, args, row)))
+                    if len(told) >= ahead and not row.write:
+                        return None
                 continue
             space = way.spaces.get(db) or way.space(db)
             reply: Any
@@ -219,7 +223,7 @@ class Door(Leads):
             space.settle(key)
             return encode(refusal, 2)
         if write:
-            space.settle(key)
+            space.settle(key, args)
             if not plain:
                 space.ran(row, [key], args, value)
         flight = None if plain else space.awaited([key], written=write)
@@ -299,7 +303,7 @@ class Door(Leads):
             return encode(refusal, 2)
         if row.write:
             for key, held in spaces.items():
-                held.settle(key)
+                held.settle(key, [*args, value] if type(value) is bytes else args)  # an element that moves is told
                 held.wrote(db, key)
             for each, part in bound:
                 each.ran(row, part, args, value)

@@ -124,7 +124,7 @@ class Rows:
         elif name == "LSET":
             self.changed.add(self.first + int(args[2]) % len(value))
         elif grown := len(value) - (self.last - self.first):
-            side = SIDES.get(name)
+            side = int(int(args[2]) < 0) if name == "LREM" else SIDES.get(name)
             if name in ("LMOVE", "RPOPLPUSH"):
                 side = int((args[3:5] or (b"RIGHT", b"LEFT"))[key != args[1]].upper() == b"RIGHT")
             if side is None:

@@ -1,13 +1,14 @@
 """Lua scripts. Each runs in a small machine of its own, in this process, and stops at each of its commands, which then runs wherever its keys are.
 
 Law: a script that may take long runs beside the loop, since Lua frees Python's lock, so nobody waits for it but who wants its keys. Its time
-between two commands and its memory are bounded.
+between two commands, its time in all and its memory are bounded.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections import OrderedDict
 from hashlib import sha1
 from typing import TYPE_CHECKING, Any
@@ -15,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 from lupa import lua52
 
 from tenfold.cluster.limits import MIB
-from tenfold.node.doors.redis.across import Locked, patiently
+from tenfold.node.doors.redis.across import HELD_S, Locked, patiently
 from tenfold.node.doors.redis.channels import everywhere, publish
 from tenfold.node.doors.redis.command import integer, refuse
 from tenfold.node.doors.redis.greeting import TIME
-from tenfold.node.doors.redis.reply import Context, encode, pieces
+from tenfold.node.doors.redis.reply import SLICE, Context, encode, pieces
 from tenfold.node.doors.redis.routing import TABLE, Door
 from tenfold.node.doors.redis.space import Refused
 
@@ -30,8 +31,10 @@ KEPT_MAX = 1000
 MEMORY_BYTES_MAX = 32 * MIB
 BUSY_S = 1.0
 BUSY = "BUSY the script ran for more than 1 s between two commands"
+COMMANDS_MANY = 1000
+"""A script with more ends when its keys are no longer locked; one with fewer has only waited for a leader."""
 AT_ONCE_S = 0.002
-LONG = re.compile(rb"while|for|repeat|goto|function|rep|find|match|sub|sort|concat")
+LONG = re.compile(rb"while|for|repeat|goto|load|function|rep|find|match|sub|sort|concat")
 """Without any of these a script is short."""
 PRELUDE = b"""
 local create, resume, yield, pcall, error = coroutine.create, coroutine.resume, coroutine.yield, pcall, error
@@ -113,8 +116,8 @@ class Machine:
             return None
         if value is True:
             return 1
-        if isinstance(value, float):
-            return int(value)
+        if isinstance(value, float | int):
+            return int(value) if -(1 << 63) <= value < 1 << 63 else -(1 << 63)
         if lua52.lua_type(value) == "table":
             if value[b"err"] is not None:
                 return Refused(value[b"err"].decode("latin-1"))
@@ -125,34 +128,46 @@ class Machine:
                 rows.append(self.lift(value[at]))
                 at += 1
             return rows
-        return value if isinstance(value, bytes | int) else None
+        return value if isinstance(value, bytes) else None
+
+    def go_on(self, reply: bytes | None, proto: int) -> list[Any] | bytes:
+        """From the reply to its last command up to the next one, or to its own reply."""
+        well, word, *rest = self.step() if reply is None else self.step(self.lower(reply))
+        if well and word == b"call":
+            return list(rest)
+        fine, value = (rest[0], rest[1] if len(rest) > 1 else None) if well else (False, word)
+        if not fine and lua52.lua_type(value) != "table":
+            value = self.lua.table_from({b"err": b"ERR " + (value if isinstance(value, bytes) else b"script failed")})
+        try:
+            return encode(self.lift(value), proto)
+        except RecursionError:
+            return encode(refuse("reached lua stack limit"), proto)
 
 
-async def stepped(door: Door, machine: Machine, *reply: Any) -> tuple[Any, ...]:
-    """To its next command. Most scripts are there at once, which costs no turn of the loop."""
+async def stepped(door: Door, machine: Machine, reply: bytes | None, proto: int) -> list[Any] | bytes:
+    """Most scripts are at their next command at once, which costs no turn of the loop."""
+    machine.long |= len(reply or b"") > SLICE
     if not machine.long:
-        return machine.step(*reply)  # type: ignore[no-any-return]
-    work = door.threads.submit(machine.step, *reply)
+        return machine.go_on(reply, proto)
+    work = door.threads.submit(machine.go_on, reply, proto)
     try:
-        return work.result(AT_ONCE_S)  # type: ignore[no-any-return]
+        return work.result(AT_ONCE_S)
     except TimeoutError:
         return await asyncio.wrap_future(work)
 
 
 async def run(door: Door, context: Context, text: bytes, keys: list[bytes], argv: list[bytes]) -> bytes:
-    machine = Machine(text, keys, argv)
+    machine, reply, commands = Machine(text, keys, argv), None, 0
     async with Locked(door, context, keys) as own:
-        own = own._replace(proto=2)
-        reply: tuple[Any, ...] = ()
-        while True:
-            well, word, *rest = await stepped(door, machine, *reply)
-            if not well or word != b"call":
-                break
-            reply = (machine.lower(await called(door, own, rest)),)
-    fine, value = (rest[0], rest[1] if len(rest) > 1 else None) if well else (False, word)
-    if not fine and lua52.lua_type(value) != "table":
-        value = machine.lua.table_from({b"err": b"ERR " + (value if isinstance(value, bytes) else b"script failed")})
-    return encode(machine.lift(value), context.proto)
+        began = rested = time.monotonic()
+        while isinstance(told := await stepped(door, machine, reply, context.proto), list):
+            reply, commands = await called(door, own._replace(proto=2), told), commands + 1
+            if commands > COMMANDS_MANY and time.monotonic() - began > HELD_S:
+                raise Refused(f"BUSY the script ran for more than {HELD_S:g} s")
+            if time.monotonic() - rested > AT_ONCE_S:  # commands that are served here wait for nothing
+                await asyncio.sleep(0)
+                rested = time.monotonic()
+    return told
 
 
 async def called(door: Door, context: Context, args: list[Any]) -> bytes:
@@ -178,7 +193,7 @@ async def evaluated(door: Door, context: Context, text: bytes, counted: bytes, *
 
 
 async def EVAL(c: Connection, text: bytes, counted: bytes, *words: bytes) -> bytes:
-    """Where the first key is led."""
+    """Runs where the first key is led. Lacks cjson, cmsgpack, struct, bit and redis.sha1hex; it is Lua 5.2."""
     if not 0 <= integer(counted) <= len(words):
         wrong = "negative" if integer(counted) < 0 else "greater than number of args"
         raise refuse(f"Number of keys can't be {wrong}")
@@ -193,6 +208,7 @@ async def EVAL(c: Connection, text: bytes, counted: bytes, *words: bytes) -> byt
 
 
 async def EVALSHA(c: Connection, name: bytes, *words: bytes) -> bytes:
+    """Lacks what EVAL lacks."""
     text = c.scripts.texts.get(name.lower())
     if text is None:
         raise Refused("NOSCRIPT No matching script. Please use EVAL.")

@@ -350,6 +350,7 @@ def XADD(s: Any, key: bytes, *words: bytes) -> bytes:
 
 
 def XTRIM(s: Any, key: bytes, *words: bytes) -> int:
+    """Lacks empty streams: the key goes with the last entry."""
     if len(words) < 2 or shortened(Stream(), words)[1]:
         raise syntax()
     return shortened(s.find(key, Stream) or Stream(), words)[0]
@@ -386,6 +387,7 @@ def XLEN(s: Any, key: bytes) -> int:
 
 
 def XDEL(s: Any, key: bytes, id: bytes, *ids: bytes) -> int:
+    """Lacks empty streams, and a memory of the newest id once that is deleted."""
     marks = [mark(each) for each in (id, *ids)]
     rows = s.find(key, Stream) or {}
     return sum(rows.pop(each, None) is not None for each in marks)

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
-from itertools import islice
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain, islice
+from sys import getsizeof
 from types import MappingProxyType
 from typing import Any
 
@@ -21,6 +22,12 @@ MAGIC = b"\0resp\0"
 """Begins a packed value that is not a plain string."""
 SWEPT = 20
 """Keys that are looked at in one go for whether their time is over; where it is for a quarter, there are more."""
+KEY_BYTES, OBJECT_BYTES, TAGGED_BYTES = 330, 40, 250
+"""What a key takes in tables, which Python makes three to six times as large as need be; a text beside its letters; and the tags of a key."""
+ENTRY_BYTES = 140
+"""What a member of a sorted set takes for its score and order, and an entry of a stream for its id and its list."""
+FEW = 16
+"""So many elements are counted with each change."""
 
 
 class Refused(Exception):
@@ -87,6 +94,22 @@ def unpack(text: bytes) -> Any:
         return text
 
 
+def letters(value: Any) -> int:
+    """Of all elements of a container."""
+    if type(value) is Stream:
+        return sum(map(len, chain.from_iterable(value.values()))) + OBJECT_BYTES * sum(map(len, value.values()))
+    return sum(map(len, value)) + (sum(map(len, value.values())) if type(value) is dict else 0)
+
+
+def weight(key: bytes, value: Any, known: int | None = None) -> int:
+    """Bytes, hardly ever too few. `known`: its letters."""
+    if type(value) is bytes:
+        return KEY_BYTES + 2 * OBJECT_BYTES + len(key) + len(value)
+    each = OBJECT_BYTES + (OBJECT_BYTES if type(value) is dict else ENTRY_BYTES if isinstance(value, dict) else 0)
+    held = letters(value) if known is None else known
+    return KEY_BYTES + OBJECT_BYTES + len(key) + getsizeof(value) + each * len(value) + held
+
+
 class Space:
     """The keys of one shard in one database. `clock` gives wall time in ms; `wrote` is told of keys that change or go without a command.
     `plain`: a reply waits for nothing. `stuck`: nothing is served for a while. `others`: keys that nobody may write just now, since somebody
@@ -102,6 +125,7 @@ class Space:
         self.ends: dict[bytes, int] = {}
         self.pool, self.size = memory.pool(db), 0
         self.tags: dict[bytes, tuple[bytes, ...]] = {}
+        self.counted: dict[bytes, tuple[int, int, int, int]] = {}  # see `weigh`
         self.others: Counter[bytes] = Counter()
         self.queue = self.pool.queue()
         self.pool.spaces[self] = None
@@ -169,7 +193,10 @@ class Space:
         for key in self.ends.keys() & pairs.keys():
             del self.ends[key]
         self.data.update(pairs)
-        self.memory.weigh_strings(self, pairs)
+        weigh, beside = self.queue.weigh, KEY_BYTES + 2 * OBJECT_BYTES
+        self.memory.grown(self, sum([weigh(key, beside + len(key) + len(value)) for key, value in pairs.items()]))
+        for key in self.tags.keys() & pairs.keys():
+            self.weigh(key, pairs[key])
 
     def swap(self, key: bytes, value: Any) -> bool:
         """One string for another that takes as much room, so that there is nothing to settle. False: it is not like that."""
@@ -187,10 +214,10 @@ class Space:
         self.ends.pop(key, None)
         if self.tags:
             self.tags.pop(key, None)
-        self.memory.forget(self, key)
+        self.unweigh(key)
         return self.data.pop(key, None) is not None
 
-    def settle(self, key: bytes) -> None:
+    def settle(self, key: bytes, words: Sequence[bytes] = ()) -> None:
         value = self.data.get(key)
         if value is None:
             return
@@ -199,7 +226,28 @@ class Space:
             return
         if self.pool.ttl_ms and key not in self.ends:
             self.ends[key] = self.clock() + self.pool.ttl()
-        self.memory.weigh(self, key, value)
+        self.weigh(key, value, words)
+
+    def weigh(self, key: bytes, value: Any, words: Sequence[bytes] = ()) -> None:
+        """`words`: of the command that changed it. A long container is taken to have all of them, and is counted anew once they, with what has left
+        it, may be an eighth of its weight: so a change costs the same in any size."""
+        known = None
+        if type(value) is not bytes and len(value) > FEW:
+            which, size, known, doubt = self.counted.get(key, (0, 0, 0, 0))
+            more = sum(map(len, words)) + (OBJECT_BYTES * len(words) if type(value) is Stream else 0)
+            gone = known * (size - len(value)) // size if size > len(value) else 0
+            known, doubt = known + more, doubt + more + gone
+            if which != id(value) or doubt * 8 > known + OBJECT_BYTES * len(value):
+                known, doubt = letters(value), 0
+            self.counted[key] = id(value), len(value), known, doubt
+        elif self.counted:
+            self.counted.pop(key, None)
+        tagged = TAGGED_BYTES if self.tags and key in self.tags else 0
+        self.memory.grown(self, self.queue.weigh(key, weight(key, value, known) + tagged))
+
+    def unweigh(self, key: bytes) -> None:
+        self.counted.pop(key, None)
+        self.memory.grown(self, -self.queue.forget(key))
 
     def evict(self, key: bytes) -> bool:
         """False: it has to stay for now."""
@@ -245,7 +293,7 @@ class Space:
             self.put(key, part, end)
             if tags:
                 self.tags[key] = tuple(tags)
-        self.settle(key)
+        self.settle(key, (packed or b"",))
 
     def close(self) -> None:
         self.memory.close(self)

@@ -18,12 +18,11 @@ from tenfold.node.doors.redis.command import (
     integer,
     number,
     options,
-    part,
     refuse,
+    stretch,
     told,
 )
-from tenfold.node.doors.redis.eviction import weight
-from tenfold.node.doors.redis.space import NAMES, Refused, pack, unpack
+from tenfold.node.doors.redis.space import NAMES, Refused, pack, unpack, weight
 
 COMMANDS = MappingProxyType(
     {
@@ -271,8 +270,7 @@ def STRLEN(s: Any, key: bytes) -> int:
 
 def GETRANGE(s: Any, key: bytes, start: bytes, end: bytes) -> bytes:
     value: bytes = s.find(key, bytes) or b""
-    last = max(integer(end), -len(value))  # Redis takes none before the first letter
-    return value[part(len(value), start, b"%d" % last)]
+    return b"" if integer(end) < integer(start) < 0 else value[stretch(len(value), start, end)]
 
 
 def SETRANGE(s: Any, key: bytes, offset: bytes, value: bytes) -> int:

@@ -21,6 +21,7 @@ SCRIPTS = frozenset((b"EVAL", b"EVALSHA"))
 
 
 def MULTI(c: Connection) -> bytes:
+    """Lacks commands that name no key or that block, but PING, ECHO, TIME, PUBLISH and scripts."""
     if c.queue is not None:
         raise refuse("MULTI calls can not be nested")
     c.queue, c.spoiled = [], False

@@ -1,7 +1,8 @@
 """Connections: commands in, replies out in the same order; and the standing streams between nodes, on which commands are passed on in the
 same protocol.
 
-Laws: what leaves in one turn of the loop leaves together. Who does not read is not served until he does. What is no RESP ends its connection.
+Laws: what leaves in one turn of the loop leaves together. Who does not read is not served until he does, and nobody for more than a
+MiB of replies in one turn. What is no RESP ends its connection.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ HEADER = re.compile(rb"[*$](\d{1,9})\r\n")
 LINE_BYTES_MAX = 64 * KIB
 WORDS = frozenset((bytes,))
 UNSENT_BYTES_MAX = MIB
+AHEAD_MIN, AHEAD_MAX = 8, 64
+"""Replies that a client may await before it reads on at other nodes: at first, and once they are known to be small."""
 LARGE_BYTES = MIB
 TOKENS_MAX = 1000
 FOR = b"_FOR"
@@ -83,9 +86,11 @@ class Stream(asyncio.Protocol):
         self.door = door
         self.reader = Reader()
         self.slots: deque[bytes | Cell] = deque()
-        self.line = b""
-        self.fed = 0
-        self.woken = self.ended = self.full = self.begun = False
+        self.line = self.tail = b""
+        self.unread: deque[bytes] = deque()  # apart, since the parser moves all that it holds with each KiB
+        self.fed = self.unread_bytes = 0
+        self.ahead = AHEAD_MIN
+        self.woken = self.ended = self.full = False
         self.held: Cell | None = None
 
     def connection_made(self, transport: Any) -> None:
@@ -101,12 +106,21 @@ class Stream(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.ended:
             return
-        if self.line or (data[:1] not in b"*$" and not self.reader.has_data() and self.held is None):
+        if self.held is not None or self.full or self.unread:  # many clients send all before they read
+            self.unread.append(data)
+            self.unread_bytes += len(data)
+            if self.unread_bytes > REQUEST_BYTES_MAX:
+                self.transport.pause_reading()
+        else:
+            self.hear(data)
+
+    def hear(self, data: bytes) -> None:
+        if self.line or (data[:1] not in b"*$" and not self.reader.has_data() and self.tail not in (b"*", b"$")):
             data = self.typed(self.line + data)
-        elif not self.begun:  # redis-benchmark goes on in lines after its AUTH
+        elif not self.tail:  # redis-benchmark goes on in lines after its AUTH
             end = packed_end(data)
             data = data[:end] + self.typed(data[end:])
-        self.begun = True
+        self.tail = data[-1:] or b"\n"  # the parser takes a mark before it has the rest of its line
         self.fed += len(data)
         if self.fed > REQUEST_BYTES_MAX:
             self.end(b"a request has more than %d bytes" % REQUEST_BYTES_MAX)
@@ -115,8 +129,7 @@ class Stream(asyncio.Protocol):
             self.end(b"invalid multibulk length")
             return
         self.reader.feed(data)
-        if self.held is None and not self.full:
-            self.go_on()
+        self.go_on()
 
     def typed(self, data: bytes) -> bytes:
         """Commands typed by hand, a line each. A web page can have its browser send lines here: that connection ends."""
@@ -150,7 +163,7 @@ class Stream(asyncio.Protocol):
         while True:
             context, before = self.free(), len(slots)
             try:
-                args = gets() if context is None else series(context, gets, slots)
+                args = gets() if context is None else series(context, gets, slots, ahead=self.ahead)
                 if args is False:
                     break
                 if args is not None:
@@ -169,26 +182,39 @@ class Stream(asyncio.Protocol):
             if type(last) is bytes:
                 unsent += len(last)
                 if args is None or unsent > UNSENT_BYTES_MAX:
-                    unsent = 0
                     self.flush()
-                    if self.full:
-                        return
-            elif last.holds and last.reply is None:
+                    if not self.full:
+                        self.breathe()
+                    return
+            elif last.reply is None and (last.holds or len(slots) >= self.ahead):
                 last.wake, self.held = self.wake, last
                 break
         if len(slots) > before:
             self.fed = 0
         self.flush()
 
+    def breathe(self) -> None:
+        """It goes on in the next turn."""
+        self.held = Cell()
+        self.held.fill(b"")
+        self.wake()
+
+    def resume(self) -> None:
+        if self.held is None and not self.full and not self.ended:
+            self.go_on()
+        if self.unread and self.held is None and not self.full and not self.ended:
+            self.unread_bytes -= len(self.unread[0])
+            self.transport.resume_reading()
+            self.hear(self.unread.popleft())
+            if self.unread and self.held is None:
+                self.breathe()
+
     def pause_writing(self) -> None:
         self.full = True
-        self.transport.pause_reading()
 
     def resume_writing(self) -> None:
         self.full = False
-        self.transport.resume_reading()
-        if self.held is None and not self.ended:
-            self.go_on()
+        self.resume()
 
     def wake(self) -> None:
         if not self.woken:
@@ -212,6 +238,7 @@ class Stream(asyncio.Protocol):
                     self.ended = True
                     self.transport.close()  # the client knows what to do when a server dies
                     return
+                self.ahead = min(self.ahead + 1, AHEAD_MAX, 1 + 2 * UNSENT_BYTES_MAX // len(reply))
             out.append(reply)
             slots.popleft()
         if self.ended or self.transport.is_closing():
@@ -219,8 +246,7 @@ class Stream(asyncio.Protocol):
         send(self.transport, out)
         if self.held is not None and self.held.reply is not None:
             self.held = None
-            if not self.full:
-                self.go_on()
+            self.resume()
 
 
 class Peer(asyncio.Protocol):
@@ -237,14 +263,15 @@ class Peer(asyncio.Protocol):
         door, told = self.door, list[Any]()
         door.turn += 1
         while (args := door.series(self.context, self.reader.gets, told, here=True)) is not False:
-            if args is None:
-                continue
+            if args is None:  # the rest in the next turn
+                asyncio.get_running_loop().call_soon(self.data_received, b"")
+                break
             if args[0] == FOR:
                 self.context = Context.read(args[1])
                 self.tokens[self.context.token] = None
             else:
                 told.append(door.serve(self.context, args, here=True))
-        if told:
+        if told and not self.transport.is_closing():
             send(self.transport, packed([each if type(each) is bytes else self._now(each) for each in told]))
         while len(self.tokens) > TOKENS_MAX:
             del self.tokens[next(iter(self.tokens))]
@@ -259,9 +286,7 @@ class Peer(asyncio.Protocol):
 
     def flush(self) -> None:
         late, self.late = self.late, []
-        if (
-            not self.transport.is_closing()
-        ):  # else who asked is gone; an exception here would keep others from their replies
+        if not self.transport.is_closing():  # else who asked is gone; an exception would keep others from their replies
             send(self.transport, late)
 
     def connection_lost(self, error: Exception | None) -> None:
