@@ -117,19 +117,16 @@ class Line:
 
     async def ask(self, *commands: tuple[bytes | int, ...]) -> list[Any]:
         """OSError where nobody answers; TenfoldError InvalidArgument for what the cache refuses."""
-        async with asyncio.timeout(ANSWER_S):
-            return await self._ask(commands)
-
-    async def _ask(self, commands: tuple[tuple[bytes | int, ...], ...]) -> list[Any]:
         self.writer.write(b"".join(map(pack, commands)))
         replies: list[Any] = []
-        while len(replies) < len(commands):
-            if (reply := self.parser.gets()) is not False:
-                replies.append(reply)
-            elif data := await self.reader.read(READ_BYTES):
-                self.parser.feed(data)
-            else:
-                raise ConnectionError("the node is gone")
+        async with asyncio.timeout(ANSWER_S):
+            while len(replies) < len(commands):
+                if (reply := self.parser.gets()) is not False:
+                    replies.append(reply)
+                elif data := await self.reader.read(READ_BYTES):
+                    self.parser.feed(data)
+                else:
+                    raise ConnectionError("the node is gone")
         if refused := [each for each in replies if isinstance(each, ReplyError)]:
             raise invalid("cache", str(refused[0]))
         return replies

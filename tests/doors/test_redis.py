@@ -136,6 +136,20 @@ async def test_a_script_in_a_transaction_comes_in_its_turn():
             assert await pipe.set("key", 1).eval(*get).delete("key").eval(*get).execute() == [True, b"1", 1, None]
 
 
+async def test_who_listens_hears_by_channel_and_by_pattern_until_he_leaves():
+    async with asyncio.timeout(30), World() as world, world.client().pubsub() as heard:
+
+        async def told(count):
+            return [(await heard.get_message(timeout=None))["type"] for _ in range(count)]
+
+        await heard.subscribe("news")
+        await heard.psubscribe("n*", "other*")
+        assert await told(3) == ["subscribe", "psubscribe", "psubscribe"]
+        assert await world.client("n2").publish("news", 1) == 2 and await told(2) == ["message", "pmessage"]
+        await heard.punsubscribe()
+        assert await told(2) == ["punsubscribe"] * 2 and await world.client("n2").publish("news", 2) == 1
+
+
 async def test_a_refused_write_takes_nothing_with_it():
     """A command that came between a write and the log's refusal of it ran on what was never kept."""
     async with asyncio.timeout(30), World(shards=1) as world:

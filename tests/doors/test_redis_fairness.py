@@ -7,10 +7,11 @@ from unittest.mock import Mock
 import pytest
 import redis.asyncio as redis
 
+from tenfold.client.cache import pack
 from tenfold.node.doors.redis import scripts
 from tenfold.node.doors.redis.reply import SLICE, Context, decode
 from tenfold.node.doors.redis.routing import Door
-from tenfold.node.doors.redis.wire import LARGE_BYTES, UNSENT_BYTES_MAX, Stream, pack, packed, send
+from tenfold.node.doors.redis.wire import LARGE_BYTES, UNSENT_BYTES_MAX, Stream, packed, send
 from tests.doors.test_redis import World
 from tests.doors.test_redis_commands import answer, fresh
 
@@ -80,7 +81,7 @@ async def test_what_takes_long_leaves_others_their_turns():
 def test_a_huge_value_is_passed_on_without_a_copy():
     value, written = b"x" * LARGE_BYTES, []
     send(Mock(write=written.append), packed([b"SET", b"key", value]))
-    assert any(each is value for each in written) and b"".join(written) == pack(b"SET", b"key", value)
+    assert any(each is value for each in written) and b"".join(written) == pack([b"SET", b"key", value])
 
 
 def stream_of(served, transport):
@@ -96,7 +97,7 @@ async def test_who_does_not_read_is_not_served_but_may_send_on():
     stream = stream_of(served, transport)
     transport.write.side_effect = lambda data: stream.full or stream.pause_writing()
     for number in range(2):
-        stream.data_received(pack(b"%d" % number) * 4)
+        stream.data_received(pack([b"%d" % number]) * 4)
     assert len(served) == 3 and not transport.pause_reading.called
     transport.write.side_effect = None
     stream.resume_writing()
@@ -105,7 +106,7 @@ async def test_who_does_not_read_is_not_served_but_may_send_on():
 
 async def test_who_reads_much_is_served_in_many_turns():
     served = []
-    stream_of(served, Mock(is_closing=lambda: False)).data_received(pack(b"x") * 30)
+    stream_of(served, Mock(is_closing=lambda: False)).data_received(pack([b"x"]) * 30)
     assert len(served) == 3
     async with asyncio.timeout(30):
         while len(served) < 30:
@@ -118,7 +119,7 @@ async def test_little_is_fetched_from_another_node_for_who_does_not_read():
         client, value = world.client(other), b"x" * 500_000
         await client.set("key", value)
         reader, writer = await asyncio.open_connection("127.0.0.1", world.doors[other].ports["redis"])
-        writer.write(pack(b"AUTH", b"secret") + pack(b"GET", b"key") * 100)
+        writer.write(pack([b"AUTH", b"secret"]) + pack([b"GET", b"key"]) * 100)
         assert await reader.readexactly(6) == b"+OK\r\n$"
         assert (await world.client(world.leader(1).config.node).info())["keyspace_hits"] < 50
         await reader.readexactly(100 * len(b"$500000\r\n%b\r\n" % value) - 1)

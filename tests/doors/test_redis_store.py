@@ -10,11 +10,11 @@ import pytest
 import redis.asyncio as redis
 from msgspec import msgpack
 
+from tenfold.client.cache import Settings
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.node.doors.redis.bound import PIECE_KEYS, WINDOW_S, proposed
 from tenfold.node.doors.redis.reply import Cell, Context, awaited
 from tenfold.node.doors.redis.routing import Door
-from tenfold.node.doors.redis.settings import Settings
 from tenfold.node.doors.redis.space import MAGIC, Refused, pack, weight
 from tenfold.node.hand_over import hand_on
 from tenfold.node.tickets import Latch

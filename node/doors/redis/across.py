@@ -12,12 +12,12 @@ from typing import Any
 from msgspec import msgpack
 
 from tenfold.node.doors.redis.command import OK, one_of
-from tenfold.node.doors.redis.eviction import Memory
 from tenfold.node.doors.redis.home import Home
 from tenfold.node.doors.redis.leads import DEADLINE_S, PAUSE_S
 from tenfold.node.doors.redis.reply import NO_ROWS, Cell, Context, awaited, decode, encode
 from tenfold.node.doors.redis.routing import TABLE, Door
-from tenfold.node.doors.redis.space import Refused, Space, pack, unpack
+from tenfold.node.doors.redis.space import Refused, scratch
+from tenfold.node.doors.redis.strings import _DUMP, _RESTORE
 
 HELD_S = 5.0
 WAIT_S = 5.0
@@ -34,7 +34,7 @@ def by_node(door: Door, context: Context, keys: Iterable[bytes]) -> dict[str, li
     return found
 
 
-async def patiently(work: Callable[[], Awaitable[Any]], *, harmless: bool = False) -> Any:
+async def patiently(work: Callable[[], Awaitable[bytes]], *, harmless: bool = False) -> bytes:
     """Again while keys are on their way: TRYAGAIN is said before anything is done. `harmless`: and where the outcome is unknown."""
     until = time.monotonic() + DEADLINE_S
     while True:
@@ -83,12 +83,9 @@ async def homes(door: Door, context: Context, keys: Collection[bytes]) -> list[t
         places = [(door.shard(context.db, key), key) for key in keys]
         for shard in dict.fromkeys(shard for shard, _ in places):
             await door.led(shard)
-        found = [(door.home(shard), key) for shard, key in places]
-        if led := [(home, key) for home, key in found if home is not None]:
-            if len(led) == len(found):
-                return led
-        elif not found:
-            return []
+        found = [(home, key) for shard, key in places if (home := door.home(shard)) is not None]
+        if len(found) == len(places):
+            return found
 
 
 async def free_homes(
@@ -190,7 +187,7 @@ async def transact(door: Door, context: Context, watched: dict[bytes, int], comm
                     replies += [await door.ask(own, args) for args in part]
         return b"*%d\r\n%b" % (len(replies), b"".join(replies))
 
-    return await patiently(attempt)  # type: ignore[no-any-return]
+    return await patiently(attempt)
 
 
 async def numbers(door: Door, context: Context, keys: Iterable[bytes]) -> dict[bytes, int]:
@@ -210,7 +207,7 @@ async def across(door: Door, context: Context, *args: bytes) -> bytes:
     if row.name in MERGES:
         return await merged(door, context, list(args), keys)
     work = moved if row.name in ("LMOVE", "RPOPLPUSH") else gathered
-    return await patiently(lambda: work(door, context, list(args), keys))  # type: ignore[no-any-return]
+    return await patiently(lambda: work(door, context, list(args), keys))
 
 
 async def moved(door: Door, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
@@ -227,9 +224,9 @@ async def moved(door: Door, context: Context, args: list[bytes], keys: list[byte
 
 async def merged(door: Door, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
     row, parts = TABLE[args[0].upper()], list(by_node(door, context, keys).values())
-    values = dict(zip(args[1::2], args[2::2], strict=True)) if row.step == 2 else None
-    if values is not None:
-        told = await asyncio.gather(
+    if row.name == "MSET":
+        values = dict(zip(args[1::2], args[2::2], strict=True))
+        await asyncio.gather(
             *(door.value(context, [args[0], *(one for key in part for one in (key, values[key]))]) for part in parts)
         )
         return encode(OK, context.proto)
@@ -244,23 +241,16 @@ async def gathered(door: Door, context: Context, args: list[bytes], keys: list[b
     """The values come here, the command runs on them, and what it changed goes back. An element is moved as one."""
     row, names = TABLE[args[0].upper()], list(dict.fromkeys(keys))
     async with Locked(door, context, names) as own:
-        space = Space(context.db, door.clock, Memory(1 << 62), lambda db, key: None)
+        space = scratch(door.clock)
         packed = await asyncio.gather(*(door.value(own, [b"_DUMP", key]) for key in names))
         before = dict(zip(names, packed, strict=True))
         for key, text in before.items():
-            if text is not None:
-                end, value = msgpack.decode(text)
-                space.put(key, unpack(value), end)
+            _RESTORE(space, key, text or b"")
         reply = encode(row.function(space, *args[1:]), context.proto)
         if row.write:
             for key in names:
                 space.settle(key)
-            after = {
-                key: msgpack.encode([space.end(key), pack(value)])
-                if (value := space.data.get(key)) is not None
-                else b""
-                for key in names
-            }
+            after = {key: _DUMP(space, key) or b"" for key in names}
             # What is taken away goes last, so that an element that moves is twice there for a moment, and never lost.
             for key in sorted(names, key=lambda each: len(after[each]) <= len(before[each] or b"")):
                 if after[key] != (before[key] or b""):

@@ -49,19 +49,10 @@ async def blocked(
         left = until - time.monotonic()
         if left <= 0:
             return None
-        nodes = by_node(c.door, c.context, dict.fromkeys(keys))
-        waits = [
-            asyncio.ensure_future(
-                c.door.at(
-                    node,
-                    c.context,
-                    [b"_WAIT", *part]
-                    if marks is None
-                    else [b"_NEWS", *(one for key in part for one in (key, marks[key]))],
-                )
-            )
-            for node, part in nodes.items()
-        ]
+        waits = []
+        for node, part in by_node(c.door, c.context, dict.fromkeys(keys)).items():
+            args = [b"_NEWS", *(one for key in part for one in (key, marks[key]))] if marks else [b"_WAIT", *part]
+            waits.append(asyncio.ensure_future(c.door.at(node, c.context, args)))
         await asyncio.wait(waits, timeout=min(left, 3600), return_when=asyncio.FIRST_COMPLETED)
         for each in waits:
             each.cancel()
@@ -71,30 +62,20 @@ async def blocked(
     return None
 
 
-async def popped(c: Connection, name: bytes, words: tuple[bytes, ...]) -> bytes:
-    *keys, timeout = words
-    if not keys:
-        raise refuse(f"wrong number of arguments for 'b{name.decode().lower()}' command")
+def popping(name: bytes) -> Callable[..., Awaitable[bytes]]:
+    async def pop(c: Connection, key: bytes, second: bytes, *more: bytes) -> bytes:
+        async def attempt(key: bytes) -> bytes | None:
+            found = await c.door.value(c.context, [name, key])
+            parts = found if isinstance(found, list) else [found]
+            return None if found in (None, []) else encode([key, *parts], c.context.proto)
 
-    async def attempt(key: bytes) -> bytes | None:
-        found = await c.door.value(c.context, [name, key])
-        return (
-            encode([key, *(found if isinstance(found, list) else (found,))], c.context.proto)
-            if found is not None and found != []
-            else None
-        )
-
-    return await blocked(c, tuple(keys), timeout, attempt) or NO_ROWS[c.context.proto]
-
-
-def popping(name: str) -> Callable[..., Awaitable[bytes]]:
-    async def pop(c: Connection, key: bytes, *words: bytes) -> bytes:
-        return await popped(c, name.encode(), (key, *words))
+        words = key, second, *more
+        return await blocked(c, words[:-1], words[-1], attempt) or NO_ROWS[c.context.proto]
 
     return pop
 
 
-BLPOP, BRPOP, BZPOPMIN, BZPOPMAX = map(popping, ("LPOP", "RPOP", "ZPOPMIN", "ZPOPMAX"))
+BLPOP, BRPOP, BZPOPMIN, BZPOPMAX = map(popping, (b"LPOP", b"RPOP", b"ZPOPMIN", b"ZPOPMAX"))
 
 
 async def BLMOVE(
@@ -111,24 +92,21 @@ async def BRPOPLPUSH(c: Connection, source: bytes, destination: bytes, timeout: 
     return await BLMOVE(c, source, destination, b"RIGHT", b"LEFT", timeout)
 
 
-async def popped_some(c: Connection, name: bytes, timeout: bytes, counted: bytes, words: tuple[bytes, ...]) -> bytes:
-    if wrong := TABLE[name].wrong([name, counted, *words]):
-        raise Refused(wrong)
-    keys, rest = numbered(counted, words)
+def popping_some(name: bytes) -> Callable[..., Awaitable[bytes]]:
+    async def pop(c: Connection, timeout: bytes, counted: bytes, *words: bytes) -> bytes:
+        async def attempt(key: bytes) -> bytes | None:
+            found = await c.door.value(c.context, [name, b"1", key, *rest])
+            return None if found is None else encode(found, c.context.proto)
 
-    async def attempt(key: bytes) -> bytes | None:
-        found = await c.door.value(c.context, [name, b"1", key, *rest])
-        return None if found is None else encode(found, c.context.proto)
+        if wrong := TABLE[name].wrong([name, counted, *words]):
+            raise Refused(wrong)
+        keys, rest = numbered(counted, words)
+        return await blocked(c, keys, timeout, attempt) or NO_ROWS[c.context.proto]
 
-    return await blocked(c, keys, timeout, attempt) or NO_ROWS[c.context.proto]
-
-
-async def BLMPOP(c: Connection, timeout: bytes, counted: bytes, *words: bytes) -> bytes:
-    return await popped_some(c, b"LMPOP", timeout, counted, words)
+    return pop
 
 
-async def BZMPOP(c: Connection, timeout: bytes, counted: bytes, *words: bytes) -> bytes:
-    return await popped_some(c, b"ZMPOP", timeout, counted, words)
+BLMPOP, BZMPOP = map(popping_some, (b"LMPOP", b"ZMPOP"))
 
 
 async def news(door: Door, context: Context, *pairs: bytes) -> bytes:

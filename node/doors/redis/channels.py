@@ -13,71 +13,62 @@ from tenfold.node.doors.redis.routing import Door
 if TYPE_CHECKING:
     from tenfold.node.doors.redis.connection import Connection
 
+Topic = tuple[bytes, bytes]
+"""`p` before a pattern, nothing before a channel: as before the words of their commands."""
+
 
 class Channels:
     """Who listens here, by channel and by pattern."""
 
     def __init__(self) -> None:
-        self.named: dict[bytes, dict[Connection, None]] = {}
-        self.patterns: dict[bytes, dict[Connection, None]] = {}
-        self.listeners: dict[Connection, dict[tuple[bool, bytes], None]] = {}
+        self.topics: dict[bytes, dict[bytes, dict[Connection, None]]] = {b"": {}, b"p": {}}
+        self.listeners: dict[Connection, dict[Topic, None]] = {}
 
-    def of(self, c: Connection) -> dict[tuple[bool, bytes], None]:
+    def of(self, c: Connection) -> dict[Topic, None]:
         return self.listeners.get(c, {})
 
-    def join(self, c: Connection, by_pattern: bool, name: bytes) -> None:
-        (self.patterns if by_pattern else self.named).setdefault(name, {})[c] = None
-        self.listeners.setdefault(c, {})[by_pattern, name] = None
+    def join(self, c: Connection, kind: bytes, name: bytes) -> None:
+        self.topics[kind].setdefault(name, {})[c] = None
+        self.listeners.setdefault(c, {})[kind, name] = None
 
-    def leave(self, c: Connection, by_pattern: bool, name: bytes) -> None:
-        table = self.patterns if by_pattern else self.named
-        if (by_pattern, name) in self.of(c):
-            del self.listeners[c][by_pattern, name], table[name][c]
-            if not table[name]:
-                del table[name]
+    def leave(self, c: Connection, kind: bytes, name: bytes) -> None:
+        if (kind, name) in self.of(c):
+            del self.listeners[c][kind, name], self.topics[kind][name][c]
+            if not self.topics[kind][name]:
+                del self.topics[kind][name]
             if not self.listeners[c]:
                 del self.listeners[c]
 
     def forget(self, c: Connection) -> None:
-        for by_pattern, name in list(self.of(c)):
-            self.leave(c, by_pattern, name)
+        for kind, name in list(self.of(c)):
+            self.leave(c, kind, name)
 
     def deliver(self, channel: bytes, text: bytes) -> int:
-        told = 0
-        for c in list(self.named.get(channel, ())):
-            c.tell(b"message", channel, text)
-            told += 1
-        for glob, listeners in list(self.patterns.items()):
-            if pattern(glob).match(channel):
-                for c in list(listeners):
-                    c.tell(b"pmessage", glob, channel, text)
-                    told += 1
-        return told
+        hearers = [(c, [b"message"]) for c in self.topics[b""].get(channel, ())]
+        for glob, listeners in self.topics[b"p"].items():
+            hearers += [(c, [b"pmessage", glob]) for c in listeners] if pattern(glob).match(channel) else []
+        for c, words in hearers:
+            c.tell(*words, channel, text)
+        return len(hearers)
 
 
-def joining(name: str) -> Callable[..., None]:
+def subscribing(kind: bytes) -> tuple[Callable[..., None], Callable[..., None]]:
     def join(c: Connection, channel: bytes, *channels: bytes) -> None:
         for each in (channel, *channels):
-            c.heard.join(c, name[0] == "P", each)
-            c.tell(name.lower().encode(), each, len(c.heard.of(c)))
+            c.heard.join(c, kind, each)
+            c.tell(kind + b"subscribe", each, len(c.heard.of(c)))
 
-    return join
-
-
-def leaving(name: str) -> Callable[..., None]:
     def leave(c: Connection, *channels: bytes) -> None:
-        by_pattern = name[0] == "P"
-        own = [each for kind, each in c.heard.of(c) if kind is by_pattern]
-        for each in channels or own or (None,):
+        for each in channels or [name for of, name in c.heard.of(c) if of == kind] or (None,):
             if each is not None:
-                c.heard.leave(c, by_pattern, each)
-            c.tell(name.lower().encode(), each, len(c.heard.of(c)))
+                c.heard.leave(c, kind, each)
+            c.tell(kind + b"unsubscribe", each, len(c.heard.of(c)))
 
-    return leave
+    return join, leave
 
 
-SUBSCRIBE, PSUBSCRIBE = joining("SUBSCRIBE"), joining("PSUBSCRIBE")
-UNSUBSCRIBE, PUNSUBSCRIBE = leaving("UNSUBSCRIBE"), leaving("PUNSUBSCRIBE")
+SUBSCRIBE, UNSUBSCRIBE = subscribing(b"")
+PSUBSCRIBE, PUNSUBSCRIBE = subscribing(b"p")
 
 
 async def everywhere(door: Door, context: Context, args: list[bytes]) -> list[bytes]:

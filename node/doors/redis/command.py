@@ -13,14 +13,13 @@ from collections.abc import Callable, Iterable, Mapping, Set
 from fnmatch import translate
 from functools import lru_cache
 from itertools import islice
-from math import isnan
+from math import isfinite, isnan
 from types import MappingProxyType, ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.doors.redis.space import Refused
 
-F = TypeVar("F", bound=Callable[..., Any])
 OK = "OK"
 SAMPLE_MAX = 1_000_000
 NOT_INT = "ERR value is not an integer or out of range"
@@ -139,6 +138,12 @@ def number(text: bytes, wrong: str = "value is not a valid float") -> float:
 
 def told(value: float) -> bytes:
     return b"%d" % value if abs(value) < 1e17 and value == value // 1 else repr(value).encode()
+
+
+def summed(value: float, increment: bytes) -> bytes:
+    if not isfinite(value := value + number(increment)):
+        raise refuse("increment would produce NaN or Infinity")
+    return told(value)
 
 
 def one_of(text: bytes, *words: bytes) -> bytes:

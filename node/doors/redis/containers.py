@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import compress, islice
 from itertools import count as count_up
-from math import isinf, isnan, nan
+from math import isnan, nan
 from types import MappingProxyType
 from typing import Any
 
@@ -26,7 +26,7 @@ from tenfold.node.doors.redis.command import (
     part,
     refuse,
     stored,
-    told,
+    summed,
 )
 from tenfold.node.doors.redis.space import Sorted, ordered
 
@@ -98,11 +98,8 @@ def HINCRBY(s: Any, key: bytes, field: bytes, increment: bytes) -> int:
 
 def HINCRBYFLOAT(s: Any, key: bytes, field: bytes, increment: bytes) -> bytes:
     rows = s.made(key, dict)
-    value = number(rows.get(field, b"0"), "hash value is not a float") + number(increment)
-    if isinf(value) or value != value:
-        raise refuse("increment would produce NaN or Infinity")
-    rows[field] = told(value)
-    return told(value)
+    value = rows[field] = summed(number(rows.get(field, b"0"), "hash value is not a float"), increment)
+    return value
 
 
 def HKEYS(s: Any, key: bytes) -> list[bytes]:
@@ -147,20 +144,17 @@ def RPUSHX(s: Any, key: bytes, value: bytes, *values: bytes) -> int:
     return RPUSH(s, key, value, *values) if s.find(key, deque) else 0
 
 
-def popped(s: Any, key: bytes, count: bytes | None, left: bool) -> Any:
-    most, rows = count_of(count), s.find(key, deque)
-    if rows is None:
-        return None
-    taken = [rows.popleft() if left else rows.pop() for _ in range(min(len(rows), most))]
-    return taken[0] if count is None else taken
+def popping(take: Callable[[deque[bytes]], bytes]) -> Callable[..., Any]:
+    def pop(s: Any, key: bytes, count: bytes | None = None) -> Any:
+        most, rows = count_of(count), s.find(key, deque)
+        if rows is None:
+            return None
+        return take(rows) if count is None else [take(rows) for _ in range(min(len(rows), most))]
+
+    return pop
 
 
-def LPOP(s: Any, key: bytes, count: bytes | None = None) -> Any:
-    return popped(s, key, count, True)
-
-
-def RPOP(s: Any, key: bytes, count: bytes | None = None) -> Any:
-    return popped(s, key, count, False)
+LPOP, RPOP = popping(deque.popleft), popping(deque.pop)
 
 
 def LMPOP(s: Any, counted: bytes, *words: bytes) -> Any:
@@ -172,7 +166,7 @@ def LMOVE(s: Any, key: bytes, key2: bytes, whence: bytes, whither: bytes) -> Any
     if s.find(key, deque) is None:
         return None
     s.find(key2, deque)
-    value = popped(s, key, None, left)
+    value = (LPOP if left else RPOP)(s, key)
     (LPUSH if to_left else RPUSH)(s, key2, value)
     return value
 
@@ -211,18 +205,11 @@ def LREM(s: Any, key: bytes, count: bytes, value: bytes) -> int:
     if abs(most) == 1 and value in near:
         del rows[near.index(value) if most > 0 else ~near.index(value)]
         return 1
-    stays = bytearray(map(value.__ne__, rows))  # for each element
+    step = 1 if most < 0 else -1  # from the end at which equal ones stay
+    stays = bytes(map(value.__ne__, rows))[::step]  # for each element
     gone = min(stays.count(0), abs(most) or len(rows))
     if gone:
-        if most < 0:
-            stays.reverse()
-        end = -1
-        for _ in range(gone):
-            end = stays.find(0, end + 1)
-        stays[end + 1 :] = b"\1" * (len(rows) - end - 1)
-        if most < 0:
-            stays.reverse()
-        s.keep(key, deque(compress(rows, stays)))
+        s.keep(key, deque(compress(rows, stays.replace(b"\0", b"\1", stays.count(0) - gone)[::step])))
     return gone
 
 

@@ -1,7 +1,7 @@
 """Redis's protocol, RESP2 and RESP3, for its unchanged clients. Database 1 is write-through: its keys lie in the key-value store, and an
 answer waits for the commit. The others are caches in the memory of the nodes, which may forget.
 
-Parts: `wire` and `connection` speak with clients, `door` finds who serves a key, `home` is a shard that this node leads, `space` and `bound`
+Parts: `wire` and `connection` speak with clients, `routing` finds who serves a key, `home` is a shard that this node leads, `space` and `bound`
 hold its keys. `strings`, `containers` and `sorted_sets` are the commands on keys; other modules bring those that are more.
 """
 

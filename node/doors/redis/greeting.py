@@ -8,17 +8,17 @@ from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
+from tenfold.client.cache import DATABASES
 from tenfold.cluster.doors import USER
 from tenfold.node.doors.redis.command import Row, count_of, integer, one_of, options, refuse, syntax
 from tenfold.node.doors.redis.reply import DONE, encode
 from tenfold.node.doors.redis.routing import TABLE
-from tenfold.node.doors.redis.settings import DATABASES
 from tenfold.node.doors.redis.space import Refused
 
 if TYPE_CHECKING:
     from tenfold.node.doors.redis.connection import Connection
 
-VERSION = b"7.4.0"
+VERSION = "7.4.0"
 """Of the Redis whose answers these are; clients choose by it."""
 ABSENT = frozenset(
     b"""ACL ASKING BGREWRITEAOF BGSAVE BITFIELD BITFIELD_RO CLUSTER DEBUG EVALSHA_RO EVAL_RO FAILOVER FCALL FCALL_RO FUNCTION
@@ -48,7 +48,7 @@ def HELLO(c: Connection, version: bytes = b"", *words: bytes) -> bytes:
         c.context = c.context._replace(proto=int(version))
     about = {
         b"server": b"redis",
-        b"version": VERSION,
+        b"version": VERSION.encode(),
         b"proto": c.context.proto,
         b"id": c.number,
         b"mode": b"standalone",
@@ -61,8 +61,7 @@ def HELLO(c: Connection, version: bytes = b"", *words: bytes) -> bytes:
 def AUTH(c: Connection, first: bytes, *second: bytes) -> bytes:
     if len(second) > 1:
         raise syntax()
-    user, secret = (first, second[0]) if second else (USER.encode(), first)
-    c.prove(user, secret)
+    c.prove(*((first, second[0]) if second else (USER.encode(), first)))
     return DONE
 
 
@@ -73,12 +72,10 @@ def SELECT(c: Connection, db: bytes) -> bytes:
     return DONE
 
 
-def PING(c: Connection, *text: bytes) -> bytes:
-    if len(text) > 1:
-        raise refuse("wrong number of arguments for 'ping' command")
+def PING(c: Connection, text: bytes | None = None) -> bytes:
     if c.heard.of(c) and c.context.proto == 2:
-        return encode([b"pong", *(text or (b"",))], 2)
-    return encode(text[0], 2) if text else b"+PONG\r\n"
+        return encode([b"pong", text or b""], 2)
+    return b"+PONG\r\n" if text is None else encode(text, 2)
 
 
 def ECHO(c: Connection, text: bytes) -> bytes:
@@ -160,43 +157,39 @@ def CONFIG(c: Connection, what: bytes, *globs: bytes) -> bytes:
         b"appendonly": b"no",
         b"databases": b"%d" % DATABASES,
         b"maxmemory": b"%d" % c.door.memory.room,
-        b"maxmemory-policy": policy(c),
+        b"maxmemory-policy": policy(c).encode(),
     }
     return encode(
         {name: told[name] for name in told if any(fnmatchcase(name, glob) for glob in globs)}, c.context.proto
     )
 
 
-def policy(c: Connection) -> bytes:
-    return b"allkeys-" + c.door.settings[c.context.db].policy.encode()
+def policy(c: Connection) -> str:
+    return f"allkeys-{c.door.settings[c.context.db].policy}"
 
 
 def INFO(c: Connection, *names: bytes) -> bytes:
     """Of this node alone: its memory holds the keys of the shards it leads."""
     memory, pools = c.door.memory, c.door.memory.pools.values()
-    sections: dict[bytes, dict[bytes, bytes | int]] = {
-        b"Server": {b"redis_version": VERSION, b"redis_mode": b"standalone", b"tcp_port": c.door.doors.ports["redis"]},
-        b"Clients": {b"connected_clients": len(c.everybody)},
-        b"Memory": {b"used_memory": memory.held, b"maxmemory": memory.room, b"maxmemory_policy": policy(c)},
-        b"Persistence": {b"loading": 0},
-        b"Stats": {
-            b"keyspace_hits": sum(each.hits for each in pools),
-            b"keyspace_misses": sum(each.misses for each in pools),
-            b"evicted_keys": sum(each.lost["room"] for each in pools),
-            b"expired_keys": sum(each.lost["ttl"] for each in pools),
+    sections: dict[str, dict[str, str | int]] = {
+        "Server": {"redis_version": VERSION, "redis_mode": "standalone", "tcp_port": c.door.doors.ports["redis"]},
+        "Clients": {"connected_clients": len(c.everybody)},
+        "Memory": {"used_memory": memory.held, "maxmemory": memory.room, "maxmemory_policy": policy(c)},
+        "Persistence": {"loading": 0},
+        "Stats": {
+            "keyspace_hits": sum(each.hits for each in pools),
+            "keyspace_misses": sum(each.misses for each in pools),
+            "evicted_keys": sum(each.lost["room"] for each in pools),
+            "expired_keys": sum(each.lost["ttl"] for each in pools),
         },
-        b"Replication": {b"role": b"master", b"connected_slaves": 0},
+        "Replication": {"role": "master", "connected_slaves": 0},
     }
     wanted = {each.lower() for each in names} - {b"all", b"default", b"everything"}
     lines = []
     for section, rows in sections.items():
-        if not wanted or section.lower() in wanted:
-            lines += [b"# " + section, *(b"%b:%b" % (name, str_of(value)) for name, value in rows.items()), b""]
-    return encode(b"\r\n".join(lines), 2)
-
-
-def str_of(value: int | bytes) -> bytes:
-    return value if isinstance(value, bytes) else b"%d" % value
+        if not wanted or section.lower().encode() in wanted:
+            lines += [f"# {section}", *(f"{name}:{value}" for name, value in rows.items()), ""]
+    return encode("\r\n".join(lines).encode(), 2)
 
 
 def COMMAND(c: Connection, what: bytes = b"", *names: bytes) -> bytes:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import structlog
 
+from tenfold.client.cache import DATABASES, usual
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.raft.heartbeat import quorum_stamp
 from tenfold.cluster.raft.state import STAMP_SHIFT
@@ -23,7 +24,7 @@ from tenfold.node.doors.doors import Doors
 from tenfold.node.doors.redis.eviction import Memory
 from tenfold.node.doors.redis.home import Home
 from tenfold.node.doors.redis.reply import ELSEWHERE, Cell, Context, awaited, decode
-from tenfold.node.doors.redis.settings import DATABASES, STORE, usual
+from tenfold.node.doors.redis.settings import STORE
 from tenfold.node.doors.redis.space import Refused
 from tenfold.node.doors.redis.wire import Link
 from tenfold.node.hand_over import hand_on
@@ -122,9 +123,7 @@ class Leads:
             home = None
         if replica is None or not replica.leading:
             return None
-        if (
-            old := self.left.get(shard)
-        ) is not None and old.term == replica.core.term:  # another leads, and has its keys
+        if shard in self.left and self.left[shard].term == replica.core.term:  # another leads, and has its keys
             return None
         self.pump.advance_ticks()
         core, now = replica.core, time.monotonic()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from collections import OrderedDict
 from hashlib import sha1
 from typing import TYPE_CHECKING, Any
 
@@ -73,14 +72,13 @@ class Scripts:
     """Texts by name, the latest ones: who finds his gone loads it again."""
 
     def __init__(self) -> None:
-        self.texts: OrderedDict[bytes, bytes] = OrderedDict()
+        self.texts: dict[bytes, bytes] = {}
 
     def keep(self, text: bytes) -> bytes:
         name = sha1(text, usedforsecurity=False).hexdigest().encode()
-        self.texts[name] = text
-        self.texts.move_to_end(name)
+        self.texts[name] = self.texts.pop(name, text)
         if len(self.texts) > KEPT_MAX:
-            self.texts.popitem(last=False)
+            del self.texts[next(iter(self.texts))]
         return name
 
 
@@ -204,7 +202,7 @@ async def EVAL(c: Connection, text: bytes, counted: bytes, *words: bytes) -> byt
         node = door.node(door.shard(c.context.db, words[0])) if integer(counted) else ""
         return await door.at(node or door.own, c.context, [b"_EVAL", text, counted, *words])
 
-    return await patiently(placed)  # type: ignore[no-any-return]
+    return await patiently(placed)
 
 
 async def EVALSHA(c: Connection, name: bytes, *words: bytes) -> bytes:
@@ -218,10 +216,7 @@ async def EVALSHA(c: Connection, name: bytes, *words: bytes) -> bytes:
 async def SCRIPT(c: Connection, what: bytes, *words: bytes) -> bytes:
     """Lacks DEBUG, FLUSH and KILL."""
     if what.upper() == b"LOAD" and len(words) == 1:
-        try:
-            Machine(words[0], [], [])
-        except Refused as refusal:
-            return encode(refusal, 2)
+        Machine(words[0], [], [])  # refuses what does not compile
         return (await everywhere(c.door, c.context, [b"_SCRIPT", words[0]]))[0]
     if what.upper() == b"EXISTS" and words:
         return encode([int(each.lower() in c.scripts.texts) for each in words], 2)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import structlog
 
-from tenfold.client.cache import DATABASES, PREFIX, Settings, usual
+from tenfold.client.cache import PREFIX, Settings
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.doors.redis.command import refuse
 
@@ -16,13 +16,8 @@ if TYPE_CHECKING:
     from tenfold.client.client import Client
     from tenfold.node.doors.redis.routing import Door
 
-COMMANDS = MappingProxyType(
-    {
-        "tenfold": "TAG!",
-    }
-)
+COMMANDS = MappingProxyType({"tenfold": "TAG!"})
 
-__all__ = ["DATABASES", "STORE", "Settings", "usual"]
 AGAIN_S = 0.2
 STORE = b"redis/"
 """What keys begin with that are in no store, for their shard alone."""

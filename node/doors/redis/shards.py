@@ -11,6 +11,7 @@ import msgspec
 
 from tenfold.node.doors.redis.across import patiently
 from tenfold.node.doors.redis.bound import Bound
+from tenfold.node.doors.redis.channels import everywhere
 from tenfold.node.doors.redis.command import count_of, integer, one_of, options, pattern, refuse, syntax
 from tenfold.node.doors.redis.home import SCANS_MAX, Home
 from tenfold.node.doors.redis.reply import DONE, NOTHING, Context, awaited, decode, encode, joined, pieces
@@ -75,7 +76,7 @@ async def flush(home: Home, dbs: set[int]) -> bytes:
 async def at_shard(c: Connection, shard: int, what: bytes, *words: bytes) -> bytes:
     """None of these does harm twice."""
     args = [b"_ALL", what, b"%d" % shard, *words]
-    return await patiently(lambda: c.door.at(c.door.node(shard) or c.door.own, c.context, args), harmless=True)  # type: ignore[no-any-return]
+    return await patiently(lambda: c.door.at(c.door.node(shard) or c.door.own, c.context, args), harmless=True)
 
 
 async def each_shard(c: Connection, *words: bytes) -> list[bytes]:
@@ -118,11 +119,7 @@ async def SCAN(c: Connection, cursor: bytes, *words: bytes) -> bytes:
     most = count_of(found.get("COUNT", b"10"))
     if not most:
         raise syntax()
-    shard, at, number = (
-        place % (1 << SHARD_BITS) or 1,
-        (place >> SHARD_BITS) % (1 << PLACE_BITS),
-        place >> SHARD_BITS + PLACE_BITS,
-    )
+    shard, (number, at) = place % (1 << SHARD_BITS) or 1, divmod(place >> SHARD_BITS, 1 << PLACE_BITS)
     if shard > c.door.count:
         raise refuse("invalid cursor")
     words = (b"%d" % number, b"%d" % at, b"%d" % most, found.get("MATCH", b"*"), found.get("TYPE", b"").lower())
@@ -141,10 +138,7 @@ async def CACHE(c: Connection, what: bytes, *words: bytes) -> bytes:
         return encode(sum(map(decode, await each_shard(c, b"DROP", by, words[1]))), 2)
     if what.upper() != b"STATS" or words:
         raise syntax()
-    asked = await asyncio.gather(
-        *(c.door.at(node, c.context, [b"_STATS"]) for node in c.door.nodes()), return_exceptions=True
-    )
-    return encode(b"[%b]" % b",".join(decode(each) for each in asked if isinstance(each, bytes)), 2)
+    return encode(b"[%b]" % b",".join(map(decode, await everywhere(c.door, c.context, [b"_STATS"]))), 2)
 
 
 async def stats(door: Door, context: Context) -> bytes:

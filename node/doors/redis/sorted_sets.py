@@ -92,21 +92,19 @@ def ZCARD(s: Any, key: bytes) -> int:
     return len(s.find(key, Sorted) or ())
 
 
-def ZRANK(s: Any, key: bytes, member: bytes, *words: bytes) -> Any:
-    return ranked(s, key, member, words, last=False)
+def ranking(*, last: bool) -> Callable[..., Any]:
+    def tell(s: Any, key: bytes, member: bytes, *words: bytes) -> Any:
+        scored, rows = options(words, WITHSCORE=0), s.find(key, Sorted)
+        if rows is None or member not in rows:
+            return None
+        rank = bisect_left(rows.order, (rows[member], member))
+        rank = len(rows) - 1 - rank if last else rank
+        return [rank, rows[member]] if scored else rank
+
+    return tell
 
 
-def ranked(s: Any, key: bytes, member: bytes, words: tuple[bytes, ...], *, last: bool) -> Any:
-    scored, rows = options(words, WITHSCORE=0), s.find(key, Sorted)
-    if rows is None or member not in rows:
-        return None
-    rank = bisect_left(rows.order, (rows[member], member))
-    rank = len(rows) - 1 - rank if last else rank
-    return [rank, rows[member]] if scored else rank
-
-
-def ZREVRANK(s: Any, key: bytes, member: bytes, *words: bytes) -> Any:
-    return ranked(s, key, member, words, last=True)
+ZRANK, ZREVRANK = ranking(last=False), ranking(last=True)
 
 
 def edge(text: bytes, lex: bool) -> tuple[Any, bool]:
@@ -199,22 +197,21 @@ ZRANGEBYLEX = ranging(b"BYLEX", LIMIT=2)
 ZREVRANGEBYLEX = ranging(b"BYLEX", b"REV", LIMIT=2)
 
 
-def ZCOUNT(s: Any, key: bytes, low: bytes, high: bytes) -> int:
-    chosen = between(s, key, low, high)
-    return int(chosen.stop - chosen.start)
+def spanning(*, lex: bool) -> tuple[Callable[..., int], Callable[..., int]]:
+    """The command that counts a range, and the one that takes it away."""
+
+    def count(s: Any, key: bytes, low: bytes, high: bytes) -> int:
+        chosen = between(s, key, low, high, lex=lex)
+        return int(chosen.stop - chosen.start)
+
+    def take(s: Any, key: bytes, low: bytes, high: bytes) -> int:
+        return len(taken(s, key, between(s, key, low, high, lex=lex)))
+
+    return count, take
 
 
-def ZLEXCOUNT(s: Any, key: bytes, low: bytes, high: bytes) -> int:
-    chosen = between(s, key, low, high, lex=True)
-    return int(chosen.stop - chosen.start)
-
-
-def ZREMRANGEBYSCORE(s: Any, key: bytes, low: bytes, high: bytes) -> int:
-    return len(taken(s, key, between(s, key, low, high)))
-
-
-def ZREMRANGEBYLEX(s: Any, key: bytes, low: bytes, high: bytes) -> int:
-    return len(taken(s, key, between(s, key, low, high, lex=True)))
+ZCOUNT, ZREMRANGEBYSCORE = spanning(lex=False)
+ZLEXCOUNT, ZREMRANGEBYLEX = spanning(lex=True)
 
 
 def ZREMRANGEBYRANK(s: Any, key: bytes, start: bytes, stop: bytes) -> int:

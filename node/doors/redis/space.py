@@ -300,12 +300,17 @@ class Space:
         self.data, self.ends, self.tags = {}, {}, {}
 
 
+def scratch(clock: Callable[[], int]) -> Space:
+    """For one command, whose keys are elsewhere."""
+    return Space(0, clock, Memory(1 << 62), lambda db, key: None)
+
+
 def apart(spaces: Mapping[bytes, Space], most: int) -> Space | None:
     """What these keys hold, for a command that takes long with it. None: they have no more than `most` elements."""
     held = {key: value for key, space in spaces.items() if (value := space.find(key)) is not None}
     if sum(len(each) for each in held.values() if type(each) is not bytes) <= most:
         return None
-    still = Space(0, next(iter(spaces.values())).clock, Memory(1 << 62), lambda db, key: None)
+    still = scratch(next(iter(spaces.values())).clock)
     still.data, still.ends = held, {key: end for key in held if (end := spaces[key].end(key)) is not None}
     return still
 

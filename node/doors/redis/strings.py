@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf, isinf
+from math import inf
 from types import MappingProxyType
 from typing import Any
 from zlib import crc32
@@ -20,7 +20,7 @@ from tenfold.node.doors.redis.command import (
     options,
     refuse,
     stretch,
-    told,
+    summed,
 )
 from tenfold.node.doors.redis.space import NAMES, Refused, pack, unpack, weight
 
@@ -311,11 +311,8 @@ def DECRBY(s: Any, key: bytes, decrement: bytes) -> int:
 
 
 def INCRBYFLOAT(s: Any, key: bytes, increment: bytes) -> bytes:
-    value = held(s, key, number) + number(increment)
-    if isinf(value) or value != value:
-        raise refuse("increment would produce NaN or Infinity")
-    s.keep(key, told(value))
-    return told(value)
+    s.keep(key, value := summed(held(s, key, number), increment))
+    return value
 
 
 def _DUMP(s: Any, key: bytes) -> Any:

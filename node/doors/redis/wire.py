@@ -15,8 +15,9 @@ from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import structlog
-from hiredis import HiredisError, Reader, pack_command
+from hiredis import HiredisError, Reader
 
+from tenfold.client.cache import pack
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.doors.redis.reply import ELSEWHERE, LOST, Cell, Context
 
@@ -42,15 +43,10 @@ LINGER_S = 2.0
 log = structlog.get_logger("redis")
 
 
-def pack(*words: bytes) -> bytes:
-    packed: bytes = pack_command(words)  # type: ignore[arg-type]  # the stub allows one word
-    return packed
-
-
 def packed(words: list[bytes]) -> list[bytes]:
     """In pieces, where a word is so large that nobody should wait for its copy."""
     if max(map(len, words)) < LARGE_BYTES:
-        return [pack(*words)]
+        return [pack(words)]
     return [b"*%d\r\n" % len(words), *(part for word in words for part in (b"$%d\r\n" % len(word), word, b"\r\n"))]
 
 
@@ -143,7 +139,7 @@ class Stream(asyncio.Protocol):
                 self.transport.abort()
                 return b""
             if words:
-                told.append(pack(*words))
+                told.append(pack(words))
         rest = data[at:]
         self.line = b"" if rest[:1] == b"*" else rest
         if len(self.line) > LINE_BYTES_MAX:
@@ -315,7 +311,7 @@ class Link(asyncio.Protocol):
         self.door, self.node = door, node
         self.reader = Reader()
         self.transport: Any = None
-        self.out: list[bytes] = [pack(b"PEER", door.secret)]
+        self.out: list[bytes] = [pack((b"PEER", door.secret))]
         self.context: Context | None = None
         self.asked: deque[Cell] = deque()
         self.later: dict[int, Cell] = {}
@@ -339,7 +335,7 @@ class Link(asyncio.Protocol):
         self.asked.append(cell)
         if context != self.context:
             self.context = context
-            self.out.append(pack(FOR, b"%d %d %b" % context))
+            self.out.append(pack((FOR, b"%d %d %b" % context)))
         self.out += packed(args)
         if not self.due:
             self.due = True
