@@ -1,5 +1,8 @@
 """Commands of Redis's door answer as Redis 7.4 does, whose words are here."""
 
+from pathlib import Path
+from textwrap import fill
+
 import pytest
 
 from tenfold.node.doors.redis import bits, greeting, sorted_sets, strings
@@ -142,10 +145,14 @@ def test_a_value_is_dumped_and_restored():
     assert space.find(b"other") == {b"a": 1.0} and strings.PTTL(space, b"other") == 500
 
 
-def test_what_is_there_and_what_is_not_is_told():
-    there = {name: row.doc for name, row in TABLE.items()} | {
-        name: each.__doc__ or "" for name, each in SPECIAL.items()
-    }
+def test_the_manual_tells_what_is_there_and_what_is_not():
+    there = {name: row.doc for name, row in TABLE.items() if name[:1] != b"_"}
+    there |= {name: each.__doc__ or "" for name, each in SPECIAL.items()}
     assert not greeting.ABSENT & there.keys()
-    told = {name: row for name, *row in greeting.support(there)}
-    assert told[b"GET"] == [b"yes", b""] and told[b"COPY"] == [b"partly", b"DB."] and told[b"GEOADD"] == [b"no", b""]
+    rows = [[each.decode() for each in row] for row in greeting.support(there)]
+    assert ["GET", "yes", ""] in rows and ["COPY", "partly", "DB."] in rows and ["GEOADD", "no", ""] in rows
+    yes, no = (fill(" ".join(name for name, state, _ in rows if state == each), 150) for each in ("yes", "no"))
+    partly = "".join(f"| {name} | {lacks} |\n" for name, state, lacks in rows if state == "partly")
+    made = f"### Yes\n\n{yes}\n\n### Partly\n\n| command | it lacks |\n|---|---|\n{partly}\n### No\n\n{no}\n"
+    print(made)  # to be pasted there
+    assert Path(greeting.__file__).with_name("README.md").read_text().endswith(made)
