@@ -84,6 +84,12 @@ async def test_write_back_loses_nothing_that_the_store_refuses_for_a_while(monke
         assert await bound.ask("LRANGE", "list", 0, -1) == [b"%d" % n for n in range(1001)]
 
 
+async def test_an_empty_string_with_an_end_is_in_the_store():
+    async with asyncio.timeout(30), World(nodes=1, shards=1) as world, Bound(world, "around") as bound:
+        await bound.ask("SET", "key", "", "EX", 100)
+        assert await bound.stored("key") == await bound.ask("GET", "key") == b""
+
+
 async def test_what_write_back_loses_is_counted():
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, Bound(world, "back") as bound:
         await bound.ask("SET", "kept", 1)

@@ -369,7 +369,7 @@ class Bound(Space):
             return rows.changes(), KvOp(key=stored, value=rows.head, ttl_ms=ttl_ms)
         self.rows.pop(key, None)
         text = pack(value) if type(value) in (bytes, Stream) or len(value) <= PIECE_KEYS else b""
-        if text and (type(value) in (bytes, Stream) or len(text) <= WHOLE_BYTES):
+        if type(value) in (bytes, Stream) or 0 < len(text) <= WHOLE_BYTES:
             return None, KvOp(key=stored, value=text, ttl_ms=ttl_ms)
         rows = self.rows[key] = Rows.new(self.start, value)
         return rows.all(stored), KvOp(key=stored, value=rows.head, ttl_ms=ttl_ms)
