@@ -90,6 +90,16 @@ async def test_an_empty_string_with_an_end_is_in_the_store():
         assert await bound.stored("key") == await bound.ask("GET", "key") == b""
 
 
+@pytest.mark.parametrize("command", ["LMOVE none kept LEFT LEFT", "COPY none kept", "LMPOP 2 first kept LEFT"])
+async def test_a_key_that_a_write_names_and_leaves_alone_stays_in_the_store(command):
+    async with asyncio.timeout(30), World(nodes=1, shards=1) as world, Bound(world, "through") as bound:
+        for key in "first", "kept":
+            await bound.ask("RPUSH", key, 1)
+        bound.space.forget(b"kept")
+        await bound.ask(*command.split())
+        assert await bound.ask("LRANGE", "kept", 0, -1) == [b"1"]
+
+
 async def test_what_write_back_loses_is_counted():
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, Bound(world, "back") as bound:
         await bound.ask("SET", "kept", 1)

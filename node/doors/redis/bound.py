@@ -263,8 +263,8 @@ class Bound(Space):
         return cell
 
     def awaited(self, keys: Iterable[bytes], *, written: bool) -> Flight | None:
-        if written:
-            self.dirty.update(dict.fromkeys(keys))
+        if written:  # what is not in memory was dropped, and is dirty since, or was not looked at
+            self.dirty.update({key: None for key in keys if key in self.data})
         flight = None
         if not self.dirty.keys().isdisjoint(keys):
             flight = self.next
