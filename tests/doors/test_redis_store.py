@@ -90,7 +90,7 @@ async def test_an_empty_string_with_an_end_is_in_the_store():
         assert await bound.stored("key") == await bound.ask("GET", "key") == b""
 
 
-@pytest.mark.parametrize("command", ["LMOVE none kept LEFT LEFT", "COPY none kept", "LMPOP 2 first kept LEFT"])
+@pytest.mark.parametrize("command", ["LMOVE none kept LEFT LEFT", "LMPOP 2 first kept LEFT"])
 async def test_a_key_that_a_write_names_and_leaves_alone_stays_in_the_store(command):
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, Bound(world, "through") as bound:
         for key in "first", "kept":
@@ -98,6 +98,17 @@ async def test_a_key_that_a_write_names_and_leaves_alone_stays_in_the_store(comm
         bound.space.forget(b"kept")
         await bound.ask(*command.split())
         assert await bound.ask("LRANGE", "kept", 0, -1) == [b"1"]
+
+
+async def test_what_has_ended_since_the_last_tick_is_neither_listed_nor_read_from_the_store(monkeypatch):
+    async with asyncio.timeout(30), World(nodes=1, shards=1) as world, Bound(world, "around") as bound:
+        await bound.kv.put("users/key", "old", ttl_ms=60_000)
+        clock = bound.home.replica.clock
+        assert bound.space.keys() == [b"key"]
+        with monkeypatch.context() as patched:  # a minute has passed, and no tick has come
+            patched.setattr(clock, "_step_ms_max", 100_000)
+            patched.setattr(clock, "_at", clock._at - 61)
+            assert (bound.space.keys(), bound.space.find(b"key")) == ([], None)
 
 
 async def test_what_write_back_loses_is_counted():

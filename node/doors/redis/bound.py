@@ -11,9 +11,11 @@ before is ahead of it in the log, and who would write the key waits. So neither 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from copy import copy
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -132,7 +134,7 @@ class Bound(Space):
             return None
         _, expires_ms, text = decode(record)
         if expires_ms:
-            self.ends[key] = self.clock() + expires_ms - self.replica.clock.time_ms
+            self.ends[key] = self.clock() + expires_ms - self._time_ms()
         value = unpack(text)
         if type(value) is list:
             rows = self.rows[key] = Rows.read(self.start, value, self.view)
@@ -145,6 +147,12 @@ class Bound(Space):
         self.data[key] = value
         self.weigh(key, value)
         return value
+
+    def _time_ms(self) -> int:
+        """The shard's, now: its clock moves with ticks."""
+        clock = copy(self.replica.clock)
+        clock.advance(time.monotonic())
+        return clock.time_ms
 
     @property
     def start(self) -> bytes:
@@ -188,8 +196,8 @@ class Bound(Space):
 
     def keys(self) -> list[bytes]:
         start, gone = b"d" + self.store, self._unwritten().difference(self.data)
-        stored = {key[len(start) :] for key, _ in self.view.scan(start, after(start))}
-        now = self.clock()
+        found, time_ms, now = self.view.scan(start, after(start)), self._time_ms(), self.clock()
+        stored = {key[len(start) :] for key, record in found if not 0 < decode(record)[1] <= time_ms}
         return [key for key in (stored | self.data.keys()) - gone if self.ends.get(key, 1 << 62) > now]
 
     # -- what others write ---------------------------------------------------------------------------------------------
