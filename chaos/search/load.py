@@ -46,6 +46,8 @@ class Index:
                 told = {"_id": name, "_seq_no": seq, "_source": msgspec.Raw(source or b"")}
                 self._documents[name] = (*before, told) if source is not None else before
 
+    def add_at_once(self, rows: Iterable[tuple[Any, ...]]) -> None: ...
+
     def commit(self, at: int) -> None:
         self.at = max(at, self.at, self.fed)
         self._kept[self._path] = self.at, dict(self._documents)

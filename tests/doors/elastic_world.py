@@ -35,7 +35,7 @@ class ElasticWorld:
 
     def __init__(self, folder):
         self.held = [Shard(folder / str(number)) for number in range(self.shards)]
-        self.tasks, self.leased = Tasks(), lambda shard, index: 1
+        self.tasks, self.leased, self.at_once = Tasks(), lambda shard, index: 1, lambda shard, index, body: None
         self.door = Elastic(self, lambda: ["n1"], "")
 
     def home(self, name):
@@ -71,6 +71,12 @@ class ElasticWorld:
         answer = await self.door(request)
         assert answer.headers["X-Elastic-Product"] == "Elasticsearch", "else clients take it for another server"
         return answer.status, json.loads(answer.body or b"null")
+
+
+async def found(ask, index="lines", **body):
+    status, told = await ask("POST", f"/{index}/_search" if index else "/_search", body)
+    assert status == 200, told
+    return told
 
 
 class Asked:

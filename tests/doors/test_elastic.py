@@ -6,7 +6,7 @@ import pytest
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.search.found import Found
-from tests.doors.elastic_world import ElasticWorld
+from tests.doors.elastic_world import ElasticWorld, found
 
 LINES = [{"n": number, "word": f"w{number % 4}", "text": f"a fox and {number} dogs"} for number in range(40)]
 
@@ -21,12 +21,6 @@ async def ask(tmp_path):
     status, told = await world("PUT", "/lines/_bulk", rows, refresh="true")
     assert status == 200 and not told["errors"] and {each["index"]["status"] for each in told["items"]} == {201}
     return world
-
-
-async def found(ask, index="lines", **body):
-    status, told = await ask("POST", f"/{index}/_search" if index else "/_search", body)
-    assert status == 200, told
-    return told
 
 
 async def count(ask, index="lines", q="*"):
@@ -141,6 +135,12 @@ async def test_of_a_bulk_only_what_does_not_fit_is_refused(ask):
     assert "new" in known and "more" not in known
 
 
+async def test_ids_that_the_door_gives_differ_at_their_ends(ask):
+    _, told = await ask("POST", "/lines/_bulk", [{"index": {}}, {}] * 300)
+    given = {each["index"]["_id"] for each in told["items"]}
+    assert len(given) == 300 and len({each[:18] for each in given}) == 2
+
+
 async def test_an_id_may_be_any_number(ask):
     for result in "updated", "deleted":
         some = [each for number in (0, 1) for each in ({"index": {"_id": number}}, {"n": 5})]
@@ -175,10 +175,7 @@ async def test_what_a_query_finds_is_copied_written_again_and_deleted(ask):
 
 async def test_an_alias_moves_at_once_and_ends_with_its_index(ask):
     await ask("PUT", "/new", {"aliases": {"both": {}}})
-    actions = [
-        {"add": {"index": "lines", "alias": "now"}},
-        {"add": {"index": "lines", "alias": "both"}},
-    ]
+    actions = [{"add": {"index": "lines", "alias": each}} for each in ("now", "both")]
     assert (await ask("POST", "/_aliases", {"actions": actions}))[0] == 200
     assert (await ask("PUT", "/now/_doc/1", {}))[1]["_index"] == "lines"
     assert (await ask("PUT", "/both/_doc/1", {}))[0] == 400, "which of them?"

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.doors.elastic_world import ElasticWorld
+from tests.doors.elastic_world import ElasticWorld, found
 
 WORDS = "fox foxes dog dogs brown quick quickly quiet jump jumped jumping lazy the a über straße"
 STEMS = {"foxes": "fox", "dogs": "dog", "quickly": "quick", "jumped": "jump", "jumping": "jump"}
@@ -103,15 +103,9 @@ async def ask(tmp_path):
     return world
 
 
-async def found(ask, index="all", **body):
-    status, told = await ask("POST", f"/{index}/_search", body)
-    assert status == 200, told
-    return told
-
-
 async def test_every_query_finds_what_a_plain_look_does(ask):
     for query, holds in QUERIES:
-        told = await found(ask, query=query, size=100)
+        told = await found(ask, "all", query=query, size=100)
         wanted = [str(number) for number, each in enumerate(DOCS) if holds(each)]
         assert sorted((hit["_id"] for hit in told["hits"]["hits"]), key=int) == wanted, query
         assert told["hits"]["total"]["value"] == len(wanted)
@@ -158,7 +152,7 @@ async def test_aggregations_count_what_a_plain_look_does(ask):
         "foxes": {"filter": {"match": {"text": "fox"}}, "aggs": {"n": {"terms": {"field": "n", "size": 7}}}},
         "two": {"filters": {"filters": {"flag": {"term": {"flag": True}}, "none": {"match_none": {}}}}},
     }
-    told = (await found(ask, size=0, aggs=aggs))["aggregations"]
+    told = (await found(ask, "all", size=0, aggs=aggs))["aggregations"]
 
     def buckets(name, at=told):
         return {each["key"]: each["doc_count"] for each in at[name]["buckets"]}

@@ -1,6 +1,8 @@
 """The search layer and what a replica finds of its rows: who may write what, and that pages of an index lose nothing."""
 
 import json
+import os
+from pathlib import Path
 
 import pytest
 
@@ -32,11 +34,7 @@ class World(LayerWorld):
         return SearchOutcomes.FromString(result.results[0]).ops[0]
 
     def put(self, id, kind=SearchOp.INDEX, **document):
-        op = SearchOp(kind=kind, index=self.number, mapping=1, id=id, source=json.dumps(document).encode())
-        return self.do(op)
-
-    def delete(self, id):
-        return self.do(SearchOp(kind=SearchOp.DELETE, index=self.number, mapping=1, id=id))
+        return self.do(SearchOp(kind=kind, index=self.number, mapping=1, id=id, source=json.dumps(document).encode()))
 
     def follow(self):
         """The index of a replica that sees only the rows as they are now."""
@@ -67,11 +65,11 @@ def world(tmp_path):
 def test_a_document_that_was_deleted_and_written_again_is_found_once(world):
     world.put("a", text="old words")
     world.follow()
-    world.delete("a")  # which the index does not see: the row is gone by the next look
+    world.put("a", SearchOp.DELETE)  # which the index does not see: the row is gone by the next look
     assert world.put("a", text="new words").kind == SearchOutcome.CREATED
     world.follow()
     assert world.ids() == ["a"] and world.ids({"match": {"text": "old"}}) == []
-    world.delete("a")
+    world.put("a", SearchOp.DELETE)
     world.put("b", text="x")
     world.put("a", text="x")
     world.follow()
@@ -151,6 +149,15 @@ def test_no_text_is_a_panic(world):
     for kind in ("match", "match_phrase", "match_phrase_prefix", "match_bool_prefix"):
         for text in ("", "x", "~", "\0", "word " * 1000):
             assert world.ids({kind: {"text": text}}) in ([], ["a"])
+
+
+def test_merges_and_large_documents_are_out_of_the_way_of_searches(world):
+    world.put("a", text="x")
+    world.follow()
+    merging = [int(each.parent.name) for each in Path("/proc/self/task").glob("*/comm") if "merge" in each.read_text()]
+    assert (19, max(1, len(os.sched_getaffinity(0)) - 1)) in {(os.getpriority(0, each), len(os.sched_getaffinity(each))) for each in merging}  # fmt: skip
+    rows = [(seq, 0, "b", seq, 1, b"{}" + b" " * size) for seq, size in ((10, 0), (11, 20_000), (20_000, 0))]
+    assert [world.found.add_at_once([each]) for each in rows] == [True, False, False]
 
 
 def test_a_flipped_bit_is_found_at_the_next_start(world):

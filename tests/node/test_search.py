@@ -17,13 +17,13 @@ class Searched:
     """One document, and a client on the node `near`, which does not lead. Indexes of the nodes in `stuck` do not get on."""
 
     async def open(self, world, client, patch):
-        self.store, self.search, self.stuck, self.by = Store(client), client.search, set(), None
+        self.store, self.search, self.stuck, self.by, self.of = Store(client), client.search, set(), None, {}
         patch(follower, "_open", partial(Index, {}))
         self.leader, self.near = (await world.led()).config.node, (await world.follower()).config.node
         for name, node in world.nodes.items():
             patch(follower, "Threads", lambda *_, name=name: SimpleNamespace(run=partial(self.work, name)))
-            followers = Followers(NOWHERE / name, node.shards, node.ports.spawn, node.peers.all_know)
-            self.search.near = followers.reached if name == self.near else self.search.near
+            self.of[name] = Followers(NOWHERE / name, node.shards, node.ports.spawn, node.peers.all_know)
+        self.search.near, self.search.here = self.of[self.near].reached, self.of[self.near].at_once
         self.number = (await self.store._index(5))["number"]
 
     async def work(self, node, call, *given):
@@ -32,6 +32,9 @@ class Searched:
             await asyncio.sleep(0.01)
         self.by = node if answers else self.by
         return call(*given)
+
+    def index(self, node):
+        return next(each._found[self.number] for each in self.of[node]._open.values() if each._found)
 
     async def put(self, value, kind=SearchQuery.REFRESH):
         await self.search.ask(1, kind=kind, index=self.number, seq=await self.store.put("a", value, deadline_s=5))
@@ -77,11 +80,24 @@ async def test_what_is_written_is_found_within_a_second_by_another_replica(it):
         await it.found(60)
 
 
+async def test_at_once_answers_who_has_come_to_the_position(it):
+    it.index(it.near).at_once, at = lambda body: b"1", it.index(it.near).at
+    assert it.search.at_once(1, it.number, b"") == 1
+    assert it.search.here(1, SearchQuery(index=it.number, seq=at + 1)) is None
+
+
+async def test_a_follower_that_nobody_searches_does_not_fall_far_behind(it, monkeypatch):
+    monkeypatch.setattr(follower, "SLICE", 1), monkeypatch.setattr(follower, "UNSEEN_MAX", 5)
+    seqs = [await it.store.put(str(each), "x", deadline_s=5) for each in range(20)]
+    async with asyncio.timeout(5):
+        while min(it.index(node).at for node in it.of) < seqs[10]:
+            await it.store.put("b", "x", deadline_s=5)
+
+
 async def test_a_leader_whose_index_is_being_built_hands_on(world, it):
     await it.put("new")
     it.stuck.add(it.leader)
-    (index,) = world.nodes[it.leader].shards.replicas[1].applier.machines["txn"].beside.__self__._found.values()
-    index.damaged = True
+    it.index(it.leader).damaged = True
     value, by = await it.found()
     assert value == "new" and by != it.leader
 

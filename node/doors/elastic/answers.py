@@ -94,6 +94,8 @@ def shards(answers: Sequence[Any]) -> Any:
     for each in answers:
         if isinstance(each, BaseException) and not isinstance(each, TenfoldError):
             raise each
+        if isinstance(each, dict) and "error" in each:
+            raise Refused(*each["error"])
     failures = [(at, each) for at, each in enumerate(answers) if isinstance(each, TenfoldError)]
     if failures and len(failures) == len(answers):
         raise undone(failures[0][1])

@@ -10,7 +10,7 @@ import asyncio
 import os
 import time
 from base64 import urlsafe_b64encode
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -72,7 +72,7 @@ class Write:
 
 class Documents:
     def __init__(self, search: Search, indexes: Indexes) -> None:
-        self._search, self._indexes = search, indexes
+        self._search, self._indexes, self._names = search, indexes, _names()
         self.routes = {
             "_doc": Route(self._document, "GET HEAD PUT POST DELETE", f"{WRITTEN} op_type {READ}"),
             "_create": Route(partial(self._write, "create"), "PUT POST", WRITTEN),
@@ -166,7 +166,7 @@ class Documents:
         about = {name: value for name, value in asked.args.items() if name in ABOUT.split()}
         if asked.rest or kind in ("update", "delete"):
             about["_id"] = _id(asked)[0]
-        write = Write(asked.names, operation(kind, about, asked.body))
+        write = Write(asked.names, operation(kind, about, asked.body, self._names))
         await self.write([write], asked.args.get("refresh", "false"))
         return write.told()
 
@@ -199,7 +199,8 @@ class Documents:
             name = only(kind, about, ABOUT).get("_index", asked.names)
             if not name or (kind in ("update", "delete") and not _named(about)):
                 raise refused(f"[{kind}] lacks an index or an id", "action_request_validation_exception")
-            writes.append(Write(name, operation(kind, about, b"" if kind == "delete" else next(lines, b""))))
+            source = b"" if kind == "delete" else next(lines, b"")
+            writes.append(Write(name, operation(kind, about, source, self._names)))
             kinds.append(kind)
             if len(writes) % TURN == 0:
                 await asyncio.sleep(0)
@@ -229,10 +230,10 @@ def _groups(writes: list[Write]) -> Iterable[list[Write]]:
     yield group
 
 
-def operation(kind: str, about: Any, body: bytes) -> SearchOp:
+def operation(kind: str, about: Any, body: bytes, names: Iterator[str]) -> SearchOp:
     """`about`: the parameters, or the line of a bulk before the document."""
     named = _named(about)
-    op = SearchOp(kind=KINDS[kind], id=named or _name(), source=body.strip())
+    op = SearchOp(kind=KINDS[kind], id=named or next(names), source=body.strip())
     if not named and kind == "index":
         op.kind = SearchOp.CREATE
     if len(op.id.encode()) > ID_BYTES_MAX:
@@ -263,9 +264,11 @@ def _named(about: Any) -> str:
     return "" if about.get("_id") is None else str(about["_id"])
 
 
-def _name() -> str:
-    """Rises with time, so that new documents are neighbours in the table of names."""
-    return urlsafe_b64encode(time.time_ns().to_bytes(8, "big") + os.urandom(7)).decode()
+def _names() -> Iterator[str]:
+    """They rise with time, so that new documents are neighbours in the table of names, and differ at their ends, which an index merges cheaply."""
+    while True:
+        start = time.time_ns().to_bytes(8, "big") + os.urandom(6)
+        yield from (urlsafe_b64encode(start + bytes([each])).decode() for each in range(256))
 
 
 def _unfit(reason: str) -> Refused:

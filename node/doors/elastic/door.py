@@ -5,6 +5,7 @@ Law: each answer has the header and the content type without which a client take
 
 from __future__ import annotations
 
+import gc
 import hmac
 import socket
 from base64 import b64encode
@@ -93,4 +94,5 @@ class Elastic:
 async def open_door(doors: Doors, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:
     search, own, peers = (await doors.client()).search, doors.node.config.node, doors.node.peers
     door = Elastic(search, lambda: [own, *sorted({*peers.up()} - {own})], doors.settings.secret)
+    gc.freeze()  # as the node does with its own modules: a look at all of them stops it for longer than a search takes
     return await serve(door, sockets, unpack=True)

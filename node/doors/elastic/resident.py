@@ -33,7 +33,7 @@ class Resident(residents.Resident):
 
     def meet(self, client: Client, node: str) -> None:
         if self._followers is not None:
-            client.search.near = self._followers.reached
+            client.search.near, client.search.here = self._followers.reached, self._followers.at_once
 
     async def run(self, doors: Doors) -> None:
         if "elastic" in doors.ports:

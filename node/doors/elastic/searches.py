@@ -154,8 +154,8 @@ class Searches:
             if not isinstance(after, list) or not order or len(after) != len(order) or order[0][0] == "_doc" or skip:
                 raise refused("search_after has a value for each field that sorts, and no from")
             asked["after"] = [after, None]
-        same = bool(after or body.get("preference"))
-        answers = await asyncio.gather(*(self._one(at, each, asked, mark, same) for at, each in enumerate(places)), return_exceptions=True)  # fmt: skip
+        asked = {name: each for name, each in asked.items() if each or name in ("query", "size")}
+        answers = await self._answers(places, asked, mark, bool(after or body.get("preference")))
         told = shards(answers)
         good = [(at, each) for at, each in enumerate(answers) if isinstance(each, dict)]
         hits = [(at, hit) for at, each in good for hit in each["hits"]]
@@ -169,7 +169,7 @@ class Searches:
                 mark["after"] = [last["sort"], last["born"], list(mark["until"]).index(places[at].name)]
         found = {"took": 0, "timed_out": False, "_shards": told}
         found["hits"] = _hits(places, hits, body, order, sum(each["total"] for _, each in good), tied)
-        if asked["aggs"]:
+        if "aggs" in asked:
             fields = {name: each for index in indexes for name, each in index.fields.items()}
             try:
                 found["aggregations"] = await asyncio.to_thread(joined, asked["aggs"], [each["aggs"] for _, each in good], fields)  # fmt: skip
@@ -177,20 +177,18 @@ class Searches:
                 raise refused("a field that is aggregated is of another type in each index") from None
         return found, mark
 
-    async def _one(self, at: int, place: Place, asked: Any, mark: Any, same: bool) -> Any:
-        if mark and "until" in mark:
-            asked = asked | {"until": mark["until"][place.name]}
-        if mark and "after" in mark:
-            values, born, of = mark["after"]
-            asked = asked | {"after": [values, born if at <= of else born - 1]}
-        body = _json.encode({name: each for name, each in asked.items() if each or name in ("query", "size", "until")})
-        if mark is None and not same:
-            answer = await self._search.find(place.shard, place.of.number, body)
-        else:  # replicas differ a little in their scores, and pages are to fit
-            answer = await self._search.ask(place.shard, kind=SearchQuery.SEARCH, index=place.of.number, body=body)
-        if answer and "error" in answer:
-            raise Refused(*answer["error"])
-        return answer
+    async def _answers(self, places: list[Place], asked: Any, mark: Any, same: bool) -> list[Any]:
+        """Of each, or what it failed with. `same`: by the leader, since replicas differ a little in their scores, and pages are to fit."""
+        search, body = self._search, _json.encode(asked)
+        if same or mark is not None:
+            bodies = (_json.encode(asked | _behind(mark or {}, at, each)) for at, each in enumerate(places))
+            ask = partial(search.ask, kind=SearchQuery.SEARCH)
+            work = [ask(each.shard, index=each.of.number, body=own) for each, own in zip(places, bodies, strict=True)]
+            return await asyncio.gather(*work, return_exceptions=True)
+        known = [search.at_once(each.shard, each.of.number, body) for each in places]
+        work = [search.find(each.shard, each.of.number, body) for each, told in zip(places, known, strict=True) if not told]  # fmt: skip
+        late = iter(await asyncio.gather(*work, return_exceptions=True))
+        return [told or next(late) for told in known]
 
     async def _by_query(self, kind: SearchOp.Kind.ValueType, asked: Asked) -> Any:
         body = _with_arguments(asked, asked.json("by query", "query conflicts"))
@@ -241,6 +239,15 @@ class Searches:
                     raise refused(f"{told['error']['reason']}; {totals} so far", told["error"]["type"], status)
                 else:
                     totals["version_conflicts"] += 1
+
+
+def _behind(mark: Any, at: int, place: Place) -> Any:
+    """Where a shard goes on."""
+    found = {"until": mark["until"][place.name]} if "until" in mark else {}
+    if "after" in mark:
+        values, born, of = mark["after"]
+        found["after"] = [values, born if at <= of else born - 1]
+    return found
 
 
 def _written(mark: Any) -> str:
