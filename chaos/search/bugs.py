@@ -22,10 +22,10 @@ def deletions_leave_no_trace(layer: Layer, op: SearchOp, source: bytes | None, *
 
 
 @plant(Layer, "_put", workload="search")
-def changes_go_back(layer: Layer, op: SearchOp, source: bytes | None, has_row: bool, seq: int, *known: Any) -> Any:
+def changes_go_back(layer: Layer, op: SearchOp, source: bytes | None, seq: int, *known: Any) -> Any:
     """A document that changes keeps its place among the changes, which others have read beyond."""
-    done = PUT(layer, op, source, has_row, seq, *known)
-    if has_row:
+    done = PUT(layer, op, source, seq, *known)
+    if seq:
         layer._sql("UPDATE doc SET seq=? WHERE seq=?", (seq, done.seq))
         done.seq = seq
     return done

@@ -8,6 +8,8 @@ row's seq only where no row was before. An index has a number that is never give
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
+from string import digits
 from types import MappingProxyType
 from typing import Any
 
@@ -16,7 +18,6 @@ import msgspec
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.sql.layer import Call, Tables
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOps, SearchOutcome, SearchOutcomes, SearchQuery
-from tenfold.proto.gen.txn_pb2 import TxnOp
 
 INDEXES_MAX = 100  # whose home is one shard
 FIELDS_MAX = 1000
@@ -30,9 +31,7 @@ SLOTS: Mapping[str, str] = MappingProxyType(
     | dict.fromkeys(("long", "integer", "short", "byte", "date", "boolean"), "i")
 )
 """Type of a field -> kind of the slot that holds it in an index."""
-
-DIGITS = "0123456789"
-_json = msgspec.json
+_json, _refused = msgspec.json, partial(TenfoldError, Code.INVALID_ARGUMENT)
 
 
 class Layer(Tables[SearchOps, SearchQuery]):
@@ -46,25 +45,12 @@ class Layer(Tables[SearchOps, SearchQuery]):
         super().__init__(database)
         self._last = self.last()
 
-    def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
-        for each in SearchOps.FromString(op.body).ops:
-            if each.kind in (SearchOp.MAKE, SearchOp.MAP, SearchOp.DROP, SearchOp.ALIAS):
-                yield b"search\0" + each.name.encode(), False
-            else:
-                index = b"search\0%d" % each.index
-                yield index, each.kind < SearchOp.MAKE
-                yield index + b"\0" + each.id.encode(), False
-
-    def span(self, query: TxnOp) -> tuple[bytes, bytes]:
-        return b"search\0", b"search\1"
-
     def do(self, asked: SearchOps, call: Call) -> SearchOutcomes:
         return SearchOutcomes(ops=[self._one(each) for each in asked.ops])
 
-    def _one(self, op: SearchOp) -> SearchOutcome:
+    def _one(self, op: SearchOp) -> Any:
         if op.kind >= SearchOp.MAKE:
-            done: SearchOutcome = getattr(self, f"_{SearchOp.Kind.Name(op.kind).lower()}")(op)
-            return done
+            return getattr(self, f"_{SearchOp.Kind.Name(op.kind).lower()}")(op)
         known = self._sql("SELECT version FROM known WHERE idx=?", (op.index,)).fetchone()
         if known is None or known[0] < op.mapping:
             return SearchOutcome(kind=SearchOutcome.BEHIND)
@@ -73,22 +59,16 @@ class Layer(Tables[SearchOps, SearchQuery]):
         row = self._sql("SELECT seq, born, version, source FROM doc WHERE idx=? AND id=?", (op.index, op.id)).fetchone()
         seq, born, version, before = row or (0, 0, 0, None)
         exists = before is not None
-        if (
-            (op.if_seq and (op.if_seq != seq or not exists))
-            or (op.kind == SearchOp.CREATE and exists)
-            or (op.external and version >= op.external)
-        ):
+        stale = (op.if_seq and (op.if_seq != seq or not exists)) or (op.external and version >= op.external)
+        if stale or (op.kind == SearchOp.CREATE and exists):
             return SearchOutcome(kind=SearchOutcome.CONFLICT, seq=seq, version=version)
         source: bytes | None = op.source
         if op.kind == SearchOp.UPDATE:
-            if exists:
-                source = _json.encode(merged(_json.decode(before or b""), _json.decode(op.source)))
-                if source == before:
-                    return SearchOutcome(kind=SearchOutcome.NOOP, seq=seq, version=version)
-            elif op.upsert:
-                source = op.upsert
-            else:
+            source = _json.encode(merged(_json.decode(before), _json.decode(op.source))) if before else op.upsert
+            if not source:
                 return SearchOutcome(kind=SearchOutcome.MISSING)
+            if source == before:
+                return SearchOutcome(kind=SearchOutcome.NOOP, seq=seq, version=version)
         elif op.kind == SearchOp.DELETE:
             if not exists and not op.external:  # else who comes with a lower version is to be told
                 return SearchOutcome(kind=SearchOutcome.MISSING, seq=seq, version=version + 1)
@@ -96,51 +76,47 @@ class Layer(Tables[SearchOps, SearchQuery]):
         if source is not None and len(source) > SOURCE_BYTES_MAX:
             reason = f"the document has {len(source)} bytes, at most {SOURCE_BYTES_MAX}"
             return SearchOutcome(kind=SearchOutcome.REFUSED, source=reason.encode())
-        return self._put(op, source, row is not None, seq, born if exists else 0, version)
+        return self._put(op, source, seq, born if exists else 0, version)
 
-    def _put(
-        self, op: SearchOp, source: bytes | None, has_row: bool, seq: int, born: int, version: int
-    ) -> SearchOutcome:
-        if has_row:
+    def _put(self, op: SearchOp, source: bytes | None, seq: int, born: int, version: int) -> SearchOutcome:
+        if seq:
             self._sql("DELETE FROM doc WHERE seq=?", (seq,))
             if not born:  # deleted, which who follows may not have seen yet
                 self._last += 1
         start, self._last = self._last, self._last + 1
         version = op.external or version + 1
-        row = self._last, op.index, op.id, born or (start if has_row else self._last), version, source
+        row = self._last, op.index, op.id, born or (start if seq else self._last), version, source
         self._sql("INSERT INTO doc VALUES(?,?,?,?,?,?)", row)
         done = SearchOutcome.DELETED if source is None else SearchOutcome.UPDATED if born else SearchOutcome.CREATED
         return SearchOutcome(kind=done, seq=self._last, version=version)
 
+    def _home(self, name: str) -> Any:
+        """What the index or the alias is; None where there is none."""
+        return self._sql("SELECT body FROM home WHERE name=?", (name,)).get
+
     def _make(self, op: SearchOp) -> SearchOutcome:
-        """`source`: shards, refresh_s, dynamic, properties, made."""
-        held = self._sql("SELECT body FROM home WHERE name=?", (op.name,)).fetchone()
-        if held is not None:
-            return SearchOutcome(kind=SearchOutcome.CONFLICT, source=held[0])
-        if self._sql("SELECT count(*) FROM home").fetchone()[0] >= INDEXES_MAX:
-            raise TenfoldError(Code.INVALID_ARGUMENT, f"the shard of this name holds {INDEXES_MAX} indexes already")
+        """`source`: shards, refresh_s, dynamic, properties."""
+        if held := self._home(op.name):
+            return SearchOutcome(kind=SearchOutcome.CONFLICT, source=held)
+        if self._sql("SELECT count(*) FROM home").get >= INDEXES_MAX:
+            raise _refused(f"the shard of this name holds {INDEXES_MAX} indexes already")
         self._last += 1
         self._sql("INSERT INTO doc VALUES(?,0,'',0,0,NULL)", (self._last,))  # so that the number is taken for ever
         self._sql("DELETE FROM doc WHERE seq=?", (self._last,))
-        number = op.index << 40 | self._last
-        body = _json.decode(op.source)
-        properties = body.pop("properties")
-        body |= {"number": number, "version": 1, "fields": {}, "next": {}, "properties": {}}
-        if clash := join(body, properties):
-            raise TenfoldError(Code.INVALID_ARGUMENT, clash)
-        text = _json.encode(body)
+        number, given = op.index << 40 | self._last, _json.decode(op.source)
+        empty = {"number": number, "version": 1, "fields": {}, "next": {}, "properties": {}}
+        text = _json.encode(grown(given | empty, given["properties"]))
         self._sql("INSERT INTO home VALUES(?,?,?)", (op.name, number, text))
         return SearchOutcome(source=text)
 
     def _map(self, op: SearchOp) -> SearchOutcome:
-        held = self._sql("SELECT body FROM home WHERE name=?", (op.name,)).fetchone()
-        if held is None:
+        if not (held := self._home(op.name)):
             return SearchOutcome(kind=SearchOutcome.GONE)
-        body = _json.decode(held[0])
-        if clash := join(body, _json.decode(op.source)):
-            return SearchOutcome(kind=SearchOutcome.CONFLICT, source=clash.encode())
-        body["version"] += 1
-        text = _json.encode(body)
+        try:
+            body = grown(_json.decode(held), _json.decode(op.source))
+        except TenfoldError as clash:
+            return SearchOutcome(kind=SearchOutcome.CONFLICT, source=clash.message.encode())
+        text = _json.encode(body | {"version": body["version"] + 1})
         self._sql("UPDATE home SET body=? WHERE name=?", (text, op.name))
         return SearchOutcome(kind=SearchOutcome.UPDATED, source=text)
 
@@ -149,22 +125,18 @@ class Layer(Tables[SearchOps, SearchQuery]):
         return SearchOutcome(kind=SearchOutcome.DELETED if held else SearchOutcome.GONE)
 
     def _alias(self, op: SearchOp) -> SearchOutcome:
-        held = self._sql("SELECT idx, body FROM home WHERE name=?", (op.name,)).fetchone() or (0, b'{"alias":{}}')
-        if held[0]:
+        before = _json.decode(self._home(op.name) or b'{"alias":{}}').get("alias")
+        if before is None:
             return SearchOutcome(kind=SearchOutcome.CONFLICT)
-        whole = _json.decode(held[1])["alias"] | _json.decode(op.source)
-        kept = {name: each for name, each in whole.items() if each is not None}
+        kept = {name: each for name, each in (before | _json.decode(op.source)).items() if each is not None}
         self._sql("DELETE FROM home WHERE name=?", (op.name,))
         if kept:
             self._sql("INSERT INTO home VALUES(?,0,?)", (op.name, _json.encode({"alias": kept})))
         return SearchOutcome(kind=SearchOutcome.UPDATED)
 
     def _learn(self, op: SearchOp) -> SearchOutcome:
-        self._sql(
-            "INSERT INTO known VALUES(?,?,?) ON CONFLICT DO UPDATE SET version=excluded.version, body=excluded.body"
-            " WHERE excluded.version > version",
-            (op.index, op.mapping, op.source),
-        )
+        newer = "UPDATE SET version=?2, body=?3 WHERE ?2 > version"
+        self._sql(f"INSERT INTO known VALUES(?1,?2,?3) ON CONFLICT DO {newer}", (op.index, op.mapping, op.source))
         return SearchOutcome()
 
     def _forget(self, op: SearchOp) -> SearchOutcome:
@@ -175,9 +147,8 @@ class Layer(Tables[SearchOps, SearchQuery]):
         return SearchOutcome(kind=SearchOutcome.UPDATED if len(gone) == FORGOTTEN else SearchOutcome.DELETED)
 
     def indexes(self, query: SearchQuery, call: Call) -> bytes:
-        where, values = (" WHERE name=?", (query.name,)) if query.name else ("", ())
-        rows = self._sql("SELECT name, body FROM home" + where, values).fetchall()
-        return _json.encode([(name, msgspec.Raw(body)) for name, body in rows])
+        rows = [(query.name, self._home(query.name))] if query.name else self._sql("SELECT name, body FROM home")
+        return _json.encode([(name, msgspec.Raw(body)) for name, body in rows if body])
 
     def search(self, query: SearchQuery, call: Call) -> bytes:
         """What only an index can answer comes here where none is kept."""
@@ -189,8 +160,7 @@ class Layer(Tables[SearchOps, SearchQuery]):
         sql = "SELECT id, seq, version, source FROM doc WHERE idx=? AND id=? AND source IS NOT NULL"
         found = [self._sql(sql, (query.index, each)).fetchone() for each in query.ids]
         if sum(len(row[3]) for row in found if row) > ANSWER_BYTES_MAX:
-            reason = f"the documents have over {ANSWER_BYTES_MAX} bytes: ask for fewer at once"
-            raise TenfoldError(Code.INVALID_ARGUMENT, reason)
+            raise _refused(f"the documents have over {ANSWER_BYTES_MAX} bytes: ask for fewer at once")
         return _json.encode([row and (*row[:3], msgspec.Raw(row[3])) for row in found])
 
     def after(self, seq: int, most: int, bytes_most: int) -> list[tuple[Any, ...]]:
@@ -231,51 +201,38 @@ def declared(properties: Any, above: str = "") -> Iterable[tuple[str, Any, str]]
             yield from ((f"{path}.{sub}", each, path) for sub, each in (field.get("fields") or {}).items())
 
 
-class Fields:
-    """The fields of an index, and what may stand beside them. Each has a slot of its kind: texts have a kind for each analyzer."""
-
-    def __init__(self, body: Mapping[str, Any]) -> None:
-        self.held, self.next = dict(body["fields"]), dict(body["next"])
-        self._objects = {each for field in self.held.values() for each in _above(field["of"])}
-
-    def add(self, path: str, field: Any, of: str) -> str:
-        """Why it cannot be one of them, or ""."""
-        slot, above = SLOTS[field["type"]], _above(of)
+def grown(body: Any, properties: Any) -> Any:
+    """An index's body with these fields, too. Each has a slot of its kind: texts have a kind for each analyzer. InvalidArgument: one of them
+    cannot stand beside the others."""
+    held, last = dict(body["fields"]), dict(body["next"])
+    objects = {each for field in held.values() for each in _above(field["of"])}
+    for path, field, of in declared(properties):
+        kind, slot, above = field["type"], SLOTS[field["type"]], _above(of)
         if slot == "t" and field.get("analyzer", "standard") != "standard":
             slot += field["analyzer"]
-        if held := self.held.get(path):
-            if held["type"] != field["type"]:
-                return f"mapper [{path}] cannot be changed from type [{held['type']}] to [{field['type']}]"
-            return "" if held["slot"].rstrip(DIGITS) == slot else f"the [analyzer] of [{path}] cannot be changed"
-        if inside := next((each for each in above if each in self.held), ""):
-            return f"[{inside}] is a {self.held[inside]['type']} and cannot hold [{path}]"
-        if path in self._objects:
-            return f"[{path}] is an object and cannot be a {field['type']}"
-        if len(self.held) >= FIELDS_MAX:
-            return f"Limit of total fields [{FIELDS_MAX}] has been exceeded"
-        self.next[slot] = self.next.get(slot, -1) + 1
-        self.held[path] = {"type": field["type"], "of": of, "slot": f"{slot}{self.next[slot]}"}
+        if before := held.get(path):
+            if before["type"] != kind:
+                raise _refused(f"mapper [{path}] cannot be changed from type [{before['type']}] to [{kind}]")
+            if before["slot"].rstrip(digits) != slot:
+                raise _refused(f"the [analyzer] of [{path}] cannot be changed")
+            continue
+        if inside := next((each for each in above if each in held), ""):
+            raise _refused(f"[{inside}] is a {held[inside]['type']} and cannot hold [{path}]")
+        if path in objects:
+            raise _refused(f"[{path}] is an object and cannot be a {kind}")
+        if len(held) >= FIELDS_MAX:
+            raise _refused(f"Limit of total fields [{FIELDS_MAX}] has been exceeded")
+        last[slot] = last.get(slot, -1) + 1
+        held[path] = {"type": kind, "of": of, "slot": f"{slot}{last[slot]}"}
         if "ignore_above" in field:
-            self.held[path]["ignore_above"] = field["ignore_above"]
-        self._objects.update(above)
-        return ""
-
-    def join(self, properties: Any) -> str:
-        """With all that are declared; or why not."""
-        return next((reason for each in declared(properties) if (reason := self.add(*each))), "")
+            held[path]["ignore_above"] = field["ignore_above"]
+        objects.update(above)
+    return body | {"fields": held, "next": last, "properties": merged(body["properties"], properties)}
 
 
 def _above(path: str) -> list[str]:
     """The objects in which it lies."""
     return [path[:at] for at, each in enumerate(path) if each == "."]
-
-
-def join(body: Any, properties: Any) -> str:
-    """Joins them into the index's body, or says why not."""
-    fields = Fields(body)
-    if not (reason := fields.join(properties)):
-        body |= {"fields": fields.held, "next": fields.next, "properties": merged(body["properties"], properties)}
-    return reason
 
 
 def merged(document: Any, patch: Any) -> Any:

@@ -6,7 +6,6 @@ What tantivy takes memory for before it looks is bounded here, since the process
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -17,7 +16,7 @@ from tantivy import FieldType, Occur, Order, Query
 from tenfold.cluster.groups import grouped
 from tenfold.node.layers.search import ANSWER_BYTES_MAX
 from tenfold.node.search.merge import below, filters, wanted
-from tenfold.node.search.queries import Translator, matching, only, refused
+from tenfold.node.search.queries import Translator, all_of, equal, matching, only, refused
 from tenfold.node.search.values import fitting, leaves
 
 WINDOW = 10_000
@@ -31,19 +30,16 @@ _json = msgspec.json
 
 
 class Search:
-    """`body`: query, size, sort as [field, order], after as [values, born or null], until, highlight, aggs, plain for hits without their versions.
-    `analyzer` is that of a slot."""
+    """`body`: query, size, sort as [field, order], after as [values, born or null], until, highlight, aggs, plain for hits without their versions."""
 
-    def __init__(self, searcher: Any, schema: Any, fields: Any, analyzer: Callable[[str], Any], body: Any) -> None:
-        self._searcher, self._schema, self._fields, self._body = searcher, schema, fields, body
-        self._analyzer, now_ms = analyzer, time.time_ns() // 1_000_000
-        self._translator = Translator(schema, fields, analyzer, searcher, now_ms)
+    def __init__(self, index: Any, body: Any) -> None:
+        self._searcher, self._schema, self._fields, self._body = index.searcher, index.schema, index.fields, body
+        self._translator = Translator(index, self._searcher)
         self._query = self._translator.query(body.get("query"))
         if "until" in body:
-            self._query = _all(self._query, self._born(1, body["until"]))
+            self._query = self._born(self._query, 1, body["until"])
         self._keys = body.get("sort") or []
-        after: tuple[Any, Any] = body.get("after") or (None, None)
-        self._after, self._after_born = after
+        self._after: Any = body.get("after")
 
     def answer(self) -> Any:
         searcher, size = self._searcher, self._body.get("size")
@@ -58,10 +54,10 @@ class Search:
         for number, (score, values, born, at) in enumerate(hits):
             document = searcher.doc(at)
             source = bytes(document.get_first("_source"))
-            hit = {"_id": document.get_first("_id"), "_score": score} | {
-                name: of[number] for name, of in columns.items()
-            }
-            hit |= {"sort": values, "born": born} if values else {}
+            hit = {name: of[number] for name, of in columns.items()} | (
+                {"sort": values, "born": born} if values else {}
+            )
+            hit |= {"_id": document.get_first("_id"), "_score": score}
             if marked and (parts := _highlighted(marked, _json.decode(source))):
                 hit["highlight"] = parts
             told.append(hit | {"_source": _json.decode(source, type=msgspec.Raw)})  # which looks whether it is one
@@ -71,9 +67,10 @@ class Search:
         aggs = {"aggs": self._aggregated(self._query, self._body["aggs"])} if self._body.get("aggs") else {}
         return {"total": found.count, "hits": told} | aggs
 
-    def _born(self, first: int, last: int | None = None) -> Query:
-        born = Query.range_query(self._schema, "_born", FieldType.Unsigned, first, last)
-        return Query.const_score_query(born, 0.0)
+    def _born(self, query: Query, first: int, last: int | None = None) -> Query:
+        return all_of(
+            query, equal(Query.range_query(self._schema, "_born", FieldType.Unsigned, first, last), score=0.0)
+        )
 
     def _aggregated(self, query: Query, aggs: Any) -> Any:
         """Filters are searches of their own."""
@@ -84,7 +81,7 @@ class Search:
         for name, spec in filtered.items():
             buckets = found[name] = {}
             for key, each in (filters(spec) or {}).items():
-                narrowed = _all(query, *self._translator.many([each]))
+                narrowed = all_of(query, *self._translator.many([each]))
                 count = self._searcher.search(narrowed, 1).count
                 buckets[key] = {"doc_count": count} | self._aggregated(narrowed, below(spec))
         return found
@@ -94,19 +91,17 @@ class Search:
         keys with those that come next of the others."""
         (first, _), search, least = self._keys[0], self._searcher.search, None
         if first == "_doc":
-            query = _all(self._query, self._born((self._after_born or 0) + 1))
-            found = search(query, size, order_by_field="_born", order=Order.Asc, count=False).hits
-            return [(None, [born], born, at) for born, at in found]
-        found, self._single = self._several([path for path, _ in self._keys if path in self._fields])
+            taken = self._next(self._query, [], ([], (self._after and self._after[1]) or 0), size)
+            return [(None, [born], born, at) for born, at in taken]
+        found, single = self._several([path for path, _ in self._keys if path in self._fields])
         if found.count > WINDOW:
             raise refused(f"{found.count} documents have several values of what they are to be sorted by")
         several = [at for _, at in found.hits]
         if first == "_score":
-            found = search(self._single, WINDOW)
+            found = search(single, WINDOW)
             taken, least = list(found.hits), found.hits[-1][0] if found.count > WINDOW else None
         else:
-            after = self._after and (self._after, self._after_born)
-            taken = self._next(self._single, self._keys, after, size)
+            taken = self._next(single, self._keys, self._after, size)
         places = [at for _, at in taken]
         columns = [[value for value, _ in taken], *(self._column(path, way, places) for path, way in self._keys[1:])]
         for column, (path, way) in zip(columns, self._keys, strict=True):
@@ -118,7 +113,7 @@ class Search:
         rows = zip(scores, zip(*columns, strict=True), born, places, strict=True)
         hits = sorted(((place(hit[1], orders), hit[2]), hit) for hit in rows)
         if self._after:  # behind all that are alike if nobody says which of them it was
-            mark = place(self._after, orders), 1 << 63 if self._after_born is None else self._after_born
+            mark = place(self._after[0], orders), 1 << 63 if self._after[1] is None else self._after[1]
             hits = [hit for hit in hits if hit[0] > mark]
         if least is not None and (len(hits) < size or hits[size - 1][1][1][0] <= least):
             raise refused(f"over {WINDOW} documents are to be sorted by [_score]")
@@ -128,23 +123,22 @@ class Search:
         """The documents with several values of any of these fields, and what finds the others."""
         held = Query.term_set_query(self._schema, "_several", paths or [""])
         others = Query.boolean_query([(Occur.Must, self._query), (Occur.MustNot, held)])
-        return self._searcher.search(_all(self._query, held), WINDOW, order_by_field="_born"), others
+        return self._searcher.search(all_of(self._query, held), WINDOW, order_by_field="_born"), others
 
-    def _next(self, query: Query, keys: Any, after: Any, size: int) -> list[tuple[Any, Any]]:
+    def _next(self, query: Query, keys: Any, after: Any, size: int) -> Any:
         """(value of the first key, place): those that come next behind `after`, and maybe some more; what has no value comes last."""
         values, born = after or ([], 0)
-        search = self._searcher.search
+        first = partial(self._searcher.search, limit=size, count=False)
         if not keys:  # behind all that are alike if nobody says which of them it was
-            some = () if born is None else search(_all(query, self._born(born + 1)), size, order_by_field="_born", order=Order.Asc, count=False).hits  # fmt: skip
-            return [(None, at) for _, at in some]
+            return (
+                [] if born is None else first(self._born(query, born + 1), order_by_field="_born", order=Order.Asc).hits
+            )
         (path, order), *rest = keys
         if path == "_score":  # `_column` wants them to be few
-            return list(search(query, WINDOW).hits)
+            return list(first(query, limit=WINDOW).hits)
         field, there = self._field(path), self._translator.query({"exists": {"field": path}})
 
-        def said(value: Any) -> Any:
-            """As a user would."""
-            return bool(value) if field["type"] == "boolean" else value
+        said: Any = bool if field and field["type"] == "boolean" else lambda value: value  # as a user would
 
         def alike(value: Any, behind: Any = None) -> list[tuple[Any, Any]]:
             same = (Occur.MustNot, there) if value is None else (Occur.Must, self._translator.exact(field, said(value)))
@@ -159,7 +153,7 @@ class Search:
         if after:
             parts.append(self._translator.query({"range": {path: {"gt" if order == "asc" else "lt": said(values[0])}}}))
         way = Order.Desc if order == "desc" else Order.Asc
-        more = list(search(_all(*parts), size, order_by_field=field["slot"], order=way, count=False).hits)
+        more = first(all_of(*parts), order_by_field=field["slot"], order=way).hits
         if len(more) < size:
             return taken + more + alike(None)
         last = more[-1][0]
@@ -201,7 +195,7 @@ class Search:
             for path in matching(name, self._fields):
                 slot, of = self._fields[path]["slot"], self._fields[path]["of"]
                 if slot[0] == "t" and (tests := self._translator.marks.get(slot)):
-                    mark = partial(_marked, self._analyzer(slot), tests, tags, size if most else 1 << 30)
+                    mark = partial(_marked, self._translator.analyzers[slot], tests, tags, size if most else 1 << 30)
                     found.append((path, of, most or None, mark))
         return found
 
@@ -233,10 +227,6 @@ def _marked(analyzer: Any, tests: list[Callable[[str], bool]], tags: list[str], 
             told, at = told + text[at:start] + tags[0] + text[start:end] + tags[1], end
         found.append((len(own), (told + text[at : cuts[piece]]).strip()))
     return found
-
-
-def _all(*queries: Query) -> Query:
-    return Query.boolean_query([(Occur.Must, each) for each in queries])
 
 
 def place(values: Any, orders: Any) -> Any:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from tenfold.cluster.doors import DoorSettings
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.node.doors.elastic.attached import follow
+from tenfold.node.doors.elastic.attached import Follows, _write, follow
 from tests.client.virtual_time import passes
 from tests.doors.elastic_world import Asked, ElasticWorld
 
@@ -42,5 +42,7 @@ async def test_what_fails_is_tried_again_and_loses_no_change(client, tmp_path):
     await client.kv.put("user/2", "two")
     await client.kv.delete("user/1")
     await becomes({"user/2"})
+    await _write(search, "user", [("n", {"n": 1}, 1), ("n", {"n": "many"}, 2), ("n", {"n": 3}, 3)], Follows())
+    assert await search.get("user", "n") == {"n": 3}, "what does not fit takes no later change with it"
     assert await search.detach("user")
     await task

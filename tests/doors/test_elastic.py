@@ -151,10 +151,8 @@ async def test_an_id_may_be_any_number(ask):
 
 
 async def test_what_a_query_finds_is_copied_written_again_and_deleted(ask):
-    body = {
-        "source": {"index": "lines", "query": {"term": {"word": "w1"}}, "_source": ["n"]},
-        "dest": {"index": "ones"},
-    }
+    source = {"index": "lines", "query": {"term": {"word": "w1"}}, "_source": ["n"]}
+    body = {"source": source, "dest": {"index": "ones"}}
     assert (await ask("POST", "/_reindex", body, refresh="true"))[1]["created"] == 10
     assert (await found(ask, "ones", sort=["n"], size=1))["hits"]["hits"][0]["_source"] == {"n": 1}
     assert (await ask("POST", "/_reindex", body | {"dest": {"index": "ones", "op_type": "create"}}))[0] == 409

@@ -21,7 +21,7 @@ PROPERTIES = {
 class World(LayerWorld):
     def __init__(self, folder):
         super().__init__("search")
-        body = {"shards": 1, "refresh_s": 1, "dynamic": "true", "properties": PROPERTIES, "made": 0}
+        body = {"shards": 1, "refresh_s": 1, "dynamic": "true", "properties": PROPERTIES}
         made = self.do(SearchOp(kind=SearchOp.MAKE, name="i", index=1, source=json.dumps(body).encode()))
         self.body = json.loads(made.source)
         self.number = self.body["number"]

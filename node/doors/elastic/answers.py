@@ -6,13 +6,15 @@ Law: nothing that was asked is ignored; a parameter or a key that is not known i
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.node.search.queries import Refused, only, refused
+from tenfold.node.search.queries import Refused, listed, only, refused, unparsed
 
 ANYWHERE = "pretty human error_trace timeout master_timeout"
 """How an answer looks, and how long somebody would wait for it: no answer here is late by more than the client's own deadline."""
@@ -52,7 +54,11 @@ class Route(NamedTuple):
     args: str = ""
 
 
-def error(kind: str, reason: str, status: int = 400) -> Any:
+malformed = partial(refused, kind="action_request_validation_exception")
+unavailable = partial(refused, kind="no_shard_available_action_exception", status=503)
+
+
+def error(kind: str, reason: str, status: int) -> Any:
     cause = {"type": kind, "reason": reason}
     return {"error": {"root_cause": [cause]} | cause, "status": status}
 
@@ -69,24 +75,20 @@ def refusal(failure: BaseException) -> Refused | None:
     if isinstance(failure, msgspec.DecodeError | UnicodeDecodeError | RecursionError):
         return refused(f"no JSON, or nested too deep: {failure}", "parse_exception")
     if isinstance(failure, TypeError | AttributeError | LookupError | ValueError | OverflowError):
-        return refused(f"something is of another type than it should be: {type(failure).__name__}: {failure}", "parsing_exception")  # fmt: skip
+        return unparsed(f"something is of another type than it should be: {type(failure).__name__}: {failure}")
     if not isinstance(failure, TenfoldError):
         return None
     if failure.code is Code.INVALID_ARGUMENT:
         return refused(failure.message)
     if failure.code is Code.OVERLOADED:
         return refused(str(failure), "es_rejected_execution_exception", 429)
-    if failure.definite:
-        return refused(str(failure), "no_shard_available_action_exception", 503)
-    return refused(str(failure), "unavailable_shards_exception", 500)
+    return unavailable(str(failure)) if failure.definite else refused(str(failure), "unavailable_shards_exception", 500)
 
 
 def undone(failure: TenfoldError) -> Refused:
     """Of what changed nothing, whatever the error says: clients may ask again by themselves."""
     told = refusal(failure)
-    if told and (failure.definite or failure.code is Code.INTERNAL):
-        return told
-    return refused(str(failure), "no_shard_available_action_exception", 503)
+    return told if told and (failure.definite or failure.code is Code.INTERNAL) else unavailable(str(failure))
 
 
 def shards(answers: Sequence[Any]) -> Any:
@@ -95,7 +97,7 @@ def shards(answers: Sequence[Any]) -> Any:
         if isinstance(each, BaseException) and not isinstance(each, TenfoldError):
             raise each
         if isinstance(each, dict) and "error" in each:
-            raise Refused(*each["error"])
+            raise Refused(*each["error"][:2], 400)
     failures = [(at, each) for at, each in enumerate(answers) if isinstance(each, TenfoldError)]
     if failures and len(failures) == len(answers):
         raise undone(failures[0][1])
@@ -106,11 +108,9 @@ def shards(answers: Sequence[Any]) -> Any:
 
 def number(args: Mapping[str, Any], name: str, usual: int) -> int:
     value = args.get(name, usual)
-    try:
+    with suppress(ValueError, TypeError):
         if not isinstance(value, bool) and int(value) >= 0:
             return int(value)
-    except (ValueError, TypeError):
-        pass
     raise refused(f"[{name}] is [{value}], must be a number from 0")
 
 
@@ -151,8 +151,7 @@ class Filter:
         return value if value or named else ...
 
 
-def _pattern(names: Iterable[str] | str | None) -> re.Pattern[str] | None:
+def _pattern(names: Any) -> re.Pattern[str] | None:
     """Matches a path that is named, and all below it."""
-    each = [names] if isinstance(names, str) else names or ()
-    parts = [re.escape(f".{name}").replace(r"\*", ".*") + r"(\..*)?" for name in each if name]
+    parts = [re.escape(f".{name}").replace(r"\*", ".*") + r"(\..*)?" for name in listed(names) if name]
     return re.compile("|".join(parts)) if parts else None

@@ -80,14 +80,11 @@ async def _all(search: Search, name: str, source: Source, told: Follows) -> None
 
 
 async def _write(search: Search, name: str, changes: Sequence[Change], told: Follows) -> None:
-    """What does not fit the index is counted, and what it would have replaced goes."""
-    for first in range(0, len(changes), AT_ONCE):
-        some, failed = changes[first : first + AT_ONCE], list[Change]()
-        for (id, _, _), error in zip(some, await search.write(name, some, deadline_s=WRITE_S), strict=True):
-            if error is not None:
-                if error.code is not Code.INVALID_ARGUMENT:
-                    raise error
-                failed.append((id, None, 0))
-                told.refused, told.problem = told.refused + 1, error.message
-        if failed:
-            await search.write(name, failed, deadline_s=WRITE_S)
+    """What does not fit the index is counted, and what it would have replaced goes, unless a later change fits."""
+    errors = await search.write(name, changes, deadline_s=WRITE_S)
+    for error in filter(None, errors):
+        if error.code is not Code.INVALID_ARGUMENT:
+            raise error
+        told.refused, told.problem = told.refused + 1, error.message
+    last = {id: error for (id, _, _), error in zip(changes, errors, strict=True)}
+    await search.write(name, [(id, None, 0) for id, error in last.items() if error], deadline_s=WRITE_S)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any
 
-from tenfold.cluster.errors import TenfoldError
-from tenfold.node.doors.elastic.answers import Asked, Route, missing, shards
+from tenfold.node.doors.elastic.answers import Asked, Route, malformed, missing
 from tenfold.node.doors.elastic.indexes import Index, Indexes, mapped
 from tenfold.node.search.found import ANALYZERS, analyzer
-from tenfold.node.search.queries import matching, only, refused
+from tenfold.node.search.queries import listed, matching, only, refused
 from tenfold.proto.gen.search_pb2 import SearchQuery
 
 TOKENS_MAX = 10_000
@@ -25,10 +25,10 @@ class Catalog:
         self.routes = {
             "": Route(self._index, "GET HEAD PUT DELETE", "wait_for_active_shards ignore_unavailable"),
             "_mapping": Route(self._mapping, "GET PUT POST", "ignore_unavailable"),
-            "_settings": Route(self._settings, "GET", "ignore_unavailable"),
+            "_settings": Route(partial(self._told, "settings"), "GET", "ignore_unavailable"),
             "_refresh": Route(self._refresh, "GET POST", "ignore_unavailable"),
             "_alias": Route(self._alias, "GET HEAD PUT POST DELETE"),
-            "_aliases": Route(self._changed, "POST"),
+            "_aliases": Route(self._change, "POST"),
             "_analyze": Route(self._analyzed, "GET POST"),
             "_cat": Route(self._listed, "GET POST", "format v"),
             "_data_stream": Route(self._streams, "GET", "expand_wildcards"),
@@ -59,19 +59,18 @@ class Catalog:
         return DONE
 
     async def _mapping(self, asked: Asked) -> Any:
-        indexes = await self._indexes.asked(asked)
         if asked.method == "GET":
-            return {index.name: {"mappings": index.told["mappings"]} for index in indexes}
-        given = mapped(asked.json("mappings", "properties"))
+            return await self._told("mappings", asked)
+        indexes, given = await self._indexes.asked(asked), mapped(asked.json("mappings", "properties"))
         for index in indexes:
             await self._indexes.grow(index, given["properties"])
         return DONE
 
-    async def _settings(self, asked: Asked) -> Any:
-        return {index.name: {"settings": index.told["settings"]} for index in await self._indexes.asked(asked)}
+    async def _told(self, part: str, asked: Asked) -> Any:
+        return {index.name: {part: index.told[part]} for index in await self._indexes.asked(asked)}
 
     async def _refresh(self, asked: Asked) -> Any:
-        return {"_shards": shards(await self._indexes.seen(await self._indexes.asked(asked), kind=SearchQuery.REFRESH))}
+        return {"_shards": await self._indexes.refresh(await self._indexes.asked(asked))}
 
     async def _alias(self, asked: Asked) -> Any:
         name = ",".join(asked.rest)
@@ -85,24 +84,21 @@ class Catalog:
                 raise missing(name, "alias")
             return {index: each for index, each in told.items() if each["aliases"]}
         kind = "remove" if asked.method == "DELETE" else "add"
-        return await self._change([{kind: asked.json("alias", "") | {"index": asked.names, "alias": name}}])
+        return await self._change(asked, [{kind: asked.json("alias", "") | {"index": asked.names, "alias": name}}])
 
-    async def _changed(self, asked: Asked) -> Any:
-        return await self._change(asked.json("aliases", "actions").get("actions") or [])
-
-    async def _change(self, actions: Any) -> Any:
+    async def _change(self, asked: Asked, actions: Any = None) -> Any:
         """What is asked of one alias is done at once, so nobody who reads by it sees both or none."""
         changed: dict[str, dict[str, Any]] = {}
-        for action in actions:
+        for action in actions or asked.json("aliases", "actions").get("actions") or []:
             ((kind, given),) = only("actions", action, "add remove").items()
             only(kind, given, "index indices alias aliases")
             names = given.get("indices") or given.get("index")
             for alias in given.get("aliases") or [given.get("alias")]:
                 if not names or not alias:
-                    raise refused(f"[{kind}] takes an index and an alias", "action_request_validation_exception")
+                    raise malformed(f"[{kind}] takes an index and an alias")
                 if kind == "remove" and not await self._indexes.many(alias, lenient=True):
                     raise missing(alias, "alias")
-                for index in await self._indexes.many(",".join(names) if isinstance(names, list) else names):
+                for index in await self._indexes.many(",".join(listed(names))):
                     changed.setdefault(alias, {})[index.name] = {} if kind == "add" else None
         for alias, indexes in changed.items():
             await self._indexes.alias(alias, indexes)
@@ -110,8 +106,7 @@ class Catalog:
 
     async def _analyzed(self, asked: Asked) -> Any:
         body = asked.json("analyze", "analyzer text")
-        name, texts = body.get("analyzer", "standard"), body.get("text")
-        texts = texts if isinstance(texts, list) else [texts]
+        name, texts = body.get("analyzer", "standard"), listed(body.get("text"))
         if name not in ANALYZERS or not all(isinstance(each, str) for each in texts):
             raise refused(f"[analyze] takes a text, and an analyzer of {', '.join(ANALYZERS)}")
         cut = analyzer(name).pre_tokenize
@@ -141,7 +136,8 @@ class Catalog:
             raise refused(f"[_cat/{what}] is not supported")
         rows = [{"name": each, "node.role": "dm"} for each in self._nodes()]
         if what != "nodes":
-            rows = await self._counted(what, await self._indexes.many(names))
+            found = await asyncio.gather(*(self._counted(what, each) for each in await self._indexes.many(names)))
+            rows = [row for some in found for row in some]
         if asked.args.get("format", "text") == "json":
             return rows
         lines = [[*row.values()] for row in rows]
@@ -150,19 +146,11 @@ class Catalog:
         widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
         return "".join(" ".join(map(str.ljust, line, widths)).rstrip() + "\n" for line in lines)
 
-    async def _counted(self, what: str, indexes: list[Index]) -> list[dict[str, str]]:
-        answers = await self._indexes.seen(indexes, kind=SearchQuery.SEARCH, body=b'{"size":0}')
-        if failures := [each for each in answers if isinstance(each, TenfoldError)]:
-            raise failures[0]
-        counts = iter([(each or {"total": 0})["total"] for each in answers])
-        found = [(index, [next(counts) for _ in index.shards]) for index in indexes]
+    async def _counted(self, what: str, index: Index) -> list[dict[str, str]]:
+        ask = partial(self._indexes.ask, kind=SearchQuery.SEARCH, index=index.number, body=b'{"size":0}')
+        counts = [each["total"] if each else 0 for each in await asyncio.gather(*map(ask, index.shards))]
         if what == "shards":
-            return [
-                {"index": index.name, "shard": str(at), "prirep": "p", "state": "STARTED", "docs": str(count)}
-                for index, some in found
-                for at, count in enumerate(some)
-            ]
-        return [
-            {"health": "green", "status": "open", "index": index.name, "pri": str(index.width), "docs.count": str(sum(some))}
-            for index, some in found
-        ]  # fmt: skip
+            about = {"prirep": "p", "state": "STARTED"}
+            return [{"index": index.name, "shard": str(at), **about, "docs": str(n)} for at, n in enumerate(counts)]
+        about = {"health": "green", "status": "open", "index": index.name}
+        return [about | {"pri": str(index.width), "docs.count": str(sum(counts))}]

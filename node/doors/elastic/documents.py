@@ -20,9 +20,20 @@ import msgspec
 from tenfold.client.search import Search
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.groups import grouped
-from tenfold.node.doors.elastic.answers import Asked, Filter, Route, error, given, missing, number, refusal, undone
+from tenfold.node.doors.elastic.answers import (
+    Asked,
+    Filter,
+    Route,
+    error,
+    given,
+    malformed,
+    missing,
+    number,
+    refusal,
+    undone,
+)
 from tenfold.node.doors.elastic.indexes import Index, Indexes
-from tenfold.node.layers.search import SOURCE_BYTES_MAX, Fields
+from tenfold.node.layers.search import SOURCE_BYTES_MAX, grown
 from tenfold.node.search.queries import Refused, only, refused
 from tenfold.node.search.values import DATE, fitting, leaves, typed
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
@@ -35,7 +46,7 @@ ABOUT = "_index _id if_seq_no if_primary_term version version_type retry_on_conf
 WRITTEN = "refresh if_seq_no if_primary_term version version_type wait_for_active_shards"
 READ = "realtime refresh preference _source _source_includes _source_excludes _source_exclude_vectors"
 TURN = 20  # so many documents are looked at before others have their turn
-_json = msgspec.json
+_json, _unfit = msgspec.json, partial(refused, kind="document_parsing_exception")
 
 
 @dataclass(slots=True)
@@ -66,8 +77,7 @@ class Write:
             result, status = TOLD[outcome.kind]
             about |= {"_version": outcome.version, "result": result, "_seq_no": outcome.seq, "_primary_term": 1}
             return status, about | {"_shards": {"total": 1, "successful": 1, "failed": 0}}
-        told = error(*failure.args)
-        return told["status"], about | told
+        return failure.args[2], about | error(*failure.args)
 
 
 class Documents:
@@ -105,26 +115,27 @@ class Documents:
         """The index with all fields of the documents. What does not fit is refused in its outcome."""
         index = await self._indexes.get(name, make=any(each.op.kind != SearchOp.DELETE for each in writes))
         while True:
-            new, fields = dict[str, Any](), Fields(index.body)
+            new, body = dict[str, Any](), index.body
             for turn, write in enumerate(writes, 1):
                 if turn % TURN == 0:
                     await asyncio.sleep(0)
                 if write.op.kind != SearchOp.DELETE and write.outcome is None:
                     try:
                         for source in filter(None, (write.op.source, write.op.upsert)):
-                            if found := _fit(index, source, fields):
-                                fields, new = _joined(fields, found), new | found
+                            if found := _fit(body, source):
+                                body, new = grown(body, found), new | found
+                    except TenfoldError as clash:
+                        write.outcome = _unfit(clash.message)
                     except ValueError as failure:
                         write.outcome = failure if isinstance(failure, Refused) else _unfit(str(failure))
             if not new:
                 return index
             try:
                 return await self._indexes.grow(index, _nested(new))
-            except Refused as failure:
-                newer = await self._indexes.get(name)
-                if newer.version == index.version:
-                    raise failure
-                index = newer  # somebody else was quicker: once more by what holds now
+            except Refused:  # where somebody else was quicker, once more by what holds now
+                before, index = index, await self._indexes.get(name)
+                if index.version == before.version:
+                    raise
 
     async def _write_shard(self, index: Index, shard: int, writes: list[Write], refresh: str) -> None:
         newest = 0
@@ -183,7 +194,7 @@ class Documents:
         body, shown = asked.json("mget", "docs ids"), Filter(given(asked.args))
         docs = body.get("docs") or [{"_id": each} for each in body.get("ids") or []]
         if not 0 < len(docs) <= 10_000 or not all("_id" in only("docs", each, "_index _id") for each in docs):
-            raise refused("mget takes 1 to 10000 documents by their ids", "action_request_validation_exception")
+            raise malformed("mget takes 1 to 10000 documents by their ids")
         wanted, found = [(each.get("_index", asked.names), str(each["_id"])) for each in docs], {}
         for name, ids in grouped(dict.fromkeys(wanted)).items():
             found[name] = await self._fetch(await self._indexes.get(name), ids, shown)
@@ -198,7 +209,7 @@ class Documents:
             ((kind, about),) = action.items()
             name = only(kind, about, ABOUT).get("_index", asked.names)
             if not name or (kind in ("update", "delete") and not _named(about)):
-                raise refused(f"[{kind}] lacks an index or an id", "action_request_validation_exception")
+                raise malformed(f"[{kind}] lacks an index or an id")
             source = b"" if kind == "delete" else next(lines, b"")
             writes.append(Write(name, operation(kind, about, source, self._names)))
             kinds.append(kind)
@@ -214,7 +225,7 @@ class Documents:
 
 def _id(asked: Asked) -> list[str]:
     if len(asked.rest) != 1:
-        raise refused("an id is missing, or more than one was given", "action_request_validation_exception")
+        raise malformed("an id is missing, or more than one was given")
     return asked.rest
 
 
@@ -233,20 +244,17 @@ def _groups(writes: list[Write]) -> Iterable[list[Write]]:
 def operation(kind: str, about: Any, body: bytes, names: Iterator[str]) -> SearchOp:
     """`about`: the parameters, or the line of a bulk before the document."""
     named = _named(about)
-    op = SearchOp(kind=KINDS[kind], id=named or next(names), source=body.strip())
-    if not named and kind == "index":
-        op.kind = SearchOp.CREATE
+    op = SearchOp(kind=KINDS[kind] if named else SearchOp.CREATE, id=named or next(names), source=body.strip())
     if len(op.id.encode()) > ID_BYTES_MAX:
         raise refused(f"the id has over {ID_BYTES_MAX} bytes")
     if ("if_seq_no" in about) != ("if_primary_term" in about):
-        raise refused("if_seq_no and if_primary_term go together", "action_request_validation_exception")
+        raise malformed("if_seq_no and if_primary_term go together")
     if "if_seq_no" in about:  # the first is 1, and the only term
         op.if_seq = (number(about, "if_seq_no", 0) if number(about, "if_primary_term", 0) == 1 else 0) or 1 << 62
     if "version" in about or "version_type" in about:
         op.external = number(about, "version", 0)
         if about.get("version_type") != "external" or not op.external:
-            reason = "a version is to be above 0 and of version_type [external]; else use if_seq_no"
-            raise refused(reason, "action_request_validation_exception")
+            raise malformed("a version is to be above 0 and of version_type [external]; else use if_seq_no")
     if kind == "update":
         asked = only("update", _json.decode(body), "doc upsert doc_as_upsert detect_noop")
         if asked.get("detect_noop", True) is not True:
@@ -271,11 +279,7 @@ def _names() -> Iterator[str]:
         yield from (urlsafe_b64encode(start + bytes([each])).decode() for each in range(256))
 
 
-def _unfit(reason: str) -> Refused:
-    return refused(reason, "document_parsing_exception")
-
-
-def _fit(index: Index, source: bytes, fields: Fields) -> dict[str, Any]:
+def _fit(body: Any, source: bytes) -> dict[str, Any]:
     """The fields that are new with this document. ValueError: it does not fit."""
     if len(source) > SOURCE_BYTES_MAX:
         reason = f"the document has {len(source)} bytes, at most {SOURCE_BYTES_MAX}"
@@ -284,14 +288,14 @@ def _fit(index: Index, source: bytes, fields: Fields) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise _unfit("a document is to be an object")
     for path, value in leaves(document):
-        field = fields.held.get(path) or new.get(path)
+        field = body["fields"].get(path) or new.get(path)
         if field is None:
             if not all(path.split(".")):
                 raise _unfit(f"field name [{path}] has an empty part")
-            if index.body["dynamic"] == "strict":
+            if body["dynamic"] == "strict":
                 reason = f"mapping set to strict, dynamic introduction of [{path}] is not allowed"
                 raise refused(reason, "strict_dynamic_mapping_exception")
-            if index.body["dynamic"] == "true":
+            if body["dynamic"] == "true":
                 new[path] = _guess(value)
             continue
         if field.get("of", path) != path:
@@ -301,14 +305,6 @@ def _fit(index: Index, source: bytes, fields: Fields) -> dict[str, Any]:
         except ValueError as error:
             raise _unfit(f"failed to parse field [{path}] of type [{field['type']}]: {error}") from None
     return new
-
-
-def _joined(fields: Fields, new: dict[str, Any]) -> Fields:
-    """With those of a document, all or none."""
-    more = Fields({"fields": fields.held, "next": fields.next})
-    if reason := more.join(new):
-        raise _unfit(reason)
-    return more
 
 
 def _guess(value: Any) -> Any:

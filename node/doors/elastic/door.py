@@ -49,10 +49,9 @@ class Elastic:
         start, accept = perf_counter(), request.headers.get("accept", "")
         kind = accept if accept.startswith("application/vnd.elasticsearch+json") else "application/json"
         headers = {"X-Elastic-Product": "Elasticsearch", "Content-Type": kind}
+        login = request.headers.get("authorization", "").encode()
         try:
-            if self._wanted and not hmac.compare_digest(
-                request.headers.get("authorization", "").encode(), self._wanted
-            ):
+            if self._wanted and not hmac.compare_digest(login, self._wanted):
                 headers["WWW-Authenticate"] = 'Basic realm="security", charset="UTF-8"'
                 raise refused("`tenfold env` tells the user and the secret of this cluster", "security_exception", 401)
             found = await self._routed(request)
@@ -63,8 +62,7 @@ class Elastic:
             if not isinstance(failure, Refused | TenfoldError):
                 log.warning("request failed", method=request.method, path=request.path, exc_info=failure)
             told = refusal(failure) or refused(f"{type(failure).__name__}: {failure}", "exception", 500)
-            found = error(*told.args)
-            status = found["status"]
+            status, found = told.args[2], error(*told.args)
         if isinstance(found, str):
             return Response(status, headers | {"Content-Type": "text/plain; charset=UTF-8"}, found.encode())
         return Response(status, headers, b"" if request.method == "HEAD" else msgspec.json.encode(found))
@@ -80,8 +78,7 @@ class Elastic:
         if route is None:
             raise refused(f"[{verb}] is not supported")
         if request.method not in route.methods.split():
-            reason = f"[{verb}] takes {route.methods}, not {request.method}"
-            raise refused(reason, "method_not_allowed", 405)
+            raise refused(f"[{verb}] takes {route.methods}, not {request.method}", "method_not_allowed", 405)
         try:
             body = await request.all(BODY_BYTES_MAX)
         except ValueError as failure:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from types import MappingProxyType
 from typing import Any
 
@@ -20,7 +20,7 @@ from tenfold.client.known import Known
 from tenfold.client.search import LEASE_S, Search
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.node.doors.elastic.answers import Asked, missing, undone
+from tenfold.node.doors.elastic.answers import Asked, missing, shards, undone
 from tenfold.node.layers.search import SLOTS
 from tenfold.node.search.follower import DRIFT
 from tenfold.node.search.found import ANALYZERS
@@ -34,7 +34,7 @@ OPTIONS = MappingProxyType({"keyword": "ignore_above", "text": "analyzer", "sear
 """Of a field, by its type."""
 FORMATS = "strict_date_optional_time date_optional_time strict_date date yyyy-MM-dd epoch_millis"
 """Of dates: all of them are read, whichever was declared."""
-_json = msgspec.json
+_json, _unfit = msgspec.json, partial(refused, kind="mapper_parsing_exception")
 
 
 class Index:
@@ -129,13 +129,15 @@ class Indexes:
             return await self.many(names) if names and not re.search(r"\*|_all", names) else []
         return []
 
+    async def _at_home(self, kind: Any, name: str, said: Any, index: int = 0) -> SearchOutcome:
+        op = SearchOp(kind=kind, name=name, index=index, source=_json.encode(said))
+        return (await self._search.run(self._search.home(name), [op]))[0]
+
     async def make(self, name: str, given: Any) -> tuple[Index, bool]:
         """With whether it is new."""
         _checked(name)
         body = self._settled(given.get("settings") or {}) | mapped(given.get("mappings") or {})
-        home = self._search.home(name)
-        source = _json.encode(body | {"made": time.time_ns() // 1_000_000})
-        (done,) = await self._search.run(home, [SearchOp(kind=SearchOp.MAKE, name=name, index=home, source=source)])
+        done = await self._at_home(SearchOp.MAKE, name, body, self._search.home(name))
         if "alias" in (held := _json.decode(done.source)):
             raise refused(f"an alias has the name [{name}]", "invalid_index_name_exception")
         return Index(name, held, self._search), done.kind != SearchOutcome.CONFLICT
@@ -154,8 +156,7 @@ class Indexes:
 
     async def grow(self, index: Index, properties: Any) -> Index:
         """With more fields."""
-        op = SearchOp(kind=SearchOp.MAP, name=index.name, source=_json.encode(properties))
-        (done,) = await self._search.run(index.home, [op])
+        done = await self._at_home(SearchOp.MAP, index.name, properties)
         if done.kind == SearchOutcome.CONFLICT:
             raise refused(done.source.decode())
         if done.kind == SearchOutcome.GONE:
@@ -167,25 +168,24 @@ class Indexes:
         _checked(name)
         for each in indexes.values():
             only("alias", each or {}, "")
-        op = SearchOp(kind=SearchOp.ALIAS, name=name, source=_json.encode(indexes))
-        if (await self._search.run(self._search.home(name), [op]))[0].kind == SearchOutcome.CONFLICT:
+        if (await self._at_home(SearchOp.ALIAS, name, indexes)).kind == SearchOutcome.CONFLICT:
             raise refused(f"an index has the name [{name}]", "invalid_alias_name_exception")
         await asyncio.sleep(LEASE_S * DRIFT)
 
     async def drop(self, index: Index) -> None:
         """The name first: what is left of the documents if this ends half-way is found by nobody."""
-        await self._search.run(index.home, [SearchOp(kind=SearchOp.DROP, name=index.name, index=index.number)])
+        await self._at_home(SearchOp.DROP, index.name, None, index.number)
         forget = [SearchOp(kind=SearchOp.FORGET, index=index.number)]
         for shard in index.shards:
             while (await self._search.run(shard, forget))[0].kind == SearchOutcome.UPDATED:
                 pass
         await asyncio.sleep(LEASE_S * DRIFT)
 
-    async def seen(self, indexes: Iterable[Index], **query: Any) -> list[Any]:
-        """What each shard answered, or failed with."""
-        places = [(index.number, shard) for index in indexes for shard in index.shards]
-        asked = (self._search.ask(shard, index=number, **query) for number, shard in places)
-        return await asyncio.gather(*asked, return_exceptions=True)
+    async def refresh(self, indexes: Iterable[Index]) -> Any:
+        """`_shards` of it."""
+        ask = partial(self._search.ask, kind=SearchQuery.REFRESH)
+        asked = (ask(shard, index=index.number) for index in indexes for shard in index.shards)
+        return shards(await asyncio.gather(*asked, return_exceptions=True))
 
 
 def _checked(name: str) -> None:
@@ -202,10 +202,6 @@ def mapped(given: Any) -> Any:
     properties = given.get("properties") or {}
     _check(properties, "", 1)
     return {"dynamic": dynamic, "properties": properties}
-
-
-def _unfit(reason: str) -> Exception:
-    return refused(reason, "mapper_parsing_exception")
 
 
 def _check(properties: Any, above: str, depth: int) -> None:

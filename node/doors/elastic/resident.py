@@ -4,7 +4,6 @@ written down. Where nothing is, a node asks nobody."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -43,12 +42,9 @@ class Resident(residents.Resident):
 
     async def _look(self, doors: Doors) -> None:
         led = {replica: replica.state.applied_index for replica in doors.node.shards.led()}
-        if led != self._seen or any(task.done() for task in self._following.values()):
-            self._seen = led
-            await self._follow(doors, led)
-
-    async def _follow(self, doors: Doors, led: Iterable[Replica]) -> None:
-        """What these have in their keys."""
+        if led == self._seen and not any(task.done() for task in self._following.values()):
+            return
+        self._seen = led
         found = [replica.state.view("kv").scan(KEYS, KEYS + b"\xff") for replica in led]
         wanted = {(key[len(KEYS) :].decode(), ENDED in record) for rows in found for key, record in rows}
         gone = [each for each, task in self._following.items() if each not in wanted or task.done()]

@@ -9,20 +9,30 @@ from __future__ import annotations
 
 import asyncio
 import base64
-from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
 from tenfold.client.search import Search
 from tenfold.cluster.errors import TenfoldError
-from tenfold.node.doors.elastic.answers import Asked, Filter, Route, error, given, number, refusal, shards
+from tenfold.node.doors.elastic.answers import (
+    Asked,
+    Filter,
+    Route,
+    error,
+    given,
+    malformed,
+    number,
+    refusal,
+    shards,
+    unavailable,
+)
 from tenfold.node.doors.elastic.documents import KINDS, Documents, Write
 from tenfold.node.doors.elastic.indexes import Index, Indexes
 from tenfold.node.search.hits import WINDOW, place
 from tenfold.node.search.merge import joined
-from tenfold.node.search.queries import Refused, only, refused
+from tenfold.node.search.queries import Refused, listed, only, refused, unanswerable
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchQuery
 
 BODY = "query size from sort aggs aggregations _source highlight search_after pit track_total_hits version seq_no_primary_term timeout"
@@ -35,15 +45,6 @@ PAGE = 500  # documents that are rewritten at once
 RESULTS = "created", "updated", "deleted", "noops", "version_conflicts", "batches", "total"
 FREED = {"succeeded": True, "num_freed": 1}  # a scroll or a point in time, of which nothing is kept
 _json = msgspec.json
-
-
-class Place(NamedTuple):
-    of: Index
-    shard: int
-
-    @property
-    def name(self) -> str:
-        return f"{self.of.number}.{self.shard}"
 
 
 class Searches:
@@ -62,11 +63,13 @@ class Searches:
     async def _searched(self, asked: Asked) -> Any:
         if asked.method == "DELETE":
             return FREED
+        if asked.rest[:1] == ["scroll"]:
+            mark = _read(asked.json("scroll", "scroll_id scroll").get("scroll_id") or asked.args.get("scroll_id"))
+            return await self._page(await self._indexes.many(mark["names"]), mark)
         if asked.rest:
-            answers = {"scroll": self._scrolled, "point_in_time": self._moment}
-            if asked.rest[0] not in answers:
+            if asked.rest[0] != "point_in_time":
                 raise refused(f"no handler for [_search/{asked.rest[0]}]")
-            return await answers[asked.rest[0]](asked)
+            return await self._moment(asked)
         body = _with_arguments(asked, asked.json("search", BODY))
         if "pit" in body:
             return await self._since(asked, body)
@@ -75,13 +78,8 @@ class Searches:
         if "scroll" not in asked.args:
             return (await self.find(indexes, body))[0]
         if "search_after" in body or body.get("from"):
-            raise refused("a scroll begins at the first hit", "action_request_validation_exception")
+            raise malformed("a scroll begins at the first hit")
         return await self._page(indexes, {"names": asked.names, "body": body})
-
-    async def _scrolled(self, asked: Asked) -> Any:
-        body = asked.json("scroll", "scroll_id scroll")
-        mark = _read(body.get("scroll_id") or asked.args.get("scroll_id"))
-        return await self._page(await self._indexes.many(mark["names"]), mark)
 
     async def _page(self, indexes: list[Index], mark: Any) -> Any:
         body = mark.get("body", {})
@@ -94,16 +92,15 @@ class Searches:
             return FREED
         found, mark = await self.find(await self._indexes.asked(asked), {"size": 0}, {"names": asked.names})
         if found["_shards"]["failed"]:
-            raise refused("a shard did not answer", "no_shard_available_action_exception", 503)
+            raise unavailable("a shard did not answer")
         return {"id": _written(mark), "pit_id": _written(mark)}  # as OpenSearch calls it
 
     async def _since(self, asked: Asked, body: Any) -> Any:
         """Hits of a point in time end their `sort` with a number that no other has, so `search_after` misses none."""
         if asked.names:
-            raise refused("a search with [pit] names no index", "action_request_validation_exception")
+            raise malformed("a search with [pit] names no index")
         told = only("pit", body["pit"], "id keep_alive").get("id")
-        mark, order = _read(told), body.get("sort") or ["_score"]
-        order = order if isinstance(order, list) else [order]
+        mark, order = _read(told), listed(body.get("sort") or "_score")
         if order[-1] in ("_shard_doc", {"_shard_doc": "asc"}, {"_shard_doc": {"order": "asc"}}):
             order = order[:-1] or ["_doc"]
         if after := body.get("search_after"):
@@ -128,9 +125,9 @@ class Searches:
         for about, body in zip(lines[::2], lines[1::2], strict=True):
             names = only("msearch", about, "index search_type ignore_unavailable preference").pop("index", asked.names)
             args = asked.args | {name: str(each).lower() for name, each in about.items()}
-            names = ",".join(names) if isinstance(names, list) else names
+            one = Asked("POST", ",".join(listed(names)), [], args, _json.encode(body))
             try:
-                told.append(await self._searched(Asked("POST", names, [], args, _json.encode(body))) | {"status": 200})
+                told.append(await self._searched(one) | {"status": 200})
             except (Refused, TenfoldError) as failure:
                 told.append(error(*(refusal(failure) or failure).args))
         return {"took": 0, "responses": told}
@@ -140,10 +137,10 @@ class Searches:
         size, skip = number(body, "size", 10), number(body, "from", 0)
         if size + skip > WINDOW:
             raise refused(f"Result window is too large, from + size must be at most {WINDOW} but was {size + skip}")
-        places = [Place(index, shard) for index in indexes for shard in index.shards]
-        if mark and "until" in mark:  # in the order of its beginning; what was dropped since has nothing
-            there = {each.name: each for each in places}
-            places = [there[name] for name in mark["until"] if name in there]
+        there = {f"{index.number}.{shard}": (index, shard) for index in indexes for shard in index.shards}
+        # In the order of its beginning; what was dropped since has nothing.
+        names = [name for name in (mark or {}).get("until", there) if name in there]
+        places = [there[name] for name in names]
         if len(places) > SHARDS_MAX:
             raise refused(f"{len(places)} shards are asked, at most {SHARDS_MAX}")
         order = _sorting(body.get("sort") or [], indexes, tied)
@@ -155,7 +152,13 @@ class Searches:
                 raise refused("search_after has a value for each field that sorts, and no from")
             asked["after"] = [after, None]
         asked = {name: each for name, each in asked.items() if each or name in ("query", "size")}
-        answers = await self._answers(places, asked, mark, bool(after or body.get("preference")))
+        if mark is None and not after and not body.get("preference"):
+            answers = await self._anywhere(places, _json.encode(asked))
+        else:  # replicas differ a little in their scores, and pages are to fit
+            ask = partial(self._search.ask, kind=SearchQuery.SEARCH)
+            bodies = [_json.encode(asked | _behind(mark or {}, at, name)) for at, name in enumerate(names)]
+            work = (ask(shard, index=index.number, body=bodies[at]) for at, (index, shard) in enumerate(places))
+            answers = await asyncio.gather(*work, return_exceptions=True)
         told = shards(answers)
         good = [(at, each) for at, each in enumerate(answers) if isinstance(each, dict)]
         hits = [(at, hit) for at, each in good for hit in each["hits"]]
@@ -163,10 +166,10 @@ class Searches:
         hits.sort(key=lambda each: (place(each[1]["sort"], ways), each[1]["born"], each[0]) if order else -(each[1]["_score"] or 0))  # fmt: skip
         hits = hits[skip : skip + size]
         if mark is not None:
-            mark = {"until": {places[at].name: answer["at"] for at, answer in good}} | mark
+            mark = {"until": {names[at]: answer["at"] for at, answer in good}} | mark
             if hits:
                 at, last = hits[-1]
-                mark["after"] = [last["sort"], last["born"], list(mark["until"]).index(places[at].name)]
+                mark["after"] = [last["sort"], last["born"], list(mark["until"]).index(names[at])]
         found = {"took": 0, "timed_out": False, "_shards": told}
         found["hits"] = _hits(places, hits, body, order, sum(each["total"] for _, each in good), tied)
         if "aggs" in asked:
@@ -177,55 +180,46 @@ class Searches:
                 raise refused("a field that is aggregated is of another type in each index") from None
         return found, mark
 
-    async def _answers(self, places: list[Place], asked: Any, mark: Any, same: bool) -> list[Any]:
-        """Of each, or what it failed with. `same`: by the leader, since replicas differ a little in their scores, and pages are to fit."""
-        search, body = self._search, _json.encode(asked)
-        if same or mark is not None:
-            bodies = (_json.encode(asked | _behind(mark or {}, at, each)) for at, each in enumerate(places))
-            ask = partial(search.ask, kind=SearchQuery.SEARCH)
-            work = [ask(each.shard, index=each.of.number, body=own) for each, own in zip(places, bodies, strict=True)]
-            return await asyncio.gather(*work, return_exceptions=True)
-        known = [search.at_once(each.shard, each.of.number, body) for each in places]
-        work = [search.find(each.shard, each.of.number, body) for each, told in zip(places, known, strict=True) if not told]  # fmt: skip
+    async def _anywhere(self, places: list[tuple[Index, int]], body: bytes) -> list[Any]:
+        """What any replica of each shard answers, or the failure."""
+        asked = [(shard, index.number, body) for index, shard in places]
+        known = [self._search.at_once(*each) for each in asked]
+        work = (self._search.find(*each) for each, told in zip(asked, known, strict=True) if not told)
         late = iter(await asyncio.gather(*work, return_exceptions=True))
         return [told or next(late) for told in known]
 
     async def _by_query(self, kind: SearchOp.Kind.ValueType, asked: Asked) -> Any:
         body = _with_arguments(asked, asked.json("by query", "query conflicts"))
         if "query" not in body and kind == SearchOp.DELETE:
-            raise refused("query is missing", "action_request_validation_exception")
-
-        def write(hit: Any) -> Write:
-            source = msgspec.json.encode(hit["_source"]) if kind == SearchOp.INDEX else b""
-            return Write(hit["_index"], SearchOp(kind=kind, id=hit["_id"], if_seq=hit["_seq_no"], source=source))
-
-        indexes = await self._indexes.asked(asked)
-        return await self._each(asked, indexes, {"conflicts": asked.args.get("conflicts")} | body, write)
+            raise malformed("query is missing")
+        body = {"conflicts": asked.args.get("conflicts")} | body
+        return await self._each(asked, await self._indexes.asked(asked), body, kind)
 
     async def _reindex(self, asked: Asked) -> Any:
         body = asked.json("reindex", "source dest conflicts")
         source = only("source", body.get("source"), "index query _source")
         dest = only("dest", body.get("dest"), "index op_type")
         names, to, kind = source.get("index") or "", str(dest.get("index") or ""), KINDS.get(dest.get("op_type", "index"))  # fmt: skip
-        indexes = await self._indexes.many(",".join(names) if isinstance(names, list) else names)
+        indexes = await self._indexes.many(",".join(listed(names)))
         if not names or not to or kind not in (SearchOp.INDEX, SearchOp.CREATE) or to in [each.name for each in indexes]:  # fmt: skip
-            reason = "reindex takes an index as source, another as dest, and index or create as op_type"
-            raise refused(reason, "action_request_validation_exception")
+            raise malformed("reindex takes an index as source, another as dest, and index or create as op_type")
+        return await self._each(asked, indexes, source | {"conflicts": body.get("conflicts")}, kind, to)
+
+    async def _each(self, asked: Asked, indexes: list[Index], body: Any, kind: Any, to: str = "") -> Any:
+        """What is found is written `to` another index, or in its own place if it has not changed."""
 
         def write(hit: Any) -> Write:
-            return Write(to, SearchOp(kind=kind, id=hit["_id"], source=msgspec.json.encode(hit["_source"])))
+            source, seq = _json.encode(hit["_source"]) if kind != SearchOp.DELETE else b"", 0 if to else hit["_seq_no"]
+            return Write(to or hit["_index"], SearchOp(kind=kind, id=hit["_id"], if_seq=seq, source=source))
 
-        return await self._each(asked, indexes, source | {"conflicts": body.get("conflicts")}, write)
-
-    async def _each(self, asked: Asked, indexes: list[Index], body: Any, write: Callable[[Any], Write]) -> Any:
         totals, refresh = dict.fromkeys(RESULTS, 0), str(asked.flag("refresh")).lower()
         page = {"query": body.get("query"), "_source": body.get("_source", True), "size": PAGE, "sort": ["_doc"], "seq_no_primary_term": True}  # fmt: skip
         mark: Any = {"names": ""}
-        refreshed = shards(await self._indexes.seen(indexes, kind=SearchQuery.REFRESH))
+        refreshed = await self._indexes.refresh(indexes)
         while True:
             found, mark = await self.find(indexes, page, mark)
             if found["_shards"]["failed"] or refreshed["failed"]:
-                raise refused("a shard did not answer; some may be done", "no_shard_available_action_exception", 503)
+                raise unavailable("a shard did not answer; some may be done")
             if not (writes := [write(hit) for hit in found["hits"]["hits"]]):
                 return {"took": 0, "timed_out": False, "failures": []} | totals
             await self._documents.write(writes, refresh)
@@ -241,9 +235,9 @@ class Searches:
                     totals["version_conflicts"] += 1
 
 
-def _behind(mark: Any, at: int, place: Place) -> Any:
+def _behind(mark: Any, at: int, name: str) -> Any:
     """Where a shard goes on."""
-    found = {"until": mark["until"][place.name]} if "until" in mark else {}
+    found = {"until": mark["until"][name]} if "until" in mark else {}
     if "after" in mark:
         values, born, of = mark["after"]
         found["after"] = [values, born if at <= of else born - 1]
@@ -265,7 +259,7 @@ def _read(text: Any) -> Any:
 def _with_arguments(asked: Asked, body: Any) -> Any:
     """The parameters of a search, as parts of its body."""
     args = asked.args
-    body = body | {name: int(number(args, name, 0)) for name in ("size", "from") if name in args}
+    body = body | {name: number(args, name, 0) for name in ("size", "from") if name in args}
     body["preference"] = args.get("preference")
     if "q" in args:
         more = {"default_field": args.get("df"), "default_operator": args.get("default_operator")}
@@ -285,7 +279,7 @@ def _with_arguments(asked: Asked, body: Any) -> Any:
 def _sorting(sort: Any, indexes: list[Index], tied: bool) -> list[tuple[str, str]]:
     """[(field, asc or desc)]; none for the usual order, whose hits have no values, but `tied` ones do."""
     found = []
-    for each in sort if isinstance(sort, list) else [sort]:
+    for each in listed(sort):
         path, way = next(iter(each.items()), ("", "")) if isinstance(each, dict) and len(each) == 1 else (each, {})
         options = only(f"sort by {path}", way, "order missing unmapped_type") if isinstance(way, dict) else {"order": way}  # fmt: skip
         way = options.get("order", "desc" if path == "_score" else "asc")
@@ -295,17 +289,17 @@ def _sorting(sort: Any, indexes: list[Index], tied: bool) -> list[tuple[str, str
             raise refused(f"sort by [{each}] is not supported")
         kinds = {index.fields[path]["slot"][0] for index in indexes if path in index.fields}
         if not kinds and path not in ("_score", "_doc") and indexes and "unmapped_type" not in options:
-            raise refused(f"No mapping found for [{path}] in order to sort on", "query_shard_exception")
+            raise unanswerable(f"No mapping found for [{path}] in order to sort on")
         if len(kinds) > 1:
             raise refused(f"[{path}] is of another type in each index: it cannot sort")
         found.append((path, way))
     return found if tied or found != [("_score", "desc")] else []
 
 
-def _hits(places: list[Place], hits: list[tuple[int, Any]], body: Any, order: Any, total: int, tied: bool) -> Any:
+def _hits(places: list[Any], hits: list[tuple[int, Any]], body: Any, order: Any, total: int, tied: bool) -> Any:
     shown, told = Filter(body.get("_source", True)), []
     for at, hit in hits:
-        one = {"_index": places[at].of.name, "_id": hit["_id"], "_score": hit["_score"]}
+        one = {"_index": places[at][0].name, "_id": hit["_id"], "_score": hit["_score"]}
         if body.get("version"):
             one["_version"] = hit["_version"]
         if body.get("seq_no_primary_term"):
