@@ -6,7 +6,7 @@ coroutine. A port of a crashed incarnation has no effect any more.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -141,6 +141,9 @@ class View(ReadView, Protocol):
     """The same with writes, which later reads see at once and which end in one batch with the applied index."""
 
     def put(self, key: bytes, value: bytes) -> None: ...
+
+    def put_all(self, prefix: bytes, keys: Iterable[bytes], values: Collection[bytes]) -> None:
+        """Each under `prefix` and its key."""
 
     def delete(self, key: bytes) -> None: ...
 

@@ -71,7 +71,7 @@ class Running:
             )
         if delta is not None:
             payload.effects.add(capability=name, delta=delta)
-        if running:  # of those that write the same key the last alone: a version names one write
+        if running and machine.puts:  # of those that write the same key the last alone: a version names one write
             for (other, _), body in {(other, key): body for other, key, body in machine.puts}.items():
                 payload.requests.add(capability=other, body=body)
         return group, given_up
@@ -99,7 +99,8 @@ class Running:
 
     def applied(self, proposals: Iterable[Proposal]) -> None:
         if self._under_way:
-            self._under_way.difference_update((each.request.session, each.request.sequence) for each in proposals)
+            for each in proposals:
+                self._under_way.discard((each.request.session, each.request.sequence))
 
     def take(self) -> list[Proposal]:
         """Those that wait, who wait no more."""

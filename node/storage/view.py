@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left, insort
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import islice
 from operator import itemgetter
@@ -97,6 +97,11 @@ class CapabilityView:
         batch = self._batch
         batch[self._prefix + key] = value
         batch.bytes += len(value)
+
+    def put_all(self, prefix: bytes, keys: Iterable[bytes], values: Collection[bytes]) -> None:
+        batch = self._batch
+        batch.update(zip(map((self._prefix + prefix).__add__, keys), values, strict=True))
+        batch.bytes += sum(map(len, values))
 
     def delete(self, key: bytes) -> None:
         self._batch[self._prefix + key] = None

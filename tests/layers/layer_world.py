@@ -21,6 +21,9 @@ class Pages(dict):
 
     put = dict.__setitem__
 
+    def put_all(self, prefix, keys, values):
+        self.update(zip((prefix + key for key in keys), values, strict=True))
+
     def delete(self, key):
         self.pop(key, None)
 

@@ -210,7 +210,7 @@ def test_an_item_that_is_written_again_stays_in_its_page(world):
     done(world, *map(put, items))
     before = dict(world.followed)
     done(world, put(items[50] | {"text": said("y" * 200)}))
-    assert sum(world.followed[key] != before[key] for key in before) == 3, "its page, the first, and the header"
+    assert sum(world.followed[key] != before[key] for key in before) == 2, "its page and the header"
 
 
 def test_an_item_of_many_small_values_holds_nobody_up():

@@ -4,7 +4,7 @@ import asyncio
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.ports import StorageFailed
-from tenfold.node.sql.pages import DELTA, IN_PIECES, KNOWS_PIECES
+from tenfold.node.sql.deltas import DELTA, KNOWS_QUICK, QUICK
 from tenfold.proto.gen import kv_pb2, node_pb2
 from tenfold.proto.gen.entry_pb2 import EntryPayload
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand
@@ -89,30 +89,30 @@ async def test_a_capability_that_an_older_node_would_drop_is_refused(world):
 async def test_an_older_node_gets_no_delta_that_it_cannot_read(world):
     """Nor does one that this leader has not heard yet: it may be older."""
 
-    async def in_pieces(name):
+    async def quick(name):
         reply = await world.call(world.request("txn", b"k", TxnCommand(ops=[Txn(step=Txn.SETTLE, id=name)])))
         assert reply.code == 0, reply
         entry = EntryPayload.FromString(first(leader).core.log.entry_at(reply.index).payload)
-        return bool(DELTA.unpack_from(entry.effects[0].delta)[3] & IN_PIECES)
+        return bool(DELTA.unpack_from(entry.effects[0].delta)[3] & QUICK)
 
     leader, other = await world.led(), await world.follower()
-    await in_pieces(b"first")  # it makes all tables
-    await world.until(lambda: leader.peers.all_know(KNOWS_PIECES), "everybody has told what he knows")
-    assert await in_pieces(b"a")
+    await quick(b"first")  # it makes all tables
+    await world.until(lambda: leader.peers.all_know(KNOWS_QUICK), "everybody has told what he knows")
+    assert await quick(b"a")
     hello = other.peers.identity.hello()
-    hello.knows.remove(KNOWS_PIECES)
+    hello.knows.remove(KNOWS_QUICK)
     leader.peers.admit(hello)
-    assert not await in_pieces(b"b")
+    assert not await quick(b"b")
     leader.peers.admit(other.peers.identity.hello())
-    assert await in_pieces(b"c")
+    assert await quick(b"c")
     silent = other.config.node
     await world.crash(silent)
     await world.restart(*(each for each in world.names if each != silent))  # whoever leads next has not heard it
     leader = await world.led()
-    assert not await in_pieces(b"d")
+    assert not await quick(b"d")
     await world.start(silent)
-    await world.until(lambda: leader.peers.all_know(KNOWS_PIECES), "it is back")
-    assert await in_pieces(b"e")
+    await world.until(lambda: leader.peers.all_know(KNOWS_QUICK), "it is back")
+    assert await quick(b"e")
 
 
 async def test_answers_of_one_call_fit_a_message(world):

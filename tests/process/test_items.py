@@ -4,6 +4,8 @@ import json
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.process.command import asked, refused, told
 
 ITEM = '{"customer": "ann", "number": 17, "total": 9.5}'
@@ -53,11 +55,12 @@ def test_tables_and_items(home, tmp_path):
     told(home, "items", "drop", "orders")
 
 
-def test_an_older_log_of_changes_opens_whole(tmp_path):
-    """Of commit 66b37bb, whose deltas are all compressed and whose items lie in the order of their keys. Its node was killed before it wrote any
+@pytest.mark.parametrize("commit", ["66b37bb", "a6f65c5"])
+def test_an_older_log_of_changes_opens_whole(tmp_path, commit):
+    """Of 66b37bb all deltas are by zstd, and items lie in the order of their keys; of a6f65c5 most are in pieces. The node was killed before it wrote any
     of them into the state. 60 orders were loaded, one was put again, and one deleted."""
     home = tmp_path / "c"
-    shutil.unpack_archive(Path(__file__).with_name("of_66b37bb") / "directory.tar.gz", home)
+    shutil.unpack_archive(Path(__file__).with_name(f"of_{commit}") / "directory.tar.gz", home)
     try:
         told(home, "up")
         orders = {each["number"]: each for each in map(json.loads, told(home, "items", "dump", "orders").split("\n"))}

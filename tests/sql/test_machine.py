@@ -4,13 +4,15 @@ import random
 
 import pytest
 import zstandard
+from lz4.block import LZ4BlockError
 
 from tenfold.client import items
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.layers import queue
 from tenfold.node.sql import transactions
+from tenfold.node.sql.deltas import DELTA, PAGE, ZERO, encode
 from tenfold.node.sql.machine import SqlMachine
-from tenfold.node.sql.pages import HEADER, PAGE, PAGE_KEY, ZERO, apply, encode
+from tenfold.node.sql.pages import HEADER, PAGE_KEY, Applied
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueStates
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnResult, TxnResults
@@ -278,11 +280,11 @@ def test_a_mistake_is_told_by_the_name_of_its_layer(monkeypatch, ask):
     assert told(LayerWorld("queue"), ask) == (Code.INTERNAL, "queue: NameError: no one")
 
 
-@pytest.mark.parametrize("pieces", [True, False])
-def test_a_delta_makes_what_it_was_made_of(pieces):
+@pytest.mark.parametrize("quick", [True, False])
+def test_a_delta_makes_what_it_was_made_of(quick):
     """Of pages that changed little, much and not at all, and of new ones."""
     chance = random.Random(1)
-    for size in (0, 1, 5, 16, 17, 100):
+    for size in (0, 1, 5, 15, 16, 100):
         old = [chance.choice((ZERO, chance.randbytes(PAGE))) for _ in range(size)]
         new = {number * 3: bytearray(image) for number, image in enumerate(old)}
         for image in new.values():
@@ -290,24 +292,26 @@ def test_a_delta_makes_what_it_was_made_of(pieces):
                 at, length = chance.randrange(PAGE), chance.randrange(300)
                 image[at : at + length] = chance.randbytes(length)[: PAGE - at]
         new = {number: bytes(image) for number, image in new.items()}
-        delta = encode(0, 1, 300, old, new, pieces=pieces)
+        delta = encode(0, 1, 300, old, new, quick=quick)
         follower = Pages({b"p" + PAGE_KEY.pack(number): image for number, image in zip(new, old, strict=True)})
+        follower[b"h"] = HEADER.pack(300, 0)
         other = Pages(follower)
-        apply(delta, follower)
+        Applied(follower).apply(delta)
         assert follower == {b"h": HEADER.pack(300, 1)} | {b"p" + PAGE_KEY.pack(each): new[each] for each in new}
-        other |= {key: chance.randbytes(PAGE) for key in list(other)[:1]}
+        other |= {key: chance.randbytes(PAGE) for key in list(other)[:1] if size}
         try:
-            apply(delta, other)
-        except (AssertionError, zstandard.ZstdError):
+            Applied(other).apply(delta)
+        except (AssertionError, zstandard.ZstdError, LZ4BlockError):
             continue  # the replica is told that its pages are others
         assert other == follower
 
 
-def test_little_that_is_new_costs_little_however_many_pages_it_is_in():
+@pytest.mark.parametrize(("pages", "bytes_max"), [(15, 1000), (1000, 20_000)])
+def test_little_that_is_new_costs_little_however_many_pages_it_is_in(pages, bytes_max):
     chance = random.Random(1)
-    old = [chance.randbytes(PAGE) for _ in range(1000)]
+    old = [chance.randbytes(PAGE) for _ in range(pages)]
     new = {number: image[:100] + b"new" + image[103:] for number, image in enumerate(old)}
-    assert len(encode(0, 1, len(old), old, new)) < 20_000
+    assert len(encode(0, 1, len(old), old, new)) < bytes_max
 
 
 def test_what_is_prepared_can_be_finished():
@@ -326,3 +330,14 @@ def test_what_is_prepared_can_be_finished():
     assert world.txn(Txn(step=Txn.FINISH, id=b"some", committed=True)).code == Code.OK
     found = ItemAnswer.FromString(world.ask(ItemQuery(table="t", low=b"", high=b"\0"), key=keys[0]))
     assert b'"n"' in found.items[0].document
+
+
+def test_the_first_page_goes_with_each_commit_only_while_an_older_replica_tells_commits_by_it():
+    known, pages, read = [True], Pages(), Pages()
+    leader, reader = SqlMachine("notes", Notes, all_know=lambda _: known[0]), SqlMachine("notes", Notes)
+    for count, (known[0], first) in enumerate([(True, True), (True, False), (False, True), (False, True)], 1):
+        _, delta = leader.run([TxnCommand(ops=[Txn(token=b"note")])], pages, 0)
+        reader.take(delta, read)
+        leader.take(delta, pages)
+        assert (delta[DELTA.size :][:4] == PAGE_KEY.pack(0)) is first
+        assert reader.query(lambda sql: sql("SELECT count(*) FROM note").fetchall(), read, 0) == [(count,)]
