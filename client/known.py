@@ -25,10 +25,10 @@ class Known(Generic[T]):
 
     async def get(self, name: str, *, fresh: bool = False) -> T:
         """As it was `believed_s` ago or later, or now."""
-        known = None if fresh else self._believed(name)
+        known = None if fresh else self.believed(name)
         if known is None:
             async with (lock := self._asking.setdefault(name, asyncio.Lock())):
-                known = None if fresh else self._believed(name)
+                known = None if fresh else self.believed(name)
                 if known is None:
                     now = asyncio.get_running_loop().time()
                     known = await self._ask(name)
@@ -39,14 +39,14 @@ class Known(Generic[T]):
 
     def at_hand(self, name: str) -> T | None:
         """For who can do without: what is believed, or None, and then it is asked for beside him."""
-        return self._believed(name, wanted=True)
+        return self.believed(name, wanted=True)
 
     def forget(self, name: str) -> None:
         """It has changed."""
         self.found.pop(name, None)
         self._asking.pop(name, None)
 
-    def _believed(self, name: str, *, wanted: bool = False) -> T | None:
+    def believed(self, name: str, *, wanted: bool = False) -> T | None:
         until, known = self.found.get(name, (-1.0, None))
         left_s = until - asyncio.get_running_loop().time()
         if (wanted or left_s >= 0) and left_s < self._believed_s / 2 and name not in self._renewing:

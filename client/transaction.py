@@ -91,12 +91,13 @@ class Transaction:
         if kind is not None or not asked:
             return
         ops, transactions = [each for _, each, _ in asked], self._items.transactions
+        plain = all(each.layer == "items" for each in ops)
         try:
-            with hinted():
-                found = await transactions.run(*ops, token=self._token, deadline_s=self._deadline_s)
-        except TenfoldError as refused:
+            found = await transactions.run(*ops, token=self._token, deadline_s=self._deadline_s, unhurried=plain)
+        except TenfoldError as error:
+            refused = hinted(error)
             if not isinstance(at := refused.details.get("failed"), int):
-                raise
+                raise refused from None
             raise TenfoldError(refused.code, f"{asked[at][0]}: {refused.message}", **refused.details) from None
         for (_, each, follow), result in zip(asked, found, strict=True):
             if follow or (each.layer == "queue" and QueueOpResult.FromString(result).put_off):

@@ -95,12 +95,12 @@ def coded(given: Any, depth: int = 0) -> Value:
     match given:
         case str():
             return {"S": _whole(given)}
+        case bytes() | bytearray() | memoryview():
+            return {"B": binascii.b2a_base64(given, newline=False).decode()}
         case None | bool():
             return {"NULL": True} if given is None else {"BOOL": given}
         case int() | float() | Decimal():
             return {"N": number(float.__repr__(given) if isinstance(given, float) else Decimal(given))}
-        case bytes() | bytearray() | memoryview():
-            return {"B": base64.b64encode(given).decode()}
         case Mapping():
             return {"M": {_whole(name): coded(each, depth + 1) for name, each in given.items()}}
         case list() | tuple():
@@ -163,7 +163,7 @@ def ordered(given: Value) -> bytes:
     """A key as bytes that are in its order; none begins another's."""
     ((kind, inner),) = given.items()
     if kind != "N":
-        text = inner.encode() if kind == "S" else base64.b64decode(inner)
+        text = inner.encode() if kind == "S" else binascii.a2b_base64(inner)
         return text.replace(b"\0", b"\0\xff") + b"\0\0"
     found = Decimal(inner)
     if not found:
@@ -184,6 +184,6 @@ def keyed(item: Mapping[str, Value], name: str, kind: str, position: int, what: 
             "key", f"One or more parameter values are not valid. The AttributeValue for a key attribute {told}"
         )
     key, most = ordered(found), KEY_BYTES_MAX[position]
-    if kind != "N" and max(len(key) - key.count(0), len(key) // 2) > most:  # zeros take two places
+    if len(key) > most and kind != "N" and max(len(key) - key.count(0), len(key) // 2) > most:  # zeros take two places
         raise invalid("key", f"{wrong}Size of {what} {name} has exceeded the maximum size limit of {most} bytes")
     return key

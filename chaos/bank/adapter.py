@@ -62,7 +62,8 @@ class Bank:
         return ops
 
     async def transfer(self, planned: Any, token: bytes, *, late: bool, deadline_s: float) -> None:
-        await (self._late if late else self._client.txn).run(*planned, token=token, deadline_s=deadline_s)
+        transactions = self._late if late else self._client.txn
+        await transactions.run(*planned, token=token, deadline_s=deadline_s, unhurried=True)
 
     async def _careful(self, parts: Mapping[str, int], deadline_s: float) -> list[TxnOp]:
         """Writes what the accounts are to hold, if nobody has changed them since they were read. Nothing where one has too little."""

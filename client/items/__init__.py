@@ -12,14 +12,15 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
 import msgspec
 
 from tenfold.client.arguments import text, whole, wrong
+from tenfold.client.call import checked
+from tenfold.client.items.puts import PUTS
 from tenfold.client.items.schema import TABLES, Description, Json, Schema, asked_for, described
 from tenfold.client.known import Known
 from tenfold.client.layer import Layered
@@ -47,10 +48,14 @@ PAGE_MAX = 1000
 """Items that are read at once."""
 READ_S = 0.5
 """Reads at one moment lock nobody out for so long."""
+AROUND = 40
+"""Bytes that an item takes on its way besides its own, at most."""
+
+_encode = msgspec.json.Encoder().encode
 
 
 def packed(document: Any) -> bytes:
-    return msgspec.json.encode(document) if document else b""
+    return _encode(document) if document else b""
 
 
 def op(
@@ -101,7 +106,20 @@ class Table:
 
     async def put(self, item: Item, /, *, when: str = "", deadline_s: float | None = None, **values: Any) -> None:
         """In place of whatever was under its key."""
-        schema, document = await self._items.schema(self.name), document_of(item)
+        items = self._items
+        schema, document = items.known.believed(self.name) or await items.schema(self.name), document_of(item)
+        if not (when or values or schema.indexes):
+            (partition, sort), body = schema.place(document), _encode(document)
+            if self._into is not None:
+                body = ItemOp(table=schema.inner, sort=sort, document=body).SerializeToString()
+                self._into(f"table {self.name!r}", TxnOp(layer="items", key=partition, body=body), False)
+                return
+            transactions = items.transactions
+            size, deadline = len(partition) + len(sort) + len(body) + AROUND, transactions.deadline(deadline_s)
+            if request := transactions.joined(PUTS, partition, (schema.inner, partition, sort, body), size, deadline):
+                if checked(await request.future):
+                    return
+                deadline_s = transactions.apart(deadline)
         await self._write(PUT, schema, document, document, deadline_s, when=when, values=values)
 
     async def update(
@@ -234,8 +252,10 @@ class Table:
         """Page by page."""
         while True:
             limit = 0 if asked["filter"] else min(left, PAGE_MAX)
-            with hinted():
+            try:
                 answer = await self._items.ask(query(limit=limit, **asked), shard=shard)
+            except TenfoldError as error:
+                raise hinted(error) from None
             for each in answer.items:
                 yield each
             if not answer.HasField("last"):
@@ -355,8 +375,10 @@ class Items(Layered[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     async def one(self, op: TxnOp, *, follow: bool = False, deadline_s: float | None = None) -> ItemResult:
         """By itself. `follow`: the table has indexes, which hear of it soon."""
         self._placed(op)
-        with hinted():
+        try:
             result = ItemResult.FromString(await self._transactions.one(op, deadline_s))
+        except TenfoldError as error:
+            raise hinted(error) from None
         if follow:
             self._transactions.follow(self._transactions.shard_of(op.key))
         return result
@@ -374,21 +396,17 @@ class Items(Layered[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
         return Table(self, text(name, "table"))
 
 
-@contextmanager
-def hinted() -> Iterator[None]:
+def hinted(error: TenfoldError) -> TenfoldError:
     """Many common words belong to the language of expressions, so an error says how to name such an attribute."""
-    try:
-        yield
-    except TenfoldError as error:
-        if not (word := error.message.partition("reserved keyword: ")[2]):
-            raise
-        told = f"{word!r} is a word of the language; write #{word} for the attribute"
-        raise TenfoldError(error.code, f"expression: {told}", **error.details) from None
+    if not (word := error.message.partition("reserved keyword: ")[2]):
+        return error
+    told = f"{word!r} is a word of the language; write #{word} for the attribute"
+    return TenfoldError(error.code, f"expression: {told}", **error.details)
 
 
 def document_of(item: Any) -> Json:
     """As DynamoDB's JSON has it. InvalidArgument names the attribute."""
-    if not isinstance(item, Mapping):
+    if type(item) is not dict and not isinstance(item, Mapping):
         raise wrong("item", item, "a dict")
     try:
         return {name: coded(each) for name, each in item.items()}

@@ -102,13 +102,13 @@ class Schema:
 
     def place(self, item: Json, index: str = "") -> tuple[bytes, bytes]:
         """The partition and the sort key of an item, or of a key; its values are in their normal form."""
-        names = self.names(index)
-        if missing := [name for name in names if name not in item]:
-            raise invalid(f"One or more parameter values were invalid: Missing the key {missing[0]} in the item")
-        partition, *sort = (keyed(item, name, self.types[name], at) for at, name in enumerate(names))
-        if index:
-            sort += [ordered(item[name]) for name in self.keys]
-        return partition, b"".join(sort)
+        names, types = self.names(index) if index else self.keys, self.types
+        for name in names:
+            if name not in item:
+                raise invalid(f"One or more parameter values were invalid: Missing the key {name} in the item")
+        partition = keyed(item, names[0], types[names[0]], 0)
+        sort = keyed(item, names[1], types[names[1]], 1) if len(names) > 1 else b""
+        return partition, b"".join([sort, *(ordered(item[name]) for name in self.keys)]) if index else sort
 
     def key(self, given: Json, index: str = "") -> Json:
         """A key as a request has it, whole and with nothing else."""

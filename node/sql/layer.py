@@ -44,6 +44,8 @@ class Call(NamedTuple):
     """Shard time."""
     txns: Any = None
     """`transactions.Txns`; none in a query."""
+    keys: Sequence[bytes] = ()
+    """Of an operation that stands for several."""
 
 
 class Layer(Protocol):
@@ -130,7 +132,7 @@ class Tables(Generic[Op, Query]):
         asked = self.command.FromString(op.body)
         if self._bounded and not txns.promised:
             bounds.check(asked)
-        return self._call(asked, "do", Call(op.key, now_ms, txns))
+        return self._call(asked, "do", Call(op.key, now_ms, txns, op.keys))
 
     def query(self, query: TxnOp, now_ms: int) -> bytes:
         asked = self.question.FromString(query.body)

@@ -147,8 +147,9 @@ class Txns:
         return TxnResult(results=results)
 
     def _finish(self, txn: Txn, now_ms: int) -> TxnResult:
-        row = self.sql("DELETE FROM intent WHERE id=? RETURNING time_ms, ops", (txn.id,)).fetchone()
+        row = self.sql("SELECT time_ms, ops FROM intent WHERE id=?", (txn.id,)).fetchone()
         if row is not None:  # nobody has done it yet
+            self.sql("DELETE FROM intent WHERE id=?", (txn.id,))
             ops = Txn.FromString(row[1]).ops
             for key, _ in self._locks(ops):
                 self.sql("DELETE FROM lock WHERE key=? AND id=?", (key, txn.id))

@@ -43,6 +43,8 @@ class ItemOp(_message.Message):
         """some of its items, behind the key and `sort`, get into `indexes`; `last` says how far it came"""
         TRIM: ItemOp._Kind.ValueType  # 7
         """some of what is told to streams no longer; `left` likewise"""
+        PUT_ALL: ItemOp._Kind.ValueType  # 8
+        """`documents`, under `sorts` and the operation's `keys`"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     PUT: ItemOp.Kind.ValueType  # 0
@@ -59,6 +61,8 @@ class ItemOp(_message.Message):
     """some of its items, behind the key and `sort`, get into `indexes`; `last` says how far it came"""
     TRIM: ItemOp.Kind.ValueType  # 7
     """some of what is told to streams no longer; `left` likewise"""
+    PUT_ALL: ItemOp.Kind.ValueType  # 8
+    """`documents`, under `sorts` and the operation's `keys`"""
 
     KIND_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
@@ -74,6 +78,8 @@ class ItemOp(_message.Message):
     TOLD_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
+    SORTS_FIELD_NUMBER: _builtins.int
+    DOCUMENTS_FIELD_NUMBER: _builtins.int
     kind: Global___ItemOp.Kind.ValueType
     table: _builtins.str
     """an index: that of its table, "/" and its own"""
@@ -99,6 +105,10 @@ class ItemOp(_message.Message):
     def settings(self) -> Global___ItemTable:
         """SET"""
 
+    @_builtins.property
+    def sorts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def documents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
         self,
         *,
@@ -116,10 +126,12 @@ class ItemOp(_message.Message):
         told: _builtins.bool = ...,
         ended: _builtins.bool = ...,
         settings: Global___ItemTable | None = ...,
+        sorts: _abc.Iterable[_builtins.bytes] | None = ...,
+        documents: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "settings", b"settings", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "condition", b"condition", "document", b"document", "ended", b"ended", "given", b"given", "indexes", b"indexes", "kind", b"kind", "new", b"new", "old", b"old", "settings", b"settings", "sort", b"sort", "table", b"table", "told", b"told", "update", b"update", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_version", b"_version", "condition", b"condition", "document", b"document", "documents", b"documents", "ended", b"ended", "given", b"given", "indexes", b"indexes", "kind", b"kind", "new", b"new", "old", b"old", "settings", b"settings", "sort", b"sort", "sorts", b"sorts", "table", b"table", "told", b"told", "update", b"update", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__version: _TypeAlias = _typing.Literal["version"]  # noqa: Y015
     _WhichOneofArgType__version: _TypeAlias = _typing.Literal["_version", b"_version"]  # noqa: Y015

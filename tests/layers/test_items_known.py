@@ -9,7 +9,7 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.items import ordered
 from tenfold.node.layers.items.known import KEPT_MS
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemIndex, ItemOp, ItemQuery, ItemResult, ItemTable
-from tenfold.proto.gen.txn_pb2 import Txn
+from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 from tests.layers.layer_world import LayerWorld
 
 BY = ItemIndex(table="t/by/2", attributes=["to"], types=["S"], keys=["id"])
@@ -136,3 +136,33 @@ def test_a_refusal_tells_the_item_as_it_was(world):
     put(world, "a")
     once = ItemOp(table="t", sort=b"a", document=b"{}", condition="attribute_not_exists(id)", told=True)
     assert list(world.run(once).results) == [b'{"id": {"S": "a"}}']
+
+
+def together(names, documents, keys=None):
+    body = ItemOp(kind=ItemOp.PUT_ALL, table="t", sorts=names, documents=documents).SerializeToString()
+    return TxnOp(layer="items", keys=[b"k"] * len(names) if keys is None else keys, body=body)
+
+
+@pytest.mark.parametrize("settings", [None, {}, {"indexes": [BY]}, {"ends": "end"}, {"stream": "s", "keys": ["id"]}])
+def test_items_that_are_put_together_end_as_those_put_one_by_one(settings):
+    names, worlds = [b"a", b"b", b"a"], (LayerWorld("items"), LayerWorld("items"))
+    items = [{"id": {"S": name.decode()}, "to": {"S": f"{at}"}, "end": {"N": "7"}} for at, name in enumerate(names)]
+    documents = [json.dumps(each).encode() for each in items]
+    ones = [ItemOp(table="t", sort=name, document=each) for name, each in zip(names, documents, strict=True)]
+    for world in worlds if settings is not None else ():
+        done(world, ItemOp.SET, settings=ItemTable(**settings))
+    assert not worlds[0].run(*ones).code and not worlds[1].txn(Txn(ops=[together(names, documents)])).code
+    held = "SELECT * FROM item; SELECT * FROM outbox; SELECT number, stream FROM item_change"
+    single, joined = (each.follower.reader(each.followed).sql(held).fetchall() for each in worlds)
+    assert joined == single and len(single) >= 2
+
+
+def test_of_items_that_are_put_together_none_is_if_one_is_wrong_or_locked(world):
+    large = json.dumps({"text": {"S": "x" * 500_000}}).encode()
+    for wrong in (b"{", b'"\xff"', large):
+        assert world.txn(Txn(ops=[together([b"a", b"b"], [b"{}", wrong])])).code
+    for keys in ([b"k"], [b"k", b""]):
+        assert world.txn(Txn(ops=[together([b"a", b"b"], [b"{}"] * 2, keys)])).code == Code.INVALID_ARGUMENT
+    assert not world.txn(Txn(step=Txn.PREPARE, id=b"p", ops=[together([b"b"], [b"{}"])])).code
+    assert world.txn(Txn(ops=[together([b"a", b"b"], [b"{}"] * 2)])).blocker.id == b"p"
+    assert not asked(world, 0).items

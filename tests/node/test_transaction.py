@@ -6,8 +6,9 @@ from contextlib import suppress
 
 import pytest
 
+from tenfold.client import finishes
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError, VersionMismatch
-from tenfold.proto.gen.txn_pb2 import Txn
+from tenfold.proto.gen.txn_pb2 import Txn, TxnOp, TxnQuery
 from tests.node.cluster_world import ClusterWorld
 
 SHARDS = 4
@@ -136,6 +137,48 @@ async def test_who_vanishes_in_the_midst_is_in_nobodys_way_for_long(client, acco
         for shard in range(1, SHARDS + 1):
             await client.txn.sweep(shard)
         assert {each.value for each in await client.kv.get_many(KEYS)} == {b"new"}
+
+
+async def raise_all(client):
+    async with client.transaction() as t:
+        for each in "abcd":
+            await t.table("accounts").update(each, change="ADD balance :by", by=1)
+
+
+def prepared(world):
+    (node,) = world.nodes.values()
+    replicas = [each for shard, each in node.shards.replicas.items() if shard]
+    return sum(len(each.applier.query("txn", TxnQuery(kind=TxnQuery.LEFT)).intents) for each in replicas)
+
+
+async def test_transactions_that_follow_each_other_are_finished_with_the_next_one(world, client, accounts, monkeypatch):
+    """And the last one at once, or before its client closes: no timer and no leader sees to it here."""
+    monkeypatch.setattr(finishes, "WAIT_S", 3600)
+    before = client.requests
+    await raise_all(client)
+    shards = client.requests - before
+    for _ in range(9):
+        await raise_all(client)
+    assert client.requests - before == 10 * shards and prepared(world) == shards - 1 > 0
+    await world.until(lambda: not prepared(world), "the client is idle")
+    async with world.client() as other:
+        await raise_all(other)
+    assert not prepared(world)
+    assert [each["balance"] async for each in accounts.scan()] == [21] * 4
+
+
+async def test_a_finish_waits_only_so_long_for_a_client_that_is_busy_elsewhere(world, client, accounts):
+    client.txn._finishes.busy += 1
+    await raise_all(client)
+    began = asyncio.get_running_loop().time()
+    await world.until(lambda: not prepared(world), "its time is over")
+    assert asyncio.get_running_loop().time() - began < 3 * finishes.WAIT_S
+
+
+async def test_each_key_of_an_operation_for_several_must_be_of_its_shard(client):
+    stray = TxnOp(layer="items", keys=[each.encode() for each in KEYS])
+    with pytest.raises(TenfoldError, match="a key is not in 1"):
+        await client.txn.run(stray, shard=1, deadline_s=1)
 
 
 async def test_nothing_is_lost_or_done_twice_while_leaders_die():

@@ -166,7 +166,7 @@ class Dynamo(PageOperations):
         mismatch = bool(name and set(await self._txn.said(named)) - {b"", said})  # wherever that was done
         try:
             if not mismatch:
-                await self._txn.run(*ops, token=named, said=said)
+                await self._txn.run(*ops, token=named, said=said, unhurried=True)
         except TenfoldError as error:
             if not (mismatch := error.message.startswith("token: ")):
                 raise

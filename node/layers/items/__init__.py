@@ -12,15 +12,18 @@ from typing import Any
 
 import msgspec
 
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.items import fits, wrong
 from tenfold.node.layers.items.expressions import holds, named, read, updated
-from tenfold.node.layers.items.known import AT_ONCE, SCHEMA, Known, end_of, follow, written
+from tenfold.node.layers.items.known import AT_ONCE, SCHEMA, Known, end_of, follow, plain, written
 from tenfold.node.sql.layer import Call, Tables
 from tenfold.proto.gen.items_pb2 import Item, ItemAnswer, ItemOp, ItemQuery, ItemResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 read_json, check_json = msgspec.json.Decoder().decode, msgspec.json.Decoder(msgspec.Raw).decode
+STORE, UPDATE, DELETE, CHECK, DROP, PUT_ALL = map(
+    ItemOp.Kind.Value, ["PUT", "UPDATE", "DELETE", "CHECK", "DROP", "PUT_ALL"]
+)
 ITEM_BYTES_MAX = 400 << 10
 PAGE_BYTES_MAX = 1 << 20
 COUNTED_MAX = 10_000
@@ -40,24 +43,36 @@ class Layer(Tables[ItemOp, ItemQuery]):
 
     def __init__(self, database: Any) -> None:
         super().__init__(database)
-        self._known = Known(self._sql)
+        self._known, self._each = Known(self._sql), database.executemany
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         item = ItemOp.FromString(op.body)
-        if item.kind >= ItemOp.DROP:  # of a whole table, or what nobody can ask for any more
+        if item.kind == PUT_ALL:
+            return [
+                (_lock(item.table, key) + b"\0" + sort, False) for key, sort in zip(op.keys, item.sorts, strict=False)
+            ]
+        if item.kind >= DROP:  # of a whole table, or what nobody can ask for any more
             return ()
-        return ((_lock(item.table, op.key) + b"\0" + item.sort, item.kind == ItemOp.CHECK),)
+        return ((_lock(item.table, op.key) + b"\0" + item.sort, item.kind == CHECK),)
 
-    def put(self, asked: ItemOp, call: Call) -> ItemResult:
+    def put(self, asked: ItemOp, call: Call) -> ItemResult | bytes:
         txns, key = call.txns, (asked.table, call.key, asked.sort)
         if (known := self._known.of(asked, txns)) is None:
             return ItemResult()
+        kind = asked.kind
+        if (
+            kind == STORE
+            and plain(known)
+            and not (asked.condition or asked.old or asked.new or asked.HasField("version"))
+        ):
+            self._sql(PUT, (*key, txns.commit, _checked(asked.document, txns), None))
+            return b""
         row = self._sql("SELECT document, version FROM item WHERE tbl=? AND part=? AND sort=?", key).fetchone()
         old, version = row if row is not None else ("", 0)
         if asked.HasField("version") and asked.version != version:
             raise TenfoldError(Code.VERSION_MISMATCH, "somebody has changed the item since it was read")
         follows, given = bool(known.indexes or known.stream), json.loads(asked.given) if asked.given else {}
-        seen = follows or asked.condition or asked.ended or asked.kind == ItemOp.UPDATE  # else many values cost little
+        seen = follows or asked.condition or asked.ended or kind == UPDATE  # else many values cost little
         before = read_json(old) if old and seen else {}
         if asked.condition and not holds(read("condition", asked.condition, given), before, given):
             told = {"results": [old.encode()]} if asked.told and old else {}
@@ -66,26 +81,24 @@ class Layer(Tables[ItemOp, ItemQuery]):
             raise TenfoldError(Code.CONDITION_FAILED, "its time is not over")
         new = ""
         after: Any = {}
-        if asked.kind == ItemOp.DELETE:
+        if kind == DELETE:
             if old:
                 self._sql("DELETE FROM item WHERE tbl=? AND part=? AND sort=?", key)
                 self._sql("INSERT OR REPLACE INTO gone VALUES(?,?)", (asked.table, txns.commit))
-        elif asked.kind != ItemOp.CHECK:
+        elif kind != CHECK:
             new = asked.document.decode()
-            read_new = read_json if follows or known.ends or asked.kind == ItemOp.UPDATE else check_json
+            read_new = read_json if follows or known.ends or kind == UPDATE else check_json
             after = read_new(new) if new else {}
-            if asked.kind == ItemOp.UPDATE:
+            if kind == UPDATE:
                 clauses = _clauses(asked, given, () if txns.promised else after)
                 if not old and clauses and all(clause in ("REMOVE", "DELETE") for clause, _, _ in clauses):
                     return ItemResult()  # it takes nothing from nothing
                 after = read_json(old) if old else after
                 updated(clauses, before, after, given)
                 new = written(after)
-            if not fits(new, ITEM_BYTES_MAX):
-                raise wrong(f"Item size has exceeded the maximum allowed size of {ITEM_BYTES_MAX} bytes")
-            txns.written += len(new)
+            txns.written += len(_fitting(new))
             self._sql(PUT, (*key, txns.commit, new, end_of(known, after)))
-        if asked.kind != ItemOp.CHECK:
+        if kind != CHECK:
             for index in known.indexes:
                 follow(index, before, after, call, lenient=txns.promised)
             self._known.tell(known, before, after, call, asked.ended)
@@ -94,6 +107,24 @@ class Layer(Tables[ItemOp, ItemQuery]):
         return ItemResult(old=old.encode() if asked.old else b"", new=new.encode() if asked.new else b"")
 
     update = delete = check = put
+
+    def put_all(self, asked: ItemOp, call: Call) -> bytes:
+        table, txns, partitions, sorts, documents = (
+            asked.table,
+            call.txns,
+            call.keys[:],
+            asked.sorts[:],
+            asked.documents[:],
+        )
+        if not (len(partitions) == len(sorts) == len(documents) and all(partitions)):
+            raise invalid("documents", f"{len(documents)}, and each must have a partition and a sort key")
+        every = zip(partitions, sorts, documents, strict=True)
+        if (known := self._known.of(asked, txns)) is not None and plain(known):
+            self._each(PUT, [(table, key, sort, txns.commit, _checked(item, txns), None) for key, sort, item in every])
+        else:
+            for key, sort, item in every:
+                self.put(ItemOp(table=table, sort=sort, document=item, indexes=asked.indexes), call._replace(key=key))
+        return b""
 
     def set(self, asked: ItemOp, call: Call) -> ItemResult:
         self._known.set(asked.table, asked.settings, call.txns.commit)
@@ -191,6 +222,20 @@ class Layer(Tables[ItemOp, ItemQuery]):
         row = self._sql("SELECT version FROM gone WHERE tbl=?", (asked.table,)).fetchone()
         answer.gone = row[0] if row is not None else 0
         return answer
+
+
+def _checked(document: bytes, txns: Any) -> str:
+    """Of one that is stored unread."""
+    if document:
+        check_json(document)
+    txns.written += len(document)
+    return _fitting(document.decode())
+
+
+def _fitting(document: str) -> str:
+    if not fits(document, ITEM_BYTES_MAX):
+        raise wrong(f"Item size has exceeded the maximum allowed size of {ITEM_BYTES_MAX} bytes")
+    return document
 
 
 def _clauses(asked: ItemOp, given: Any, key: Iterable[str]) -> Any:

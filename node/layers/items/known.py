@@ -139,6 +139,11 @@ def _read(settings: bytes) -> ItemTable:
     return ItemTable.FromString(settings)
 
 
+def plain(known: ItemTable) -> bool:
+    """Nothing follows from what an item was or is."""
+    return known is NOTHING or not (known.indexes or known.stream or known.ends)
+
+
 def written(document: Any) -> str:
     return msgspec.json.encode(document).decode()
 
