@@ -155,6 +155,7 @@ def test_items_that_are_put_together_end_as_those_put_one_by_one(settings):
     held = "SELECT * FROM item; SELECT * FROM outbox; SELECT number, stream FROM item_change"
     single, joined = (each.follower.reader(each.followed).sql(held).fetchall() for each in worlds)
     assert joined == single and len(single) >= 2
+    assert joined[0][-1] == (7 if settings == {"ends": "end"} else None)
 
 
 def test_of_items_that_are_put_together_none_is_if_one_is_wrong_or_locked(world):
