@@ -26,6 +26,8 @@ class Finishes:
     def __init__(self, around: Surroundings, send: Callable[[int, Txn, float], asyncio.Future[object]]) -> None:
         self.waiting: dict[int, tuple[float, list[Txn]]] = {}
         """By shard: until when, and what. The oldest come first."""
+        self.last: dict[int, asyncio.Future[object]] = {}
+        """By shard: the last one that was sent for a committed transaction."""
         self.busy = 0
         self._around, self._send = around, send
         self._timer: asyncio.TimerHandle | None = None
@@ -44,7 +46,7 @@ class Finishes:
         """A transaction has. Its caller may begin the next one at once."""
         self.busy -= 1
         if self.waiting and not self.busy:
-            asyncio.get_running_loop().call_soon(lambda: self.busy or self.send_all())
+            self._around.tasks.loop().call_soon(lambda: self.busy or self.send_all())
 
     def met(self) -> None:
         self._met_until = self._around.clock.monotonic() + MET_S
@@ -59,6 +61,13 @@ class Finishes:
 
     def send_all(self) -> list[asyncio.Future[object]]:
         return [each for shard in list(self.waiting) for each in self.send(shard)]
+
+    async def done(self, shard: int) -> None:
+        """Returns when those of this shard have their outcome, whatever it is: a query would overtake them."""
+        if shard in self.waiting:
+            self.send(shard)
+        if (last := self.last.get(shard)) is not None and not last.done():
+            await asyncio.gather(asyncio.shield(last), return_exceptions=True)
 
     def _send_due(self, now: float) -> None:
         self._timer = None

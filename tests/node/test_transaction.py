@@ -7,9 +7,11 @@ from contextlib import suppress
 import pytest
 
 from tenfold.client import finishes
+from tenfold.client.queue import put_op
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError, VersionMismatch
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp, TxnQuery
 from tests.node.cluster_world import ClusterWorld
+from tests.wire.test_engine import told_by_child
 
 SHARDS = 4
 KEYS = [f"key {number}" for number in range(8)]  # in all shards
@@ -173,6 +175,22 @@ async def test_a_finish_waits_only_so_long_for_a_client_that_is_busy_elsewhere(w
     began = asyncio.get_running_loop().time()
     await world.until(lambda: not prepared(world), "its time is over")
     assert asyncio.get_running_loop().time() - began < 3 * finishes.WAIT_S
+
+
+async def test_an_index_follows_a_transaction_without_a_leader_seeing_to_it(world, client):
+    """What is put off in a prepared shard is there only when that is finished."""
+    await client.items.create("orders", partition="id", indexes={"by-state": "state"})
+    async with client.transaction() as t:
+        for key in KEYS:
+            await t.table("orders").put({"id": key, "state": "new"})
+    await client.txn.tasks.ended("put off")
+    assert [each["id"] async for each in client.items.table("orders").query("new", index="by-state")] == KEYS
+
+
+async def test_a_fork_is_told_whose_client_it_is_while_finishes_wait(client, accounts):
+    await raise_all(client)
+    told = told_by_child(lambda: client.txn.run(put_op("key", "value")).send(None))
+    assert told.startswith("client: it was started before this process was forked")
 
 
 async def test_each_key_of_an_operation_for_several_must_be_of_its_shard(client):
