@@ -155,14 +155,15 @@ class Batcher:
         limits = self._limits
         joined: dict[tuple[Kind, int], Sent] = {}
         levels: dict[bytes, int] = {}
+        seen = levels.keys()
         while waiting:
             request = waiting[0]
             if request.left or request.future.done():  # given up before it was sent
                 self._finish(waiting.popleft(), None)
                 continue
             kind, level = request.kind, 0
-            for key in request.keys:
-                level = max(level, levels.get(key, 0))
+            if not seen.isdisjoint(request.keys):
+                level = max(levels.get(key, 0) for key in request.keys)
             sent = joined.get((kind, level))
             if sent is not None and (
                 sent.count + request.count > kind.count_max

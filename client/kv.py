@@ -61,20 +61,31 @@ def consistency_of(name: str) -> node_pb2.Consistency.ValueType:
 
 
 class Writes(Kind):
-    """Each says a list of operations. Outcome: a result for each. Plain puts alone get none from the shard: their version is the log index."""
+    """Each says a list of operations, or the command of plain puts. Outcome: a result for each. Plain puts alone get none from the shard: their
+    version is the log index."""
 
     def body(self, requests: list[Request]) -> bytes:
-        ops = requests[0].said if len(requests) == 1 else [op for request in requests for op in request.said]
-        return kv_pb2.KvCommand(ops=ops).SerializeToString()
+        ops, commands = list[KvOp](), list[bytes]()  # commands one after the other are one
+        for request in requests:
+            if type(request.said) is not bytes:
+                ops += request.said
+                continue
+            if ops:
+                commands.append(kv_pb2.KvCommand(ops=ops).SerializeToString())
+                ops = []
+            commands.append(request.said)
+        return b"".join(commands) + (kv_pb2.KvCommand(ops=ops).SerializeToString() if ops else b"")
 
     def outcomes(self, requests: list[Request], reply: node_pb2.SubReply) -> Sequence[Any]:
         results = iter(kv_pb2.KvResult.FromString(reply.body).ops) if reply.body else None
         outcomes: list[list[BatchResult]] = []
+        written = [BatchResult(reply.index)]
         for request in requests:
             if results is None:
-                outcomes.append([BatchResult(reply.index)] * request.count)
+                outcomes.append(written * request.count)
             else:
-                outcomes.append([result_of(op, next(results)) for op in request.said])
+                ops = request.said if type(request.said) is not bytes else [KvOp()] * request.count
+                outcomes.append([result_of(op, next(results)) for op in ops])
         return outcomes
 
 
@@ -221,19 +232,13 @@ class Kv:
         `if_fence` is checked by every shard that has entries: where it is refused, all entries of that shard have the error StaleToken
         and none is written, while other shards may have taken theirs."""
         fences = fences_of(if_fence, self._limits)
-        by_shard: dict[int, tuple[list[int], list[KvOp]]] = {}
-        for position, entry in enumerate(entries):
-            op = self._put(*entry) if isinstance(entry, Put) else self._operations.op(entry)
-            positions, ops = by_shard.setdefault(self._router.shard_of(op.key), ([], []))
-            positions.append(position)
-            ops.append(op)
-        sizes = [self._operations.together(ops, fences) for _, ops in by_shard.values()]
+        shares = self._operations.shares(entries, self._router.shards, fences, self._put)
         deadline = self._around.deadline(deadline_s)
         asked: list[tuple[list[int], asyncio.Future[Any]]] = []
-        for size, (shard, (positions, ops)) in zip(sizes, by_shard.items(), strict=True):
-            more = {"count": len(ops), "keys": [op.key for op in ops]}
+        for shard, positions, keys, said, size in shares:
+            more = {"count": len(keys), "keys": keys}
             try:
-                told = self._around.send(shard, self._writes, ops, size, deadline, fences, **more).future
+                told = self._around.send(shard, self._writes, said, size, deadline, fences, **more).future
             except TenfoldError as error:  # a full queue refuses the whole batch only while nothing of it is under way
                 if not asked:
                     raise

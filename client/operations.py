@@ -4,6 +4,8 @@ the server's, which checks the same."""
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from itertools import count
 from typing import Any
 
 from tenfold.client.arguments import octets, whole
@@ -24,12 +26,17 @@ from tenfold.client.results import (
 )
 from tenfold.cluster.checks import within
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.groups import grouped
+from tenfold.cluster.kv import puts_body
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.ring.ring import shards_of
 from tenfold.proto.gen import kv_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
 from tenfold.proto.gen.kv_pb2 import KvCompare, KvOp
 
 OP_BYTES = 16  # an operation's tags, lengths and numbers, at most
+Share = tuple[int, list[int], list[bytes], Any, int]
+"""Shard, positions in the batch, keys, their operations or the command of plain puts, and its size."""
 _TARGETS = {condition: KvCompare.Target.Value(condition.name) for condition in Condition}
 _KINDS = {
     Put: KvOp.PUT,
@@ -100,12 +107,40 @@ class Operations:
             _written_once([op.key for op in branch if op.kind != KvOp.GET], "transaction", "branch")
         return built
 
-    def together(self, ops: Sequence[KvOp], fences: Sequence[Fence]) -> int:
-        """The size of what a batch writes in one shard."""
-        _written_once([op.key for op in ops], "key", "batch; a version names one write")
-        size = sum(len(op.key) + len(op.value) + OP_BYTES for op in ops)
-        self.fits(size + weight(fences), len(ops))
-        return size
+    def shares(
+        self, entries: Sequence[Entry], shards: int, fences: Sequence[Fence], put: Callable[..., KvOp]
+    ) -> list[Share]:
+        """What a batch writes in each shard. `put` makes the operation of one that stands among others."""
+        keys, values = self._plain(entries)
+        ops = [] if keys else [put(*each) if isinstance(each, Put) else self.op(each) for each in entries]
+        keys = keys or [op.key for op in ops]
+        _written_once(keys, "key", "batch; a version names one write")
+        found, around, limits = list[Share](), weight(fences), self._limits
+        for shard, positions in grouped(zip(shards_of(keys, shards), count())).items():
+            said: Any
+            if values:
+                own = {keys[at]: values[at] for at in positions}
+                said, named = puts_body(own), list(own)
+                size = sum(map(len, own)) + sum(map(len, own.values())) + OP_BYTES * len(own)
+            else:
+                said, named = [ops[at] for at in positions], [keys[at] for at in positions]
+                size = sum(len(op.key) + len(op.value) + OP_BYTES for op in said)
+            if len(named) > limits.batch_ops_max or size + around > limits.request_bytes_max:
+                self.fits(size + around, len(named))
+            found.append((shard, positions, named, said, size))
+        return found
+
+    def _plain(self, entries: Sequence[Any]) -> tuple[list[bytes], list[bytes]]:
+        """Keys and values, if all are puts with nothing else and nothing wrong. Most are, and come by the hundred."""
+        if set(map(type, entries)) == {Put}:
+            keys, values, ttls = zip(*entries, strict=True)
+            with suppress(UnicodeEncodeError):
+                raw, said = ([each.encode() if type(each) is str else each for each in some] for some in (keys, values))
+                if set(map(type, raw + said)) == {bytes} and ttls.count(None) == len(ttls) and all(raw):
+                    limits = self._limits
+                    if max(map(len, raw)) <= limits.key_bytes_max and max(map(len, said)) <= limits.value_bytes_max:
+                        return raw, said
+        return [], []
 
     def fits(self, size: int, ops: int) -> None:
         """One caller's operations for one shard go together, in one sub-request."""

@@ -12,11 +12,10 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Mapping
-from functools import lru_cache
 from itertools import islice
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.kv import MANY, puts_of
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.machines.machine import Stamp
@@ -81,21 +80,6 @@ def event_message(index: int, key: bytes, event: bytes) -> KvEvent:
     return KvEvent(kind=KvEvent.PUT, key=key, value=value, version=version)
 
 
-def puts_body(puts: Mapping[bytes, bytes]) -> bytes:
-    """The command of these plain puts; a message for each would take ten times as long. `KvMachine.apply` takes the mapping for it, too."""
-    return b"".join([_put_form(len(key), len(value)) % (key, value) for key, value in puts.items()])
-
-
-@lru_cache(4096)
-def _put_form(key_bytes: int, value_bytes: int) -> bytes:
-    """With two gaps: where a key and a value of these sizes lie in a command of one put."""
-    value = KvOp(value=bytes(value_bytes)).SerializeToString()
-    middle = value[: len(value) - value_bytes]
-    whole = KvCommand(ops=[KvOp(key=bytes(key_bytes), value=bytes(value_bytes))]).SerializeToString()
-    head = whole[: len(whole) - value_bytes - len(middle) - key_bytes]
-    return b"%b".join([each.replace(b"%", b"%%") for each in (head, middle, b"")])
-
-
 class _Scratch:
     """What a transaction's branch would write, over the view: nothing reaches the view before every operation is known to
     succeed."""
@@ -133,22 +117,26 @@ class KvMachine:
     def load(self, view: View) -> None:
         self._earliest_ms = next((_until_ms(entry) for entry, _ in view.scan(_EXPIRY_START, _EXPIRY_END)), None)
 
-    def parse(self, body: bytes) -> KvCommand:
-        return KvCommand.FromString(body)
+    def parse(self, body: bytes) -> KvCommand | dict[bytes, bytes]:
+        command = KvCommand.FromString(body)
+        return (len(command.ops) >= MANY and puts_of(command, body)) or command
 
     # ---- commands
 
     def apply(self, command: KvCommand | dict[bytes, bytes], stamp: Stamp, view: View) -> KvResult | None:
+        """A mapping stands for plain puts."""
         header = _PLAIN_HEADER.pack(_PLAIN, stamp.index)
         if isinstance(command, dict):
-            records = [(key, header + value) for key, value in command.items()]
-        else:
-            ops = command.ops
-            if not ops:
-                return self._transaction(command.transaction, stamp, view)
-            records = [(op.key, header + op.value) for op in ops if not (op.kind or op.ttl_ms)]
-            if len(records) < len(ops):
-                return KvResult(ops=[self._operation(op, stamp, view) for op in ops])
+            values = list(map(header.__add__, command.values()))
+            view.put_all(b"d", command, values)
+            stamp.changes += zip(command, values, strict=True)
+            return None
+        ops = command.ops
+        if not ops:
+            return self._transaction(command.transaction, stamp, view)
+        records = [(op.key, header + op.value) for op in ops if not (op.kind or op.ttl_ms)]
+        if len(records) < len(ops):
+            return KvResult(ops=[self._operation(op, stamp, view) for op in ops])
         put = view.put
         for key, record in records:
             put(b"d" + key, record)

@@ -7,11 +7,13 @@ is the log index of its last write. A scan's range is not checked against the sh
 from __future__ import annotations
 
 from collections.abc import Sequence, Set
+from typing import Any
 
 from tenfold.cluster.checks import within
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.kv import MANY, puts_of
 from tenfold.cluster.limits import Limits
-from tenfold.cluster.ring.ring import shard_of
+from tenfold.cluster.ring.ring import shard_of, shards_of
 from tenfold.node.machines.kv import KvMachine, event_message
 from tenfold.node.services.capability import check_home, parsed_for
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvOp, KvQuery, KvTransaction
@@ -42,8 +44,10 @@ class Service:
 
     # ---- commands
 
-    def command(self, body: bytes, shard: int, shards: int) -> tuple[KvCommand, Set[bytes]]:
+    def command(self, body: bytes, shard: int, shards: int) -> tuple[Any, Set[bytes]]:
         command = parsed_for(KvCommand, body, shard, shards)
+        if len(command.ops) >= MANY and (puts := puts_of(command, body)) and self._fit(puts, shard, shards):
+            return puts, puts.keys()
         if not command.HasField("transaction"):
             return command, self._batch(command.ops, len(body), shard, shards)
         if command.ops:
@@ -55,6 +59,16 @@ class Service:
         command, writes = self.command(body, shard, shards)
         if writes != {key} or [op.kind in (KvOp.PUT, KvOp.DELETE) for op in command.ops] != [True]:
             raise invalid("ops", "with a transaction of layers a key is put or deleted, without a condition")
+
+    def _fit(self, puts: dict[bytes, bytes], shard: int, shards: int) -> bool:
+        """If not, `_batch` says why."""
+        limits = self._limits
+        return (
+            len(puts) <= limits.batch_ops_max
+            and max(map(len, puts)) <= limits.key_bytes_max
+            and max(map(len, puts.values())) <= limits.value_bytes_max
+            and set(shards_of(puts, shards)) == {shard}
+        )
 
     def _batch(self, ops: Sequence[KvOp], body_bytes: int, shard: int, shards: int) -> Set[bytes]:
         limits = self._limits

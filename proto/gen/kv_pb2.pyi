@@ -168,6 +168,77 @@ class KvTransaction(_message.Message):
 Global___KvTransaction: _TypeAlias = KvTransaction  # noqa: Y015
 
 @_typing.final
+class KvColumns(_message.Message):
+    """Nobody writes this. It is the bytes of a KvCommand read in another way: its operations merge into one, which has the fields of all."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Ops(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KIND_FIELD_NUMBER: _builtins.int
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        EXPECTED_VERSION_FIELD_NUMBER: _builtins.int
+        DELTA_FIELD_NUMBER: _builtins.int
+        TTL_MS_FIELD_NUMBER: _builtins.int
+        kind: _builtins.int
+        expected_version: _builtins.int
+        delta: _builtins.int
+        ttl_ms: _builtins.int
+        @_builtins.property
+        def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        @_builtins.property
+        def value(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+        def __init__(
+            self,
+            *,
+            kind: _builtins.int | None = ...,
+            key: _abc.Iterable[_builtins.bytes] | None = ...,
+            value: _abc.Iterable[_builtins.bytes] | None = ...,
+            expected_version: _builtins.int | None = ...,
+            delta: _builtins.int | None = ...,
+            ttl_ms: _builtins.int | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_delta", b"_delta", "_expected_version", b"_expected_version", "_kind", b"_kind", "_ttl_ms", b"_ttl_ms", "delta", b"delta", "expected_version", b"expected_version", "kind", b"kind", "ttl_ms", b"ttl_ms"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_delta", b"_delta", "_expected_version", b"_expected_version", "_kind", b"_kind", "_ttl_ms", b"_ttl_ms", "delta", b"delta", "expected_version", b"expected_version", "key", b"key", "kind", b"kind", "ttl_ms", b"ttl_ms", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType__delta: _TypeAlias = _typing.Literal["delta"]  # noqa: Y015
+        _WhichOneofArgType__delta: _TypeAlias = _typing.Literal["_delta", b"_delta"]  # noqa: Y015
+        _WhichOneofReturnType__expected_version: _TypeAlias = _typing.Literal["expected_version"]  # noqa: Y015
+        _WhichOneofArgType__expected_version: _TypeAlias = _typing.Literal["_expected_version", b"_expected_version"]  # noqa: Y015
+        _WhichOneofReturnType__kind: _TypeAlias = _typing.Literal["kind"]  # noqa: Y015
+        _WhichOneofArgType__kind: _TypeAlias = _typing.Literal["_kind", b"_kind"]  # noqa: Y015
+        _WhichOneofReturnType__ttl_ms: _TypeAlias = _typing.Literal["ttl_ms"]  # noqa: Y015
+        _WhichOneofArgType__ttl_ms: _TypeAlias = _typing.Literal["_ttl_ms", b"_ttl_ms"]  # noqa: Y015
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__delta) -> _WhichOneofReturnType__delta | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__expected_version) -> _WhichOneofReturnType__expected_version | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__kind) -> _WhichOneofReturnType__kind | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__ttl_ms) -> _WhichOneofReturnType__ttl_ms | None: ...
+
+    OPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ops(self) -> Global___KvColumns.Ops: ...
+    def __init__(
+        self,
+        *,
+        ops: Global___KvColumns.Ops | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ops", b"ops"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ops", b"ops"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KvColumns: _TypeAlias = KvColumns  # noqa: Y015
+
+@_typing.final
 class KvCommand(_message.Message):
     """Body of a command request. Either a batch (applied in order, atomically in its shard, one result each: a failed compare
     fails its own entry only) or a transaction. No key is written twice by one command: a version is a log index.

@@ -7,12 +7,13 @@ from dataclasses import fields, replace
 from hypothesis import strategies as st
 
 from tenfold.cluster.errors import Code
+from tenfold.cluster.kv import puts_body
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.types import EntryKind
 from tenfold.node.machines.applier import Applier, ParsedEntry
-from tenfold.node.machines.kv import KvMachine, puts_body
+from tenfold.node.machines.kv import KvMachine
 from tenfold.node.machines.lock import LockMachine, event_message
 from tenfold.node.machines.meta import MetaMachine
 from tenfold.node.machines.stream import StreamMachine
@@ -36,6 +37,10 @@ class CountedView:
 
     def reset(self):
         self.gets = self.scans = self.puts = self.deletes = 0
+
+    def put_all(self, prefix, keys, values):
+        for key, value in zip(keys, values, strict=True):
+            self.put(prefix + key, value)
 
     def _counted(self, name):
         def call(*arguments, **named):

@@ -1,11 +1,11 @@
 """What the key-value machine costs, and what it makes of time and of entries that make no sense; the rest is held to the model."""
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tenfold.cluster.errors import Code
-from tenfold.node.machines.kv import puts_body
+from tenfold.cluster.kv import puts_body, puts_of
 from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvTransaction
 from tests.machines.shard_world import ShardWorld, increment, kv_request, put, tiny
@@ -26,6 +26,26 @@ def test_a_plain_put_is_one_write_and_no_read():
 def test_a_command_of_puts_is_written_without_a_message_for_each(puts):
     command = KvCommand(ops=[put(key, value) for key, value in puts.items()])
     assert puts_body(puts) == command.SerializeToString()
+
+
+FIELDS = [b"\x12\1a", b"\x12\1b", b"\x12\0", b"\x1a\1v", b"\x1a\1w", b"\x08\1", b"\x08\0", b"\x30\5", b"\x0a\1\xff"]
+"""Of an operation: keys, values, kinds, an expiry, and a kind that is no number."""
+
+
+@given(st.lists(st.lists(st.sampled_from(FIELDS), max_size=3).map(b"".join), min_size=1, max_size=2))
+@example([FIELDS[0] + FIELDS[1] + FIELDS[3], FIELDS[4]])
+@example([FIELDS[0] + FIELDS[3], FIELDS[0] + FIELDS[4]])
+@example([FIELDS[0] + FIELDS[3] + FIELDS[7]])
+def test_puts_that_are_read_all_at_once_are_those_that_are_read_one_by_one(ops):
+    """However they were written: replicas of older releases read them so."""
+    body = b"".join(b"\x0a%c%b" % (len(op), op) for op in ops)
+    command = KvCommand.FromString(body)
+    if (puts := puts_of(command, body)) is not None:
+        assert [(op.kind, op.ttl_ms, op.key, op.value) for op in command.ops] == [
+            (0, 0, *each) for each in puts.items()
+        ]
+    plain = {b"%d" % number: op + b"." for number, op in enumerate(ops)}
+    assert puts_of(KvCommand.FromString(puts_body(plain)), puts_body(plain)) == plain
 
 
 def test_shard_time_never_goes_back():

@@ -86,7 +86,7 @@ def test_a_message_without_bounds_is_not_looked_into():
 def test_a_contract_is_shown_with_its_bounds():
     found = {each[:2]: each[2:] for each in contract("items")}
     assert found["ItemOp", "table"] == ("string", "must be given, at most 600 bytes")
-    assert found["ItemOp", "kind"] == ("PUT | UPDATE | DELETE | CHECK | DROP | SET | FILL | TRIM", "")
+    assert found["ItemOp", "kind"] == ("PUT | UPDATE | DELETE | CHECK | DROP | SET | FILL | TRIM | PUT_ALL", "")
     assert found["ItemAnswer", "items"] == ("repeated Item", "")
     rows = {each.field: each.bound for each in rows_of([Toy.DESCRIPTOR])}
     assert (rows["size"], rows["low"], rows["tags"]) == ("2 to 9", "-1 at most", "at most 2, at most 1 bytes")

@@ -90,6 +90,7 @@ def transaction(**fields):
 
 UNKNOWN_KIND = KvCommand.FromString(b"\x0a\x0a\x08\x63\x12\x06" + KEY)  # kind 99
 UNKNOWN_TARGET = KvCompare.FromString(b"\x08\x63\x12\x06" + KEY)
+SEVEN = [op(key=b"{tag}%d" % number, value=b"v") for number in range(7)]
 
 KV = [
     (batch(), "ops: 0, must be 1 to 8"),
@@ -103,6 +104,14 @@ KV = [
     (batch(op(expected_version=1)), "ops[0].expected_version: not for PUT"),
     (batch(op(delta=1)), "ops[0].delta: not for PUT"),
     (batch(op(), op("DELETE")), "ops: key b'{tag}a' is written twice"),
+    (
+        batch(*SEVEN, op(key=b"{tag}" + b"k" * 12, value=b"v")),
+        "ops[7].key: 17 bytes, must be 1 to 16",
+    ),  # so many are read at once
+    (batch(*SEVEN, op(value=b"v" * 65)), "ops[7].value: 65 bytes, must be 0 to 64"),
+    (batch(*SEVEN, op(value=b"v", delta=1)), "ops[7].delta: not for PUT"),
+    (batch(*SEVEN, SEVEN[0]), "ops: key b'{tag}0' is written twice"),
+    (batch(*SEVEN, op(value=b"v"), op(key=b"{tag}8", value=b"v")), "ops: 9, must be 1 to 8"),
     (UNKNOWN_KIND, "ops[0].kind: 99 is unknown"),
     (KvCommand(ops=[op()], transaction=KvTransaction(then_ops=[op()])), "ops: a command is a batch or a transaction"),
     (transaction(), "transaction.then_ops: 0 and no else_ops"),
@@ -259,6 +268,7 @@ def test_the_folder_is_the_registry_and_nothing_unreadable_passes(name):
     ("message", "where"),
     [
         (batch(op(), op(key=FAR)), "ops[1].key"),
+        (batch(*SEVEN, op(key=FAR, value=b"v")), "ops[7].key"),
         (transaction(then_ops=[op(key=FAR)]), "transaction.then_ops[0].key"),
         (transaction(compares=[KvCompare(key=FAR)], else_ops=[op("GET", FAR)]), "transaction.compares[0].key"),
         (KvQuery(get=KvGet(keys=[KEY, FAR])), "get.keys[1]"),

@@ -52,6 +52,7 @@ WALLS = (
     ("indexes follow what others hold", "node/doors/changes.py", "items kv stream"),
     ("states that were made of events are kept as keys", "client/stream", "kv"),
     ("scans, watches and operations are of keys", "client/operations.py client/scan.py client/watch.py", "kv"),
+    ("clients write plain puts as nodes read them", "cluster/kv.py", "kv"),
     ("benchmarks load keys, and every simulated run is checked by them", "client/bench chaos/sim", "kv"),
     (
         "layers stand on an engine of that name",

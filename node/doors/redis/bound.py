@@ -22,12 +22,13 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from tenfold.cluster.errors import Code
+from tenfold.cluster.kv import puts_body
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.doors.redis.command import Row, fitting, refuse
 from tenfold.node.doors.redis.reply import LOST, Cell
 from tenfold.node.doors.redis.rows import Pair, Rows, after, prefix
 from tenfold.node.doors.redis.space import MAGIC, Space, Stream, pack, unpack
-from tenfold.node.machines.kv import decode, puts_body
+from tenfold.node.machines.kv import decode
 from tenfold.node.tickets import Latch, Proposal
 from tenfold.proto.gen import entry_pb2
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
