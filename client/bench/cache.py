@@ -11,13 +11,16 @@ import shutil
 import tempfile
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from importlib.util import find_spec
+from itertools import cycle
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 from tenfold.client.bench.findings import Finding, ratio
 from tenfold.client.bench.load import Operation, Usage, window
 from tenfold.client.bench.servers import Servers
-from tenfold.client.bench.subject import VALUE_BYTES, Subject
+from tenfold.client.bench.subject import VALUE_BYTES, Puts, Subject
 from tenfold.client.cache import pack
 from tenfold.client.cli.output import note
 from tenfold.cluster.doors import USER
@@ -63,8 +66,12 @@ async def against_redis(rounds: int, seconds: float) -> list[Finding]:
                     note(f"bench: round {number + 1}, {kind} -P {pipeline}, CPU us a command: {told}")
                 ours = await writes(doors(subject), subject.usage(), seconds)
                 theirs = await writes([synced.at(0)], Usage(synced.pids), seconds, b"WAIT", b"1", b"0")
-                note(f"bench: round {number + 1}, durable SET/s: tenfold {ours:,.0f}, redis {theirs:,.0f}")
-                durable.append({"tenfold": ours, "redis": theirs})
+                durable.append(rates := {"tenfold": ours, "redis": theirs})
+                if find_spec("redis") is not None:  # without a bound
+                    rates["tenfold_redis_py"] = await by_redis_py(doors(subject), subject.usage(), seconds, wait=False)
+                    rates["redis_redis_py"] = await by_redis_py([synced.at(0)], Usage(synced.pids), seconds, wait=True)
+                told = ", ".join(f"{name} {rate:,.0f}" for name, rate in rates.items())
+                note(f"bench: round {number + 1}, durable SET/s: {told}")
     found = []
     for (kind, pipeline), seen in costs.items():
         name = f"cache, {kind.upper()} with -P {pipeline}, CPU against Redis"
@@ -170,3 +177,28 @@ async def writes(at: Sequence[tuple[int, str]], usage: Usage, seconds: float, *l
     finally:
         for _, writer in lines:
             writer.close()
+
+
+async def by_redis_py(at: Sequence[tuple[int, str]], usage: Usage, seconds: float, *, wait: bool) -> float:
+    """As `writes`, by a program that makes each command."""
+    from redis.asyncio import Redis as Client
+
+    puts, secret = Puts(seed=18), at[0][1]
+    login: Any = {"username": USER, "password": secret, "db": 1} if secret else {}
+    clients = [Client(host=HOST, port=port, **login) for port, _ in at]
+    turns = cycle(clients)
+
+    async def hundred() -> int:
+        pipeline = next(turns).pipeline(transaction=False)
+        for key, value in puts.pairs(PIPELINE):
+            pipeline.set(key, value)
+        if wait:
+            pipeline.wait(1, 0)
+        await pipeline.execute()
+        return PIPELINE
+
+    try:
+        return (await window(hundred, WRITERS, usage, seconds)).per_second
+    finally:
+        for each in clients:
+            await each.aclose()

@@ -166,9 +166,9 @@ async def against_etcd(rounds: int, seconds: float) -> list[Finding]:
             cluster = await stack.enter_async_context(EtcdCluster(directory))
             client = await stack.enter_async_context(EtcdClient(cluster.addresses))
 
-            def single(put: Any) -> Operation:
+            def single(put: Any, tag: bytes = b"") -> Operation:
                 async def operation() -> int:
-                    await put(puts.key(), puts.value)
+                    await put(tag + puts.key(), puts.value)
                     return 1
 
                 return operation
@@ -179,6 +179,9 @@ async def against_etcd(rounds: int, seconds: float) -> list[Finding]:
                     "tenfold": lambda: window(ours, callers, subject.usage(), seconds),
                     "etcd": lambda: window(theirs, callers, Usage(cluster.pids), seconds),
                 }
+                if callers > 1:  # one log for all keys, as etcd has it; without a bound
+                    tagged = single(subject.client.kv.put, b"{one}")
+                    sides["one_shard"] = lambda: window(tagged, callers, subject.usage(), seconds)
                 return await in_turn(f"{callers} callers, puts/s", sides)
 
             for _ in range(rounds):
