@@ -48,7 +48,7 @@ class Known(Generic[T]):
 
     def believed(self, name: str, *, wanted: bool = False) -> T | None:
         until, known = self.found.get(name, (-1.0, None))
-        left_s = until - asyncio.get_running_loop().time()
+        left_s = until - self._tasks.loop().time()
         if (wanted or left_s >= 0) and left_s < self._believed_s / 2 and name not in self._renewing:
             self._renewing.add(name)
             self._tasks(self._renew(name), f"renew {name}")

@@ -69,6 +69,9 @@ class Txns:
         self.written = 0
         """Bytes of large rows since a transaction began; layers add theirs."""
         self.layers: dict[str, Layer] = {}
+        self._met: set[bytes] = set()  # what is prepared, and has been in somebody's way
+        self._freed: dict[bytes, Intent] = {}  # the locks of such, in the commit that has finished them
+        self._freed_in = 0
         self._unusable: dict[str, str] = {}  # and why
         self.sql("CREATE TABLE IF NOT EXISTS layer(name TEXT PRIMARY KEY, number INTEGER) WITHOUT ROWID")
         bring_up(database, "txn", Txns)
@@ -147,12 +150,17 @@ class Txns:
         return TxnResult(results=results)
 
     def _finish(self, txn: Txn, now_ms: int) -> TxnResult:
-        row = self.sql("SELECT time_ms, ops FROM intent WHERE id=?", (txn.id,)).fetchone()
+        row = self.sql("SELECT time_ms, ops, home FROM intent WHERE id=?", (txn.id,)).fetchone()
         if row is not None:  # nobody has done it yet
             self.sql("DELETE FROM intent WHERE id=?", (txn.id,))
             ops = Txn.FromString(row[1]).ops
             for key, _ in self._locks(ops):
                 self.sql("DELETE FROM lock WHERE key=? AND id=?", (key, txn.id))
+            if txn.id in self._met:
+                self._met.discard(txn.id)
+                self._freed = self._freed if self._freed_in == self.commit else {}
+                self._freed |= {key: Intent(id=txn.id, home=row[2]) for key, _ in self._locks(ops)}
+                self._freed_in = self.commit
             if txn.committed:
                 self._keep_word(ops, row[0])
         return TxnResult()
@@ -217,11 +225,17 @@ class Txns:
                 yield b"%s\0%s" % (op.layer.encode(), op.key), False
 
     def _blocker(self, ops: Sequence[TxnOp]) -> Intent | None:
+        """A lock that somebody waits for is not taken again in the commit that frees it: else its holder's next transaction would always be first."""
+        if self._freed and self._freed_in == self.commit:
+            for key, _ in self._locks(ops):
+                if key in self._freed:
+                    return self._freed[key]
         if self.sql("SELECT 1 FROM lock LIMIT 1").fetchone() is None:
             return None
         for key, shared in self._locks(ops):
             held = self.sql("SELECT id, home FROM lock WHERE key=? AND NOT (shared AND ?) LIMIT 1", (key, shared))
             if row := held.fetchone():
+                self._met.add(row[0])
                 return Intent(id=row[0], home=row[1])
         return None
 

@@ -193,6 +193,19 @@ async def test_a_fork_is_told_whose_client_it_is_while_finishes_wait(client, acc
     assert told.startswith("client: it was started before this process was forked")
 
 
+async def test_old_decisions_are_forgotten_together(world, client, accounts, monkeypatch):
+    for _ in range(30):
+        await raise_all(client)
+    monkeypatch.setattr("tenfold.node.sql.transactions.KEPT_MS", -1000)
+    before = client.requests
+    for shard in range(1, SHARDS + 1):
+        await client.txn.sweep(shard)
+    assert client.requests - before < 30
+    (node,) = world.nodes.values()
+    left = [each.applier.query("txn", TxnQuery(kind=TxnQuery.LEFT)) for at, each in node.shards.replicas.items() if at]
+    assert not any(each.decisions for each in left)
+
+
 async def test_each_key_of_an_operation_for_several_must_be_of_its_shard(client):
     stray = TxnOp(layer="items", keys=[each.encode() for each in KEYS])
     with pytest.raises(TenfoldError, match="a key is not in 1"):

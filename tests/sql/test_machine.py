@@ -341,3 +341,18 @@ def test_the_first_page_goes_with_each_commit_only_while_an_older_replica_tells_
         leader.take(delta, pages)
         assert (delta[DELTA.size :][:4] == PAGE_KEY.pack(0)) is first
         assert reader.query(lambda sql: sql("SELECT count(*) FROM note").fetchall(), read, 0) == [(count,)]
+
+
+@pytest.mark.parametrize("waited_for", [True, False])
+def test_a_lock_that_somebody_waits_for_is_not_taken_again_in_the_commit_that_frees_it(waited_for):
+    """Else who writes the same item without a pause would never let it go."""
+    world = LayerWorld("items")
+    first, other, second = (
+        Txn(step=Txn.PREPARE, id=id, ops=[items.op(items.PUT, "t", b"k")]) for id in (b"1", b"o", b"2")
+    )
+    assert not world.txn(first).code
+    assert not waited_for or world.txn(other).blocker.id == b"1"
+    (ran,), _ = world.leader.run([TxnCommand(ops=[Txn(step=Txn.FINISH, id=b"1"), second])], world.led, 0)
+    assert TxnResults.FromString(ran.body).ops[1].HasField("blocker") is waited_for
+    (ran,), _ = world.leader.run([TxnCommand(ops=[other])], world.led, 0)
+    assert TxnResults.FromString(ran.body).ops[0].HasField("blocker") is not waited_for
