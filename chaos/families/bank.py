@@ -11,6 +11,7 @@ import random
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
@@ -28,8 +29,9 @@ HASTY, HASTY_S = 0.08, 0.02
 LATE = 0.05
 CROWD, RUSHES = 3, 3
 """Accounts that all pay at the end, when nobody is struck, and how often each does."""
-CIRCLE_S = 5.0
-"""Nobody waits so long for others who are alive, however slow the machine."""
+CIRCLE_S, STANDS_S = 5.0, 1.0
+"""Nobody waits so long for others who are alive, unless they get on for most of that time, as on a slow machine. A circle stands still until
+somebody loses patience."""
 TOKENS, REPEATS = 0.4, 0.3
 READERS = 2
 DEADLINE_S = 4.0
@@ -209,13 +211,7 @@ def judge(history: History, path: Path) -> Judgement:
     ]
     wrong = [f"{each.f} ended with {each.error}" for each in history.operations if each.error == Code.INTERNAL.name]
     wrong += [f"{told} was done, and is refused when it is repeated" for told in done if _refused(transfers[told])]
-    wrong += [
-        f"{each.value} waited {waited:.1f} s, though nobody was struck"
-        for each in by_f["transfer"]
-        if each.final
-        and each.done_ns <= history.end_ns
-        and (waited := (each.done_ns - each.invoked_ns) / 1e9) > CIRCLE_S
-    ]
+    wrong += _kept_waiting([each for each in by_f["transfer"] if each.final and each.done_ns <= history.end_ns])
     wrong += _misread(transfers, by_f["read"])
     wrong += _miscounted(transfers, failed, ledgers, by_f["read"])
     return judged(
@@ -228,6 +224,16 @@ def judge(history: History, path: Path) -> Judgement:
         wrong=lost + wrong,
         undecided=[] if ledgers else ["the ledger was not read at the end"],
     )
+
+
+def _kept_waiting(crowd: Sequence[Operation]) -> Iterator[str]:
+    paid = sorted(each.done_ns for each in crowd if each.type == "ok")
+    for each in crowd:
+        moments = [each.invoked_ns, *(at for at in paid if each.invoked_ns < at < each.done_ns), each.done_ns]
+        gaps = [(later - earlier) / 1e9 for earlier, later in pairwise(moments)]
+        waited, stood = sum(gaps), sum(gap for gap in gaps if gap >= STANDS_S)
+        if waited > CIRCLE_S and (2 * stood > waited or each.type != "ok"):
+            yield f"{each.value} waited {waited:.1f} s, though nobody was struck"
 
 
 def _refused(tries: Sequence[Operation]) -> bool:
