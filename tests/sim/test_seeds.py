@@ -44,7 +44,7 @@ def long(*given):
         ("sql", 2),
         *(long("sql", seed) for seed in range(3, LAP + 1)),
         ("search", 1),
-        *(long("bank", seed) for seed in (77, 115, 348)),
+        *(long("bank", seed) for seed in (77, 115, 348, 355)),
         *(long("blob", seed) for seed in range(1, LAP + 1) if seed != 5),
         *(long("lock", seed) for seed in range(1, 8)),
     ],
