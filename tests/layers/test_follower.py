@@ -36,7 +36,7 @@ class FollowedWorld(World):
             shard=1, closed=False, leading=True, core=SimpleNamespace(term=1), state=SimpleNamespace(view=lambda name: self.followed)
         )  # fmt: skip
         self.tasks = []
-        self.index = Follower(folder / "shard", self.replica, self.follower, Inline(), self.spawn, lambda: True)
+        self.index = Follower(Inline(), self.spawn, lambda: True, folder / "shard", self.replica, self.follower)
 
     def spawn(self, work, name):
         self.tasks.append(asyncio.get_running_loop().create_task(work))
@@ -46,6 +46,9 @@ class FollowedWorld(World):
         done = super().put(id, **document)
         self.index.wake()
         return done
+
+    def delete(self, id):
+        return self.do(SearchOp(kind=SearchOp.DELETE, index=self.number, mapping=1, id=id))
 
     def another(self):
         """A second index in this shard, with a document."""
