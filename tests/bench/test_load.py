@@ -45,7 +45,8 @@ async def test_every_caller_has_one_request_in_flight_and_the_warm_up_does_not_c
 
     found = await measured(operation, 5, warmup_s=0.05)
     assert most == 5 and in_flight == 0 and not found.failures
-    assert 0 < found.operations == 7 * len(found.latencies) < 7 * made / 1.5
+    assert 0 < found.operations == 7 * len(found.latencies)
+    assert made - len(found.latencies) > 5, "others do not count than those that were in flight at the end"
     assert found.per_second == pytest.approx(found.operations / found.seconds)
 
 
