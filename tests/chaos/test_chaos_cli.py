@@ -1,5 +1,6 @@
 """`tenfold chaos check` and what all of its commands refuse."""
 
+import itertools
 import json
 
 import pytest
@@ -21,8 +22,8 @@ def path(tmp_path):
 
 
 def write(path, final, version, final_type="ok"):
-    """Two acknowledged writes, one kill, and what was read after healing."""
-    with Recorder(path, header(9, {}, {})) as recorder:
+    """Two acknowledged writes, one kill, and what was read after healing, a millisecond apart."""
+    with Recorder(path, header(9, {}, {}), itertools.count(step=1_000_000).__next__) as recorder:
         for number in (1, 2):
             recorder.record(1, "invoke", "put", key="k", value=f"v{number}", shard=1)
             recorder.record(1, "ok", "put", key="k", version=number, shard=1)
@@ -50,7 +51,7 @@ def test_the_exit_code_says_the_verdict_and_people_are_told_why(path, capsys, fi
     assert run_app(app, ["check", str(path)]) == code
     told = capsys.readouterr().out
     assert told.startswith(f"verdict: {verdict}")
-    assert "without service measured after kills only" in told, "which is not 0 ms"
+    assert f"without service {'3 ms (p99 3 ms)' if final else 'measured after kills only'}" in told
     assert ("lost: put by process 1 of v2" in told and "key k:" in told) is (verdict == "violation")
 
 
