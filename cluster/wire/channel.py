@@ -12,8 +12,9 @@ defaults a node that is back stays unreachable for four seconds.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from weakref import WeakSet
 
@@ -86,10 +87,11 @@ def _is_cancelled() -> bool:
 
 
 class GrpcStream:
-    """A bidirectional stream. One reader and one writer at a time. Both raise ChannelBroken, TenfoldError."""
+    """A bidirectional stream. One reader and one writer at a time. Both raise ChannelBroken, TenfoldError. It breaks before its first message
+    if there is a `nearer` way by then: who has dialled a node that was starting would stay on the dear one for good."""
 
-    def __init__(self, call: Any) -> None:
-        self._call = call
+    def __init__(self, call: Any, nearer: Callable[[], Stream | None] = lambda: None) -> None:
+        self._call, self._nearer = call, nearer
         self._open = False
         self._end: asyncio.Task[grpc.aio.AioRpcError] | None = None
         call.add_done_callback(self._ended)
@@ -130,6 +132,10 @@ class GrpcStream:
             if _is_cancelled():
                 raise
             raise asyncio.InvalidStateError("it ended before") from None
+        if (near := self._nearer()) is not None:
+            near.cancel()
+            self.cancel()
+            raise ChannelBroken("it has just started", sent=False)
         self._open = True
 
     async def read(self) -> Any | None:
@@ -306,7 +312,8 @@ class GrpcChannel:
         return stream
 
     def stream(self, service: str, method: str) -> Stream:
-        return self._near(service, method) or GrpcStream(self._multicallable(service, method)())
+        near = partial(self._near, service, method)
+        return near() or GrpcStream(self._multicallable(service, method)(), near)
 
     async def close(self) -> None:
         """Cancels what is open: its callers get ChannelBroken. May be called twice."""

@@ -136,3 +136,13 @@ async def passes():
 class Greeting(asyncio.Protocol):
     def connection_made(self, transport):
         transport.write(b"hello")
+
+
+async def test_who_dials_a_node_that_is_starting_does_not_stay_on_grpc(channel, monkeypatch):
+    with monkeypatch.context() as starting:
+        starting.setattr(near, "name_of", lambda address: f"\0nobody {address}")
+        early = channel.call("Node", "Call", CallRequest(), timeout_s=5)
+    with pytest.raises(ChannelBroken, match="just started") as told:
+        await early
+    assert not told.value.sent
+    assert (await channel.call("Node", "Call", CallRequest(requests=[{}]), timeout_s=5)).epoch == 1
