@@ -68,7 +68,7 @@ def inherited(every: list[Found]) -> list[Found]:
     """Each with the parts of what it begins with, unless it has its own; without those that others begin with."""
     made = {each.name: each.parts for each in every if each.parts}
     heirs = {each: made[each.base] for each in every if not each.parts and each.base in made}
-    bases = {each.base for each in heirs}
+    bases = {each.base for each in every}
     return [each._replace(parts=heirs.get(each, each.parts)) for each in every if each.name not in bases]
 
 

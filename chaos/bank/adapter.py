@@ -15,8 +15,9 @@ from tenfold.chaos.families.bank import Held, Transfers, judge
 from tenfold.chaos.families.family import Adapter
 from tenfold.client import items
 from tenfold.client.client import Client
+from tenfold.client.coordinator import PATIENCE_S
 from tenfold.client.queue import send_op
-from tenfold.client.txn import PATIENCE_S, Transactions
+from tenfold.client.txn import Transactions
 from tenfold.proto.gen.items_pb2 import ItemIndex
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 

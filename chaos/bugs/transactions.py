@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from tenfold.chaos.bugs.patch import plant, planted
-from tenfold.client.txn import Transactions, _answer
+from tenfold.client.coordinator import Coordinator
+from tenfold.client.steps import answer_in
 from tenfold.node.sql.transactions import Txns
 from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnOp, TxnQuery, TxnResult
 
 RUN, SEND = Txns._run, Txns._send
-SHARES = Transactions._shares
+SHARES = Coordinator._shares
 
 
 @plant(Txns, "_run", workload="bank")
@@ -63,16 +64,16 @@ def what_is_put_off_is_taken_twice(txns: Txns, txn: Txn, now_ms: int) -> TxnResu
     return SEND(txns, txn, now_ms)
 
 
-@plant(Transactions, "_true", workload="bank")
+@plant(Coordinator, "_true", workload="bank")
 async def reads_between_two_finishes(
-    txns: Transactions, shard: int, query: TxnQuery, deadline: float, found: asyncio.Future[Any], reply_bytes: int = 0
+    txns: Coordinator, shard: int, query: TxnQuery, deadline: float, found: asyncio.Future[Any], reply_bytes: int = 0
 ) -> bytes:
     """A reader takes what is prepared for undecided, and does not ask its home."""
-    return _answer(await found).body
+    return answer_in(await found).body
 
 
-@plant(Transactions, "_shares", workload="bank")
-def shards_are_taken_in_any_order(txns: Transactions, ops: Sequence[TxnOp], shard: int) -> dict[int, list[int]]:
+@plant(Coordinator, "_shares", workload="bank")
+def shards_are_taken_in_any_order(txns: Coordinator, ops: Sequence[TxnOp], shard: int) -> dict[int, list[int]]:
     """A transaction waits for shards in the order of its own operations."""
     shares = SHARES(txns, ops, shard)
     return {at: shares[at] for at in dict.fromkeys(shard or txns.shard_of(op.key) for op in ops)}

@@ -11,7 +11,7 @@ from itertools import count, repeat
 from typing import TYPE_CHECKING, Any
 
 from tenfold.client.call import Request
-from tenfold.client.txn import Together
+from tenfold.client.steps import Together
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 

@@ -1,4 +1,4 @@
-"""Search: documents of indexes, and what the indexes are. A layer of node/sql/transactions.py.
+"""Search: documents of indexes, and what the indexes are. A layer of node/sql/database.py.
 
 Laws: `doc.seq` only grows, also over what is forgotten, and every change of a document takes a new one, so whoever read up to a seq goes on from
 there. A deleted document leaves its row without a source. `born` stays through updates, so a scan in its order meets each document once; it is the

@@ -5,8 +5,9 @@ import random
 import time
 from types import SimpleNamespace
 
+from tenfold.client.steps import LEASE, QUERY, STALE, Together
 from tenfold.client.tasks import Tasks
-from tenfold.client.txn import LEASE, QUERY, STALE, Together, Transactions
+from tenfold.client.txn import Transactions
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.ring import shard_of

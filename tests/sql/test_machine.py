@@ -9,7 +9,6 @@ from lz4.block import LZ4BlockError
 from tenfold.client import items
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.layers import queue
-from tenfold.node.sql import transactions
 from tenfold.node.sql.deltas import DELTA, PAGE, ZERO, encode
 from tenfold.node.sql.machine import SqlMachine
 from tenfold.node.sql.pages import HEADER, PAGE_KEY, Applied
@@ -207,7 +206,7 @@ def test_date_and_chance_are_those_of_the_node():
 
 
 def test_an_old_database_gets_the_tables_of_new_layers(monkeypatch):
-    monkeypatch.setattr(transactions, "NAMES", frozenset())
+    monkeypatch.setattr("tenfold.node.sql.database.NAMES", frozenset())
     world = LayerWorld("queue")
     world.txn(Txn(step=Txn.SETTLE, id=b"old"))
     monkeypatch.undo()

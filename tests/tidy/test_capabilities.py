@@ -40,7 +40,7 @@ WALLS = (
     ("what boto3 stores lies in files that are damaged", "chaos/nemesis/chunks.py chaos/s3", "blob"),
     ("money moves between tables and queues", "chaos/bank", "items queue"),
     ("items, keys and messages change together", "client/transaction.py", "items queue"),
-    ("who reads keys meets no transaction, so they are waited for", "client/txn.py", "kv"),
+    ("who reads keys meets no transaction, so they are waited for", "client/coordinator.py", "kv"),
     ("what happens to an object is told to queues and streams", "node/layers/blob client/blob", "queue stream"),
     (
         "routes, settings of caches and writes under a lock are of keys",

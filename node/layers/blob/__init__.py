@@ -1,4 +1,4 @@
-"""Buckets and objects: everything but the bytes. A layer of node/sql/transactions.py, one shard a bucket.
+"""Buckets and objects: everything but the bytes. A layer of node/sql/database.py, one shard a bucket.
 
 An object is there, with its notification, or it is not. Of the bytes `needs.py` keeps what may go.
 """

@@ -1,5 +1,5 @@
 """Items: documents under a partition and a sort key, with conditions, updates and indexes by expressions. A layer of
-node/sql/transactions.py.
+node/sql/database.py.
 
 An index is a table like others, in the shards of its own keys. It follows by what its table's shards put off.
 """

@@ -1,4 +1,4 @@
-"""Queues: messages that are received for a while and deleted under the receipt of that. A layer of node/sql/transactions.py.
+"""Queues: messages that are received for a while and deleted under the receipt of that. A layer of node/sql/database.py.
 
 A queue that nobody made has the settings of `QueueSettings()` and `VISIBILITY_MS`. Ids tell shard time, so what is too old goes by its id.
 A message of priority is due `LEVEL_MS` earlier for each level, so one index has the order of all; while it is hidden, `urgent` has its level.
