@@ -64,7 +64,10 @@ class PeerEvents:
 
     def on_heartbeat(self, node: str, beat: peer_pb2.NodeHeartbeat) -> None:
         before, self.told[node] = self.told.get(node), beat
-        if before is not None and (before.incarnation, before.led_shards) != (beat.incarnation, beat.led_shards):
+        if before is None:  # only now its answers reach us
+            for replica, _ in self._shared(node):
+                replica.hurry_birth()
+        elif (before.incarnation, before.led_shards) != (beat.incarnation, beat.led_shards):
             self._wake(node)
         now = self._clock.monotonic()
         for replica in self._shards.replicas.values():
