@@ -175,6 +175,9 @@ class Stream(Protocol):
 
     async def write(self, message: Any) -> None: ...
 
+    def write_now(self, message: Any) -> bool:
+        """Whether it could be written without waiting; if not, that is left to `write`."""
+
     async def read(self) -> Any | None:
         """The next message; None at the end. ChannelBroken."""
 

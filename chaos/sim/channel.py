@@ -39,6 +39,9 @@ class SimStream:
         if replies.ended:
             raise replies.error or ChannelBroken("the stream has ended")
 
+    def write_now(self, message: Any) -> bool:
+        return False
+
     async def read(self) -> Any | None:
         return await (await self._opened()).read()
 

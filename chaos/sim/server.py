@@ -34,6 +34,9 @@ class SimContext:
     def remaining_s(self) -> float | None:
         return None if self._deadline_s is None else self._deadline_s - self._loop.time()
 
+    def offer(self, takes: Callable[[Any], bool]) -> None:
+        """Here every request is read."""
+
     def cancel(self) -> None:
         self.ended_here = True
         self._task.cancel()

@@ -122,6 +122,9 @@ class GrpcStream:
         except FAILURES as error:
             raise await self._why(error) from None
 
+    def write_now(self, message: Any) -> bool:
+        return False
+
     async def _opened(self) -> None:
         """grpc.aio's own write would wait for ever for a call that is cancelled while it still connects."""
         waiting = asyncio.ensure_future(self._call.wait_for_connection())
@@ -177,7 +180,7 @@ class Standing:
         self._number += 1
         number, loop = self._number, asyncio.get_running_loop()
         frame = CallFrame(number=number, timeout_ms=max(1, int(timeout_s * 1000)), body=body)
-        if self._sent and not self._unsent and isinstance(self._stream, Dialled) and self._stream.write_now(frame):
+        if self._sent and not self._unsent and self._stream.write_now(frame):
             self._sent = number  # the writer would have its turn behind all that the last answer has woken
         else:
             self._unsent[number] = frame

@@ -67,6 +67,8 @@ class Frames(asyncio.Protocol):
         self._paused = False
         self.left: Callable[[], object] = lambda: None
         """Called when the connection is gone."""
+        self.takes: Callable[[Any], bool] | None = None
+        """Is offered a message that the reader waits for. What it takes is not read, and wakes no task."""
 
     # -- what the loop calls -------------------------------------------------------------------------------------------
 
@@ -116,7 +118,10 @@ class Frames(asyncio.Protocol):
 
     def _heard(self, kind: int, body: bytes) -> None:
         if kind == MESSAGE:
-            self._came.append(self._parse(body))
+            message, reader = self._parse(body), self._reader
+            if self.takes and reader is not None and not reader.done() and self.takes(message):
+                return
+            self._came.append(message)
         elif kind == PING:
             self._transport.write(_PONG)
             return

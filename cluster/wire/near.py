@@ -106,6 +106,9 @@ class NearStream:
             await self.read()  # says why
             raise
 
+    def write_now(self, message: Any) -> bool:
+        return False
+
     async def read(self) -> Any | None:
         kind, body = await self._pipe.receive()
         if kind == ERROR:

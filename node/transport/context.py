@@ -8,6 +8,7 @@ from typing import Any, NoReturn, Protocol
 import grpc.aio
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.wire.frames import Frames
 from tenfold.cluster.wire.status import to_status
 
 
@@ -59,6 +60,11 @@ class Context:
     def remaining_s(self) -> float | None:
         """Seconds until the caller stops waiting; None if it set no deadline."""
         return self._end.remaining_s()
+
+    def offer(self, takes: Callable[[Any], bool]) -> None:
+        """Where the stream can, a request that the handler waits for goes to `takes` first, and no further if that says True."""
+        if isinstance(self._end, Frames):
+            self._end.takes = takes
 
     def cancel(self) -> None:
         """Ends a streaming call from the server's side: its handler gets CancelledError, its caller UNAVAILABLE."""

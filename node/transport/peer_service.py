@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import ChannelBroken
@@ -35,11 +36,19 @@ class PeerService:
                 self._in_force[node] = context
                 if replaced is not None:
                     replaced.cancel()
+                context.offer(partial(self._takes, node))
                 yield peer_pb2.Frame(hello=self._peers.identity.hello())
         finally:
             if node and self._in_force.get(node) is context:
                 del self._in_force[node]
                 self._peers.link_down(node)
+
+    def _takes(self, node: str, frame: peer_pb2.Frame) -> bool:
+        """A heartbeat alone: to wake the stream's task for it would cost more than all else."""
+        if frame.messages or not self._peers.known(node):
+            return False
+        self._peers.receive(node, frame)
+        return True
 
     async def snapshot(
         self, requests: AsyncIterator[peer_pb2.SnapshotChunk], context: Context

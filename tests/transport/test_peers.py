@@ -11,6 +11,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.wire.channel import GrpcChannel, dial
+from tenfold.cluster.wire.frames import Frames
 from tenfold.node.transport.link import PROTOCOL
 from tenfold.proto.gen import peer_pb2
 from tests.refused import refused
@@ -103,6 +104,31 @@ async def test_heartbeats_say_what_was_set_and_a_change_travels_with_the_next_fr
     assert b.recorder.beats[-1].quarantined == 1 and b.recorder.beats[-1].stopping
 
 
+async def test_a_changed_heartbeat_leaves_at_once_unless_the_node_is_mute(pair):
+    a, b = await pair(limits=replace(DEFAULT, node_heartbeat_ms=3_600_000, tick_ms=3_600_000))
+    await b.recorder.until(lambda: bool(b.recorder.heartbeats))
+    a.peers.mute = True
+    a.peers.set_heartbeat(1, 40)
+    await asyncio.sleep(0)
+    a.peers.mute = False
+    a.peers.set_heartbeat(2, 40)
+    await b.recorder.until(lambda: len(b.recorder.heartbeats) > 1)
+    assert b.recorder.heartbeats[1:] == [("a", 1, 2, 40)]
+
+
+async def test_heartbeats_alone_wake_no_task_at_either_end(pair, monkeypatch):
+    a, b = await pair(limits=FAST)
+    await b.recorder.until(lambda: len(b.recorder.heartbeats) > 1)
+    await a.recorder.until(lambda: len(a.recorder.heartbeats) > 1)
+    woken = []
+    for name in ("read", "write"):
+        real = getattr(Frames, name)
+        monkeypatch.setattr(Frames, name, lambda *args, real=real: woken.append(real) or real(*args))
+    b.recorder.heartbeats.clear()
+    await b.recorder.until(lambda: len(b.recorder.heartbeats) > 3)
+    assert not woken
+
+
 async def test_heartbeats_come_every_interval_whether_idle_or_busy(pair):
     a, b = await pair(limits=FAST)
     assert a.peers.heard_s("c") == float("-inf")
@@ -184,7 +210,7 @@ async def test_a_peer_is_tried_in_turn_wherever_it_may_be(station, seed_is_right
 
 
 async def test_a_peer_that_dials_in_is_dialled_on_a_fresh_channel(station):
-    """The first channel never gets anywhere, as one deep in its backoff; only a hello makes the link take another."""
+    """The first channel never gets anywhere, as one deep in its backoff."""
     b = await station("b")
     dialled = []
 
@@ -266,12 +292,12 @@ async def test_closing_is_clean_in_every_state(pair, caplog):
         await a.peers.close()
         assert asyncio.get_running_loop().time() - started < 0.5
         assert all(task.done() and task.exception() is None for task in a.tasks)
-        assert len(a.tasks) == 1 + 2 * 3
+        assert len(a.tasks) == 2 * 3
         assert a.recorder.downs == []
         a.peers.set_address("e", "127.0.0.1:1")
         a.send("b", 1)
         await a.peers.close()
-        assert len(a.tasks) == 7
+        assert len(a.tasks) == 6
         await b.recorder.until(lambda: b.recorder.downs.count("a") >= 1)
         listener.close()
     assert not [r for r in caplog.records if r.levelno >= logging.WARNING]
