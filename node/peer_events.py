@@ -105,6 +105,11 @@ class PeerEvents:
                 self._suspected.add(node)
                 self._wake(node)
 
+    def trusted_s(self, peers: Peers, now: float) -> float:
+        """For how long from `now` nobody can become suspected."""
+        heard = (peers.heard_s(node) for node in peers.members() if node not in self._suspected)
+        return min(heard, default=now) + self._suspect_s - now
+
     def _wake(self, node: str) -> None:
         for replica, _ in self._shared(node):
             replica.core.wake()

@@ -10,7 +10,7 @@ architecture section "way of a write".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 import structlog
 
@@ -82,7 +82,8 @@ class Pump:
         self._jobs: list[tuple[Callable[[], Awaitable[None]], asyncio.Future[None]]] = []
         self._first_rounds: list[ShardRound] = []
         self._wake = Wake()
-        self._sleeper: asyncio.Future[None] | None = None
+        self._loop = asyncio.get_running_loop()
+        self._sleepers: dict[asyncio.Future[None], None] = {}
         self._stopping = False
         self._ticked_at = clock.monotonic()
 
@@ -139,18 +140,15 @@ class Pump:
         return bool(self._later or self._behind or self._batch)
 
     async def busy_within(self, seconds: float) -> None:
-        """Returns after `seconds`, or at the next round if that comes first. For one caller."""
-        loop = asyncio.get_running_loop()
-        self._sleeper = loop.create_future()
-        timer = loop.call_later(seconds, self._rouse)
+        """Returns after `seconds`, or when a round begins or ends if that comes first: without one no shard changes."""
+        sleeper = self._loop.create_future()
+        self._sleepers[sleeper] = None
+        timer = self._loop.call_later(seconds, _rouse, [sleeper])
         try:
-            await self._sleeper
+            await sleeper
         finally:
             timer.cancel()
-
-    def _rouse(self) -> None:
-        if self._sleeper is not None and not self._sleeper.done():
-            self._sleeper.set_result(None)
+            del self._sleepers[sleeper]
 
     def stop(self) -> None:
         self._stopping = True
@@ -164,6 +162,7 @@ class Pump:
                 self._wake.clear()
                 await self._run_jobs()
                 await self._round()
+                _rouse(self._sleepers)
             await self._catch_up()  # the next start has less to do
         except Exception as error:  # a failed write is never believed, an exception in apply is a bug: stop loudly
             self._on_failed(error)
@@ -193,7 +192,7 @@ class Pump:
 
     async def _round(self) -> None:
         self.rounds += 1
-        self._rouse()
+        _rouse(self._sleepers)
         self.advance_ticks()  # ticks due come before the messages received after them: promises and leases rest on it
         work = self._step_dirty()
         rounds, self._first_rounds = self._first_rounds, []
@@ -357,3 +356,9 @@ class Pump:
             else:
                 if not done.done():  # whoever asked may be gone
                     done.set_result(None)
+
+
+def _rouse(sleepers: Iterable[asyncio.Future[None]]) -> None:
+    for sleeper in sleepers:
+        if not sleeper.done():
+            sleeper.set_result(None)

@@ -145,7 +145,11 @@ class Reconciler:
 
     def due(self, now: float) -> bool:
         """Whether it is time for a look."""
-        return now >= self._look_at_s
+        return now >= self._look_at_s and not self.done()
+
+    def done(self) -> bool:
+        """Nothing is to be done until the map or a shard changes."""
+        return all(self._is_done(replica, self._map.shard(replica.shard)) for replica in self._shards.led())
 
     def look(self, now: float, up: Set[str]) -> None:
         """`up` are the nodes that messages reach and that are not about to stop, this one included."""
@@ -164,7 +168,7 @@ class Reconciler:
                 self._bring_on(replica, row, up)
         self._look_at_s = now if busy else now + self._limits.node_heartbeat_ms / 1000
 
-    def _is_done(self, replica: Replica, row: Shard) -> bool:
+    def _is_done(self, replica: Replica, row: Shard | None) -> bool:
         done = self._done.get(replica.shard)
         return done is not None and done[0] is row and done[1] is replica.core.configuration
 

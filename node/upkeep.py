@@ -50,6 +50,7 @@ class Upkeep:
         self._reconciler = reconciler
         self._clock = clock
         self.stopping = False
+        self._led = 0  # shards, as the heartbeats say
         self._log = log_file
         self._state = state
         self._dial = dial
@@ -62,14 +63,15 @@ class Upkeep:
 
     async def tick(self) -> None:
         """For ever: advances time, tells the heartbeats what to say, raises suspicions. While every shard is silent it
-        comes round only as often as the nodes' heartbeats do; a round of the pump wakes it."""
+        comes round only with the nodes' heartbeats; a round of the pump wakes it."""
         limits, loop = self._limits, asyncio.get_running_loop()
         while True:
             awake = self._pump.behind or any(not replica.core.silent for replica in self._shards.replicas.values())
             if awake:
                 await asyncio.sleep(limits.tick_ms / 1000)
             else:
-                await self._pump.busy_within(until_due(loop.time(), limits.node_heartbeat_ms / 1000))
+                rest_s = self._rest_s()
+                await self._pump.busy_within(rest_s + until_due(loop.time() + rest_s, limits.node_heartbeat_ms / 1000))
             self._pump.advance_ticks()
             self.tell()
             now = self._clock.monotonic()
@@ -78,10 +80,27 @@ class Upkeep:
                 up = {node for node in self._peers.up() if not self._events.stopping(node)}
                 self._reconciler.look(now, up | {self._shards.node})
 
+    def _rest_s(self) -> float:
+        """For how long heartbeats may pass without a tick. None does that could raise a suspicion or end something, and the shard
+        clock, which counts at most an election timeout a step, keeps a heartbeat to spare."""
+        if not self._reconciler.done() or any(each.applier.due_ms() is not None for each in self._shards.led()):
+            return 0.0
+        limits = self._limits
+        beat_s, timeout_s = limits.node_heartbeat_ms / 1000, limits.tick_ms * limits.election_ticks_min / 1000
+        trusted_s = self._events.trusted_s(self._peers, self._clock.monotonic())
+        return max(0.0, min(trusted_s, timeout_s - beat_s) - beat_s)
+
     def tell(self) -> None:
-        """What the heartbeats say from now on."""
+        """What the heartbeats say from now on. Another number of led shards wakes this node's followers, who cannot tell which
+        shard is meant: each must hear that it is still led, or they elect another."""
+        led = self._shards.led()
+        if len(led) != self._led:
+            self._led = len(led)
+            for replica in led:
+                replica.core.wake()
+                replica.touch()
         self._peers.set_heartbeat(
-            len(self._shards.led()),
+            len(led),
             self._map.epoch,
             quarantined=len(self._shards.quarantined),
             stopping=self.stopping,

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import structlog
 
-from tenfold.cluster.beats import due
+from tenfold.cluster.beats import due, until_due
 from tenfold.node.app import Node
 from tenfold.node.machines.machine import Machine
 from tenfold.node.replica import Replica
@@ -24,8 +23,8 @@ if TYPE_CHECKING:
 
 EVERY_S = 0.5
 """What is there at two looks has been left, or somebody waits for it."""
-SELDOM = 20
-"""Looks between two at machines that do not tell by themselves what is left."""
+SELDOM_S = 10.0
+"""Between two looks at machines that do not tell by themselves what is left."""
 
 Seen = dict[tuple[int, str], tuple[int, frozenset[bytes]]]
 """By shard and capability: the index at the last look, and what was there then."""
@@ -34,16 +33,20 @@ log = structlog.get_logger("left behind")
 
 
 async def sweep(node: Node, client: Callable[[], Awaitable[Client]]) -> None:
-    """For ever."""
+    """For ever. Where nothing is left, it rests until a shard may have changed."""
     seen: Seen = {}
-    for look in count(1):
+    clock, every_at = asyncio.get_running_loop().time, 0.0
+    while True:
         await due(EVERY_S)
-        await sweep_once(node, client, seen, every=not look % SELDOM)
+        if every := clock() >= every_at:
+            every_at = clock() + until_due(clock(), SELDOM_S)
+        if not await sweep_once(node, client, seen, every=every):
+            await node.pump.busy_within(until_due(clock(), SELDOM_S))
 
 
-async def sweep_once(node: Node, client: Callable[[], Awaitable[Client]], seen: Seen, *, every: bool = True) -> None:
-    """Where nothing is left and nothing has happened since, it costs a comparison."""
-    works = []
+async def sweep_once(node: Node, client: Callable[[], Awaitable[Client]], seen: Seen, *, every: bool = True) -> bool:
+    """Whether anything was left. Where nothing was and nothing has happened since, it costs a comparison."""
+    works, found = [], False
     for shard, replica in list(node.shards.replicas.items()):
         for name, machine in replica.applier.machines.items():
             layers, at = isinstance(machine, SqlMachine), replica.state.applied_index
@@ -54,9 +57,11 @@ async def sweep_once(node: Node, client: Callable[[], Awaitable[Client]], seen: 
                 continue
             left = _left(machine, replica)
             seen[shard, name] = at, left
+            found |= bool(left)
             if left and (left & before or not layers):
                 works.append(_end(client, shard, name, {"left": left & before} if layers else {}))
     await asyncio.gather(*works)
+    return found
 
 
 async def _end(client: Callable[[], Awaitable[Client]], shard: int, name: str, what: Any) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tenfold.client.tasks import stopped
+from tenfold.cluster.beats import until_due
 from tenfold.node.doors import residents
 from tenfold.node.replica import Replica
 from tenfold.node.search.follower import Followers
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
     from tenfold.node.doors.doors import Doors
 
 LOOK_S = 1.0
+REST_S = 60.0
+"""Where nothing is followed and no shard changes."""
 KEYS = b"d{search}/"
 """As the machine of keys has them."""
 ENDED = b'"ended":true'
@@ -43,6 +46,8 @@ class Resident(residents.Resident):
     async def _look(self, doors: Doors) -> None:
         led = {replica: replica.state.applied_index for replica in doors.node.shards.led()}
         if led == self._seen and not any(task.done() for task in self._following.values()):
+            if not self._following:
+                await doors.node.pump.busy_within(until_due(asyncio.get_running_loop().time(), REST_S))
             return
         self._seen = led
         found = [replica.state.view("kv").scan(KEYS, KEYS + b"\xff") for replica in led]
