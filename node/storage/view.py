@@ -43,7 +43,8 @@ __all__ = ["CapabilityView", "NodeState", "ShardState", "SnapshotSink", "Snapsho
 
 class StateBatch(dict[bytes, bytes | None]):
     """What was applied and is not in the engine yet, for all shards of the node; None deletes. Views write by plain item
-    assignment; only `clear` and `forget` remove keys. `bytes` are those of all values that capabilities put since `clear`."""
+    assignment; only `clear` and `forget` remove keys. `bytes` are those of all values that capabilities put since `clear`, less
+    those that `put_all` has replaced: the pages of a database are the same again and again."""
 
     __slots__ = ("_sorted", "bytes")
 
@@ -99,9 +100,9 @@ class CapabilityView:
         batch.bytes += len(value)
 
     def put_all(self, prefix: bytes, keys: Iterable[bytes], values: Collection[bytes]) -> None:
-        batch = self._batch
-        batch.update(zip(map((self._prefix + prefix).__add__, keys), values, strict=True))
-        batch.bytes += sum(map(len, values))
+        batch, full = self._batch, [*map((self._prefix + prefix).__add__, keys)]
+        batch.bytes += sum(map(len, values)) - sum(map(len, filter(None, map(batch.get, full))))
+        batch.update(zip(full, values, strict=True))
 
     def delete(self, key: bytes) -> None:
         self._batch[self._prefix + key] = None

@@ -198,3 +198,11 @@ def test_a_header_or_a_configuration_that_makes_no_sense_is_damage():
             ShardState(engine, 7, StateBatch(), 11)
     with pytest.raises(StateDamaged):
         NodeState(engine)
+
+
+def test_what_is_put_in_bulk_again_and_again_weighs_once():
+    batch = StateBatch()
+    view = ShardState(MemoryState(), 1, batch, 11).view("txn")
+    for size in (10, 4096, 4096):
+        view.put_all(b"p", [b"1", b"2"], [bytes(size)] * 2)
+        assert batch.bytes == 2 * size
