@@ -15,6 +15,8 @@ CALLERS = 64
 RATE_RATIO_MIN = 0.67
 LATENCY_RATIO_MAX = 3.0
 PAIRS_PER_S = 500
+TURNS = 4
+"""Rounds for each that is asked for, and so much shorter: the speed of a machine drifts by more than the ratios are from their bounds."""
 
 
 async def against_keys(rounds: int, seconds: float) -> list[Finding]:
@@ -57,9 +59,10 @@ async def against_keys(rounds: int, seconds: float) -> list[Finding]:
 
         works = {"puts": (put, CALLERS), "items": (put_item, CALLERS), "put": (put, 1), "transaction": (transaction, 1)}
         compared = {
-            name: partial(window, work, callers, subject.usage(), seconds) for name, (work, callers) in works.items()
+            name: partial(window, work, callers, subject.usage(), seconds / TURNS)
+            for name, (work, callers) in works.items()
         }
-        for number in range(rounds):
+        for number in range(rounds * TURNS):
             seen.append(await in_turn(f"round {number + 1}, a second", compared))
     waits = median(each["transaction_p50_ms"] / each["put_p50_ms"] for each in seen)
     name = "a transaction over two shards, one caller, against a put (p50)"

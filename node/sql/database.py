@@ -39,6 +39,8 @@ class Database:
         """The number of the transaction under way: what it writes has this version."""
         self.promised = False
         """What is run was committed in another shard, or prepared here: a layer must not refuse it for what has changed since."""
+        self.in_vain = False
+        """What is written now is undone before anybody reads it: a layer may leave out what cannot fail."""
         self.news: set[tuple[str, bytes]] = set()
         """Layers and keys of which somebody may get something by `look` now."""
         self.puts: list[tuple[str, bytes, bytes]] = []
@@ -92,6 +94,18 @@ class Database:
             self.written += len(op.body)
             self.puts.append((name, op.key, op.body))
             results.append(b"")
+        return results
+
+    def tried(self, ops: Sequence[TxnOp], now_ms: int) -> list[bytes]:
+        """What they would answer. Nothing remains but how much was `written`."""
+        self.sql("SAVEPOINT tried")
+        self.written, put, self.in_vain = 0, len(self.puts), len(ops) == 1 and not ops[0].keys
+        try:
+            results = self.do(ops, now_ms)
+        finally:
+            self.in_vain = False
+        self.sql("ROLLBACK TO tried; RELEASE tried")
+        del self.puts[put:]
         return results
 
     def _keep_word(self, ops: Sequence[TxnOp], now_ms: int) -> None:

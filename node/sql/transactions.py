@@ -70,13 +70,9 @@ class Txns(Database):
             return TxnResult(code=Code.TRANSACTION_CONFLICT, blocker=blocker)
         if len(txn.ops) > PREPARED_MAX:
             raise invalid("ops", f"{len(txn.ops)} in one of several shards, at most {PREPARED_MAX}")
-        self.sql("SAVEPOINT tried")
-        self.written, put = 0, len(self.puts)
-        results = self.do(txn.ops, now_ms)
+        results = self.tried(txn.ops, now_ms)
         if self.written > WRITTEN_MAX:
             raise invalid("ops", f"they write {self.written} bytes in one of several shards, at most {WRITTEN_MAX}")
-        self.sql("ROLLBACK TO tried; RELEASE tried")
-        del self.puts[put:]
         ops = Txn(ops=txn.ops).SerializeToString()
         self.sql("INSERT INTO intent VALUES(?,?,?,?)", (txn.id, txn.home, now_ms, ops))
         for key, shared in self._locks(txn.ops):

@@ -65,7 +65,7 @@ class Layer(Tables[ItemOp, ItemQuery]):
             and plain(known)
             and not (asked.condition or asked.old or asked.new or asked.HasField("version"))
         ):
-            self._sql(PUT, (*key, txns.commit, _checked(asked.document, txns), None))
+            self._store(key, _checked(asked.document, txns), None, txns)
             return b""
         row = self._sql("SELECT document, version FROM item WHERE tbl=? AND part=? AND sort=?", key).fetchone()
         old, version = row if row is not None else ("", 0)
@@ -97,7 +97,7 @@ class Layer(Tables[ItemOp, ItemQuery]):
                 updated(clauses, before, after, given)
                 new = written(after)
             txns.written += len(_fitting(new))
-            self._sql(PUT, (*key, txns.commit, new, end_of(known, after)))
+            self._store(key, new, end_of(known, after), txns)
         if kind != CHECK:
             for index in known.indexes:
                 follow(index, before, after, call, lenient=txns.promised)
@@ -107,6 +107,10 @@ class Layer(Tables[ItemOp, ItemQuery]):
         return ItemResult(old=old.encode() if asked.old else b"", new=new.encode() if asked.new else b"")
 
     update = delete = check = put
+
+    def _store(self, key: tuple[str, bytes, bytes], document: str, ends: int | None, txns: Any) -> None:
+        if not txns.in_vain:
+            self._sql(PUT, (*key, txns.commit, document, ends))
 
     def put_all(self, asked: ItemOp, call: Call) -> bytes:
         table, txns, partitions, sorts, documents = (
