@@ -168,7 +168,11 @@ class Coordinator:
         """Its result, or the error, comes by the future; nobody has to wait for it."""
         if shard in self._finishes.waiting:
             self._finishes.send(shard)
-        sent = self._around.send(shard, STEPS, txn, txn.ByteSize() + 4, deadline).future
+        try:
+            sent = self._around.send(shard, STEPS, txn, txn.ByteSize() + 4, deadline).future
+        except TenfoldError as error:  # the client is full or closed, which says nothing of the steps before
+            sent = self._around.future()
+            sent.set_result(error)
         if txn.committed:
             self._finishes.last[shard] = sent
         return sent

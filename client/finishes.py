@@ -11,7 +11,6 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from tenfold.client.call import Surroundings
-from tenfold.cluster.errors import TenfoldError
 from tenfold.proto.gen.txn_pb2 import Txn
 
 WAIT_S = 0.1
@@ -53,11 +52,8 @@ class Finishes:
         self.send_all()
 
     def send(self, shard: int) -> list[asyncio.Future[object]]:
-        """Ahead of what else is asked there."""
-        try:
-            return [self._send(shard, each, self._around.deadline(None)) for each in self.waiting.pop(shard)[1]]
-        except TenfoldError:  # the client is full or closed: the shard's leader sees to them
-            return []
+        """Ahead of what else is asked there. To those that fail the shard's leader sees."""
+        return [self._send(shard, each, self._around.deadline(None)) for each in self.waiting.pop(shard)[1]]
 
     def send_all(self) -> list[asyncio.Future[object]]:
         return [each for shard in list(self.waiting) for each in self.send(shard)]

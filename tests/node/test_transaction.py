@@ -109,6 +109,24 @@ async def test_under_a_token_it_is_done_once(client, accounts):
     assert [each["balance"] async for each in accounts.scan()] == [11] * 4
 
 
+async def test_what_is_committed_is_not_told_as_failed_by_a_client_that_is_full(client, accounts, monkeypatch):
+    """Its other callers have taken the room that its last steps need."""
+    add = client.txn._around.batcher.add
+
+    def no_finish(shard, request):
+        if getattr(request.said, "step", None) == Txn.FINISH:
+            raise TenfoldError(Code.OVERLOADED)
+        add(shard, request)
+
+    with monkeypatch.context() as full:
+        full.setattr(client.txn._around.batcher, "add", no_finish)
+        async with client.transaction() as t:
+            for each in "abcd":
+                await t.table("accounts").update(each, change="ADD balance :by", by=1)
+            await t.send("jobs", "paid")
+    assert [each["balance"] async for each in accounts.scan()] == [11] * 4
+
+
 async def test_who_vanishes_in_the_midst_is_in_nobodys_way_for_long(client, accounts, monkeypatch):
     """Of any step: after that much was sent the program is gone."""
     now = asyncio.get_running_loop().time
