@@ -90,10 +90,11 @@ class Transaction:
         asked = [*self._read.values(), *self._asked]
         if kind is not None or not asked:
             return
-        ops, transactions = [each for _, each, _ in asked], self._items.transactions
+        ops, txn = [each for _, each, _ in asked], self._items.transactions
         plain = all(each.layer == "items" for each in ops)
+        said = sha256(repr(sorted((op.layer, op.key) for op in ops)).encode()).digest() if self._token else b""
         try:
-            found = await transactions.run(*ops, token=self._token, deadline_s=self._deadline_s, unhurried=plain)
+            found = await txn.run(*ops, token=self._token, said=said, deadline_s=self._deadline_s, unhurried=plain)
         except TenfoldError as error:
             refused = hinted(error)
             if not isinstance(at := refused.details.get("failed"), int):
@@ -101,7 +102,7 @@ class Transaction:
             raise TenfoldError(refused.code, f"{asked[at][0]}: {refused.message}", **refused.details) from None
         for (_, each, follow), result in zip(asked, found, strict=True):
             if follow or (each.layer == "queue" and QueueOpResult.FromString(result).put_off):
-                transactions.follow(transactions.shard_of(each.key))
+                txn.follow(txn.shard_of(each.key))
 
 
 class SyncTransaction(Seen[Transaction]):

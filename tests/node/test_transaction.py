@@ -109,6 +109,17 @@ async def test_under_a_token_it_is_done_once(client, accounts):
     assert [each["balance"] async for each in accounts.scan()] == [11] * 4
 
 
+@pytest.mark.parametrize("others", [["{a}2"], ["{a}1", "{a}2"]])
+async def test_a_token_that_was_given_for_other_keys_is_refused(client, others):
+    async with client.transaction(token="payment 17") as t:
+        await t.put("{a}1", "x")
+    with pytest.raises(InvalidArgument, match="token: it was given for something else"):
+        async with client.transaction(token="payment 17") as t:
+            for key in others:
+                await t.put(key, "y")
+    assert await client.kv.get("{a}2") is None
+
+
 async def test_what_is_committed_is_not_told_as_failed_by_a_client_that_is_full(client, accounts, monkeypatch):
     """Its other callers have taken the room that its last steps need."""
     add = client.txn._around.batcher.add
