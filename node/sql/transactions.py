@@ -39,7 +39,7 @@ class Txns(Database):
         super().__init__(database)
         self._met: set[bytes] = set()  # what is prepared, and has been in somebody's way
         self._freed: dict[bytes, Intent] = {}  # the locks of such, in the commit that has finished them
-        self._freed_in = 0
+        self._freed_in: object = None  # its `news`: a commit that writes nothing leaves its number to the next
 
     def run(self, txn: Txn, now_ms: int) -> TxnResult:
         step: Callable[[Txn, int], TxnResult] = getattr(self, STEPS[txn.step])
@@ -91,9 +91,9 @@ class Txns(Database):
                 self.sql("DELETE FROM lock WHERE key=? AND id=?", (key, txn.id))
             if txn.id in self._met:
                 self._met.discard(txn.id)
-                self._freed = self._freed if self._freed_in == self.commit else {}
+                self._freed = self._freed if self._freed_in is self.news else {}
                 self._freed |= {key: Intent(id=txn.id, home=row[2]) for key, _ in self._locks(ops)}
-                self._freed_in = self.commit
+                self._freed_in = self.news
             if txn.committed:
                 self._keep_word(ops, row[0])
         return TxnResult()
@@ -123,7 +123,7 @@ class Txns(Database):
 
     def _blocker(self, ops: Sequence[TxnOp]) -> Intent | None:
         """A lock that somebody waits for is not taken again in the commit that frees it: else its holder's next transaction would always be first."""
-        if self._freed and self._freed_in == self.commit:
+        if self._freed and self._freed_in is self.news:
             for key, _ in self._locks(ops):
                 if key in self._freed:
                     return self._freed[key]

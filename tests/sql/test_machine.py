@@ -355,3 +355,15 @@ def test_a_lock_that_somebody_waits_for_is_not_taken_again_in_the_commit_that_fr
     assert TxnResults.FromString(ran.body).ops[1].HasField("blocker") is waited_for
     (ran,), _ = world.leader.run([TxnCommand(ops=[other])], world.led, 0)
     assert TxnResults.FromString(ran.body).ops[0].HasField("blocker") is not waited_for
+
+
+def test_a_lock_that_was_freed_by_what_came_to_nothing_is_in_nobodys_way():
+    """A refusal undoes the first try, and the second may write nothing: then the next commit has the same number."""
+    world = LayerWorld("items")
+    world.txn(Txn(step=Txn.SETTLE, id=b"tables"))
+    hasty, other = (Txn(step=Txn.PREPARE, id=id, ops=[items.op(items.PUT, "t", b"k")]) for id in (b"1", b"o"))
+    refused = Txn(ops=[items.op(items.PUT, "t", b"else", document={}, when="attribute_exists(id)")])
+    commands = [TxnCommand(ops=[each]) for each in (hasty, other, Txn(step=Txn.FINISH, id=b"1"), refused)]
+    world.leader.run(commands, world.led, 0)
+    (ran,), _ = world.leader.run([TxnCommand(ops=[other])], world.led, 0)
+    assert not TxnResults.FromString(ran.body).ops[0].code
