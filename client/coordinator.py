@@ -139,11 +139,11 @@ class Coordinator:
             if result.HasField("blocker"):
                 await self._clear(shard, result.blocker, deadline)
 
-    async def _clear(self, shard: int, intent: Intent, deadline: float) -> None:
+    async def _clear(self, shard: int, intent: Intent, deadline: float, patience_s: float = PATIENCE_S) -> None:
         """Returns when what is in the way in `shard` has come to its end."""
         self._finishes.met()
         clock = self._around.clock
-        until = clock.monotonic() + PATIENCE_S
+        until = clock.monotonic() + patience_s
         while (await self._state(shard, intent.id, deadline)).intents:
             committed = await self._decision(intent, deadline)
             if committed is None and clock.monotonic() > until:

@@ -22,12 +22,13 @@ if TYPE_CHECKING:
     from tenfold.client.client import Client
 
 EVERY_S = 0.5
-"""What is there at two looks has been left, or somebody waits for it."""
+"""What is there at two looks has been left, or somebody waits for it. What is prepared has had a coordinator's `PATIENCE_S` at the third, and is
+ended without a wait, which would hold up the next looks."""
 SELDOM_S = 10.0
 """Between two looks at machines that do not tell by themselves what is left."""
 
-Seen = dict[tuple[int, str], tuple[int, frozenset[bytes]]]
-"""By shard and capability: the index at the last look, and what was there then."""
+Seen = dict[tuple[int, str], tuple[int, dict[bytes, int]]]
+"""By shard and capability: the index at the last look, what was there then, and how many more looks each is given."""
 
 log = structlog.get_logger("left behind")
 
@@ -52,14 +53,14 @@ async def sweep_once(node: Node, client: Callable[[], Awaitable[Client]], seen: 
             layers, at = isinstance(machine, SqlMachine), replica.state.applied_index
             if not replica.leading or not (layers or (every and hasattr(machine, "left"))):
                 continue
-            index, before = seen.get((shard, name), (-1, frozenset()))
+            index, before = seen.get((shard, name), (-1, {}))
             if index == at and not before:
                 continue
-            left = _left(machine, replica)
+            left = {each: before.get(each, looks) - 1 for each, looks in _left(machine, replica).items()}
             seen[shard, name] = at, left
             found |= bool(left)
-            if left and (left & before or not layers):
-                works.append(_end(client, shard, name, {"left": left & before} if layers else {}))
+            if over := {each for each, looks in left.items() if looks <= 0}:
+                works.append(_end(client, shard, name, {"left": over} if layers else {}))
     await asyncio.gather(*works)
     return found
 
@@ -72,12 +73,13 @@ async def _end(client: Callable[[], Awaitable[Client]], shard: int, name: str, w
         log.warning("not swept", shard=shard, error=str(error))
 
 
-def _left(machine: Machine, replica: Replica) -> frozenset[bytes]:
+def _left(machine: Machine, replica: Replica) -> dict[bytes, int]:
+    """And at which look it is ended."""
     view = replica.state.view(machine.name)
     if not isinstance(machine, SqlMachine):
-        return frozenset([b"some"] if machine.left(view) else ())  # type: ignore[attr-defined]
+        return {b"some": 1} if machine.left(view) else {}  # type: ignore[attr-defined]
     if not machine.used(view):
-        return frozenset()
+        return {}
     left: TxnAnswer = machine.query(TxnQuery(kind=TxnQuery.LEFT), view, replica.applier.time_ms)
     decided, put_off = (each.id for each in left.decisions), (b"%d" % number for number in left.numbers)
-    return frozenset([*(each.id for each in left.intents), *decided, *put_off])
+    return dict.fromkeys([*decided, *put_off], 2) | {each.id: 3 for each in left.intents}

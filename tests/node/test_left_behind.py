@@ -3,11 +3,13 @@
 import asyncio
 from contextlib import suppress
 
+import pytest
 from crc32c import crc32c
 
-from tenfold.client.queue import send_op
+from tenfold.client.queue import put_op, send_op
+from tenfold.cluster.beats import due
 from tenfold.cluster.records import HEADER, TRANSACTIONAL, pack
-from tenfold.node.doors.left_behind import sweep, sweep_once
+from tenfold.node.doors.left_behind import EVERY_S, sweep, sweep_once
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 from tenfold.proto.gen.txn_pb2 import Txn
 from tests.node.cluster_world import ClusterWorld
@@ -30,7 +32,7 @@ async def test_what_a_vanished_coordinator_prepared_is_ended():
         for _ in range(4):
             await sweep_once(node, asked, seen)
             asks.append(len(made))
-        assert asks == [0, 1, 1, 1], "somebody may be at work; then it is ended, once"
+        assert asks == [0, 0, 1, 1], "somebody may be at work; then it is ended, once"
         assert [(await client.queue.receive(queue)).body, await client.queue.receive(queue)] == [b"done", None]
 
 
@@ -53,6 +55,31 @@ async def test_keys_of_a_program_that_died_over_its_decision_are_there_within_tw
         async with asyncio.timeout(1.9):
             while None in await client.kv.get_many(keys):
                 await world.passes(0.05)
+        sweeping.cancel()
+
+
+@pytest.mark.parametrize("after_s", [0.05, 0.3, 0.55, 0.8, 1.05, 1.3])
+async def test_many_coordinators_that_died_together_are_in_nobodys_way_for_two_seconds(after_s):
+    """At any moment between two looks, and while the leader sees to one that died earlier."""
+    async with ClusterWorld(nodes=1, shards=2) as world, world.client() as client:
+        now = asyncio.get_running_loop().time
+        earlier, *keys = [key for key in map(str, range(20)) if client.txn.shard_of(key.encode()) == 1]
+
+        async def asked():
+            return client
+
+        async def dies(key):
+            prepare = Txn(step=Txn.PREPARE, id=key.encode(), home=2, ops=[put_op(key, "never")])
+            assert not (await client.txn.send(1, prepare, now() + 5)).code
+
+        await dies(earlier)
+        sweeping = asyncio.ensure_future(sweep(world.nodes["n1"], asked))
+        await due(EVERY_S)
+        await world.passes(after_s)
+        began = now()
+        await asyncio.gather(*map(dies, keys))
+        await client.txn.run(*(put_op(key, "x") for key in keys))
+        assert now() - began < 1.75, "and a busy machine needs some time for the steps"
         sweeping.cancel()
 
 
