@@ -81,5 +81,5 @@ def _left(machine: Machine, replica: Replica) -> dict[bytes, int]:
     if not machine.used(view):
         return {}
     left: TxnAnswer = machine.query(TxnQuery(kind=TxnQuery.LEFT), view, replica.applier.time_ms)
-    decided, put_off = (each.id for each in left.decisions), (b"%d" % number for number in left.numbers)
+    decided, put_off = [b"decided"] if left.decisions else [], (b"%d" % number for number in left.numbers)
     return dict.fromkeys([*decided, *put_off], 2) | {each.id: 3 for each in left.intents}

@@ -11,7 +11,7 @@ from tenfold.cluster.beats import due
 from tenfold.cluster.records import HEADER, TRANSACTIONAL, pack
 from tenfold.node.doors.left_behind import EVERY_S, sweep, sweep_once
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
-from tenfold.proto.gen.txn_pb2 import Txn
+from tenfold.proto.gen.txn_pb2 import Txn, TxnQuery
 from tests.node.cluster_world import ClusterWorld
 
 
@@ -80,6 +80,22 @@ async def test_many_coordinators_that_died_together_are_in_nobodys_way_for_two_s
         await asyncio.gather(*map(dies, keys))
         await client.txn.run(*(put_op(key, "x") for key in keys))
         assert now() - began < 1.75, "and a busy machine needs some time for the steps"
+        sweeping.cancel()
+
+
+async def test_old_decisions_go_as_quickly_as_a_busy_shard_makes_them(monkeypatch):
+    async with ClusterWorld(nodes=1, shards=2) as world, world.client() as client:
+        now, node = asyncio.get_running_loop().time, world.nodes["n1"]
+
+        async def asked():
+            return client
+
+        decided = (Txn(id=b"%d" % number, shards=[1]) for number in range(1000))
+        assert all(each.committed for each in await asyncio.gather(*(client.txn.send(2, each, now() + 5) for each in decided)))  # fmt: skip
+        monkeypatch.setattr("tenfold.node.sql.transactions.KEPT_MS", -1000)
+        sweeping = asyncio.ensure_future(sweep(node, asked))
+        await world.passes(3)
+        assert not node.shards.replicas[2].applier.query("txn", TxnQuery(kind=TxnQuery.LEFT)).decisions
         sweeping.cancel()
 
 
