@@ -21,8 +21,6 @@ from tenfold.node.sql import machine, transactions
 
 RANGES: MappingProxyType[str, tuple[int, int]] = MappingProxyType({"entry_bytes_max": (65_536, 5_242_880)})
 """The first entry makes the tables of all layers."""
-SNAPSHOT_BYTES_PER_S_MIN = 1 << 20
-"""Where shards have databases, which are large from the start: else the load writes more during each snapshot than a log holds back, for ever."""
 COMMAND_S_MAX = machine.COMMAND_S_MAX
 CUT_EVERY = 3
 """In one seed of so many there is never time for more than one operation of a command: the clock stands still while a node works."""

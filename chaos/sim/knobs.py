@@ -40,6 +40,8 @@ FLOORS = {
     "client_backoff_ms_max": 200,
 }
 """The least value drawn: with less the workload could do nothing, or beats of idle nodes and vain attempts would be most of the work."""
+SNAPSHOT_BYTES_PER_S_MIN = 1 << 20
+"""Where shards have databases, which are large from the start: else the load writes more during each snapshot than a log holds back, for ever."""
 
 DRAWN_SHARE = 0.6
 EAGER = frozenset(
@@ -63,7 +65,12 @@ NO_RANGES: Ranges = MappingProxyType({})
 
 
 def draw_limits(
-    chance: random.Random, prefix: str = "", limits: Limits = DEFAULT, ranges: Ranges = NO_RANGES
+    chance: random.Random,
+    prefix: str = "",
+    limits: Limits = DEFAULT,
+    ranges: Ranges = NO_RANGES,
+    *,
+    databases: bool = False,
 ) -> Limits:
     """A random part of the bounds from their test ranges, the rest as in `limits`; every relation between them holds.
     Only those whose names begin with `prefix`. What has a range in `ranges` is always drawn, and from there."""
@@ -77,6 +84,8 @@ def draw_limits(
         share = EAGER_SHARE if row.name in EAGER else SELDOM_SHARE if row.name in SELDOM else DRAWN_SHARE
         if chance.random() < share or row.name in ranges:
             limits = _if_lawful(replace(limits, **{row.name: drawn}), limits)
+    if databases and limits.snapshot_bytes_per_s < SNAPSHOT_BYTES_PER_S_MIN:
+        return replace(limits, snapshot_bytes_per_s=SNAPSHOT_BYTES_PER_S_MIN)
     return limits
 
 
