@@ -55,6 +55,10 @@ async def test_arguments_of_another_type_are_refused_before_anything_is_sent(clu
         (kv.get_many(["a", 7]), r"^keys\[1\]: int 7"),
         (kv.delete([1, 2]), r"^key: list \[1, 2\]"),
         (kv.increment("k", 1.0), r"^delta: float 1\.0, must be a whole number"),
+        (kv.batch([Put("a", b""), Put("k", b"v" * (2**20 + 1))]), "value: 1048577 bytes, must be 0 to 1048576"),
+        (kv.batch([Put("a", b""), Put("k" * 4097, b"")]), "key: 4097 bytes, must be 1 to 4096"),
+        (kv.batch([Put("a", b""), Put("", b"")]), "key: 0 bytes, must be 1 to 4096"),
+        (kv.batch([Put("a", b"1"), Put(b"a", b"2")]), "written twice"),
         (kv.batch([Put(b"a", 5)]), "^value: int 5"),
         (kv.batch("ab"), "^entry: str is no operation"),
         (kv.count(5), "^prefix: int 5"),
@@ -78,7 +82,8 @@ async def test_arguments_of_another_type_are_refused_before_anything_is_sent(clu
 async def test_times_are_seconds_and_a_version_is_a_condition_of_any_write(cluster, client):
     version = await client.kv.put("k", "1", ttl=1.5, if_version=0)
     await client.kv.batch([Put("b", "1", ttl=1.5), Increment("n", ttl=1.5)])
-    assert [op.ttl_ms for sub in cluster.commands() for op in ops_of(sub)] == [1500] * 3
+    await client.kv.batch([Put("c", "1", ttl=1.5)])
+    assert [op.ttl_ms for sub in cluster.commands() for op in ops_of(sub)] == [1500] * 4
     for write in (client.kv.put("k", "2", if_version=0), client.kv.delete("k", if_version=version + 1)):
         with refused(Code.VERSION_MISMATCH):
             await write

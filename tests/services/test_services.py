@@ -114,6 +114,7 @@ KV = [
     (batch(*SEVEN, op(value=b"v"), op(key=b"{tag}8", value=b"v")), "ops: 9, must be 1 to 8"),
     (UNKNOWN_KIND, "ops[0].kind: 99 is unknown"),
     (KvCommand(ops=[op()], transaction=KvTransaction(then_ops=[op()])), "ops: a command is a batch or a transaction"),
+    (KvCommand(ops=[*SEVEN, op(value=b"v")], transaction=KvTransaction()), "ops: a command is a batch or a"),
     (transaction(), "transaction.then_ops: 0 and no else_ops"),
     (transaction(then_ops=[op("GET")] * 3, else_ops=[op("GET")] * 2), "transaction.then_ops: 5 with else_ops"),
     (transaction(compares=[KvCompare(key=KEY)] * 5, then_ops=[op()]), "transaction.compares: 5, must be 0 to 4"),
@@ -345,6 +346,11 @@ EITHER = transaction(
 )
 def test_what_makes_sense_passes_with_what_it_may_write(command, writes):
     assert check(command) == (command, writes)
+
+
+def test_so_do_many_puts_which_are_read_at_once():
+    puts = {each.key: each.value for each in (*SEVEN, op(value=b"w"))}
+    assert check(batch(*SEVEN, op(value=b"w"))) == (puts, set(puts))
 
 
 @pytest.mark.parametrize(
