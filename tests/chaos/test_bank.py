@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.families.bank import ACCOUNTS, judge
+from tenfold.chaos.families.bank import ACCOUNTS, _kept_waiting, judge
 from tenfold.chaos.history import History, Operation, header
 
 MOVED = "0-1 account-0:-20 account-1:20"
@@ -52,3 +52,22 @@ def test_a_bank_is_judged(changed, wrong):
     assert judgement.result.verdict is (Verdict.VIOLATION if wrong else Verdict.OK), judgement.wrong
     assert len(judgement.wrong) == len(wrong), judgement.wrong
     assert not [part for part, line in zip(wrong, judgement.wrong, strict=True) if part not in line], judgement.wrong
+
+
+@pytest.mark.parametrize(
+    ("others_s", "type", "waited_s", "wrong"),
+    [
+        ([], "ok", 5, False),
+        ([], "ok", 6, True),
+        ([1.1, 2.2, 3.3, 4.4, 5.5], "ok", 6, True),  # each time somebody has lost his patience
+        ([at / 2 for at in range(1, 12)], "ok", 6, False),
+        ([at / 2 for at in range(1, 20)], "fail", 10, True),  # all get on but one
+    ],
+)
+def test_a_crowd_is_told_from_a_circle_and_from_one_who_is_shut_out(others_s, type, waited_s, wrong):
+    spans = [(0, waited_s, type), *((at - 0.1, at, "ok") for at in others_s)]
+    crowd = [
+        Operation(0, "transfer", "bank", type, 0, 1, int(began * 1e9), int(ended * 1e9), MOVED)
+        for began, ended, type in spans
+    ]
+    assert len(list(_kept_waiting(crowd))) == wrong
