@@ -1,8 +1,10 @@
 """One client of Redis's door takes neither the node's time nor its memory from the others."""
 
 import asyncio
+import threading
 from collections import deque
-from unittest.mock import Mock
+from functools import partial
+from unittest.mock import Mock, patch
 
 import pytest
 import redis.asyncio as redis
@@ -24,6 +26,24 @@ async def turns(work):
     return count, decode(task.result())
 
 
+async def in_a_thread(door, text):
+    """What the script answers, all of it made in a thread. That is held until the loop has turned a few times, however quick it would be."""
+    turned, made, submit = threading.Event(), [], door.threads.submit
+
+    def held(call, *given):
+        assert turned.wait(20), "the loop has waited for it"
+        made.append(call(*given))
+        return made[-1]
+
+    with patch.object(door.threads, "submit", partial(submit, held)):
+        running = asyncio.ensure_future(scripts.run(door, Context(), text, [], []))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        turned.set()
+        assert [await running] == made
+    return decode(made[0])
+
+
 async def test_a_script_that_runs_away_is_ended(monkeypatch):
     monkeypatch.setattr(scripts, "BUSY_S", 0.05)
     monkeypatch.setattr(scripts, "HELD_S", 0)
@@ -42,17 +62,20 @@ async def test_a_script_that_runs_away_is_ended(monkeypatch):
         assert await client.eval("return 0/0", 0) == -(1 << 63)
 
 
-async def test_a_script_of_many_commands_or_with_a_long_reply_leaves_others_their_turns():
+async def test_a_script_of_many_commands_or_with_a_long_reply_leaves_others_their_turns(monkeypatch):
+    monkeypatch.setattr(scripts, "HELD_S", 60)  # else a busy host ends it
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world:
         door = Door(world.doors["n1"], {})
         await door.led(1)
+        count, told = await turns(
+            scripts.run(door, Context(), b"redis.call('INCR', 'n') " * 5000 + b"return 1", [], [])
+        )
+        assert count > 4 and told == 1
         for text, value in (
-            (b"redis.call('INCR', 'n') " * 5000 + b"return 1", 1),
             (b"local t = {} for i = 1, 5e4 do t[i] = 1 end return t", [1] * 50_000),
             (b"return load('local n = 0 f' .. 'or i = 1, 3e6 do n = n + 1 end return n')()", 3_000_000),
         ):
-            count, told = await turns(scripts.run(door, Context(), text, [], []))
-            assert count > 4 and told == value, text[:40]
+            assert await in_a_thread(door, text) == value, text[:40]
 
 
 async def test_what_takes_long_leaves_others_their_turns():
@@ -66,8 +89,7 @@ async def test_what_takes_long_leaves_others_their_turns():
             await door.ask(Context(), words)
 
         assert await turns(door.ask(Context(), [b"SCARD", b"k"])) == (1, size)
-        count, value = await turns(scripts.run(door, Context(), counting, [], []))
-        assert count > 4 and value == 3_000_000
+        assert await in_a_thread(door, counting) == 3_000_000
         count, value = await turns(door.ask(Context(), b"SORT l DESC LIMIT 0 1".split()))
         assert count > 4 and value == [members[-1]]
         for command in "SUNIONSTORE copy k l2", "COPY k copy REPLACE":

@@ -2,6 +2,7 @@
 
 import json
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -154,8 +155,12 @@ def test_no_text_is_a_panic(world):
 def test_merges_and_large_documents_are_out_of_the_way_of_searches(world):
     world.put("a", text="x")
     world.follow()
-    merging = [int(each.parent.name) for each in Path("/proc/self/task").glob("*/comm") if "merge" in each.read_text()]
-    assert (19, max(1, len(os.sched_getaffinity(0)) - 1)) in {(os.getpriority(0, each), len(os.sched_getaffinity(each))) for each in merging}  # fmt: skip
+    merging = set()
+    for each in Path("/proc/self/task").iterdir():
+        with suppress(OSError):  # of an earlier index, and it has just ended
+            if "merge" in (each / "comm").read_text():
+                merging.add((os.getpriority(0, int(each.name)), len(os.sched_getaffinity(int(each.name)))))
+    assert (19, max(1, len(os.sched_getaffinity(0)) - 1)) in merging
     rows = [(seq, 0, "b", seq, 1, b"{}" + b" " * size) for seq, size in ((10, 0), (11, 20_000), (20_000, 0))]
     assert [world.found.add_at_once([each]) for each in rows] == [True, False, False]
 

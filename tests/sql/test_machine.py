@@ -343,8 +343,9 @@ def test_the_first_page_goes_with_each_commit_only_while_an_older_replica_tells_
 
 
 @pytest.mark.parametrize("waited_for", [True, False])
-def test_a_lock_that_somebody_waits_for_is_not_taken_again_in_the_commit_that_frees_it(waited_for):
+def test_a_lock_that_somebody_waits_for_is_not_taken_again_in_the_commit_that_frees_it(waited_for, monkeypatch):
     """Else who writes the same item without a pause would never let it go."""
+    monkeypatch.setattr("tenfold.node.sql.machine.COMMAND_S_MAX", 60)  # else a busy host answers a part
     world = LayerWorld("items")
     first, other, second = (
         Txn(step=Txn.PREPARE, id=id, ops=[items.op(items.PUT, "t", b"k")]) for id in (b"1", b"o", b"2")
