@@ -50,12 +50,10 @@ def test_puts_that_are_read_all_at_once_are_those_that_are_read_one_by_one(ops):
     assert puts_of(KvCommand.FromString(puts_body(plain)), puts_body(plain)) == plain
 
 
-def test_each_of_many_puts_is_stored_counted_and_told_to_watchers():
+def test_each_of_many_puts_is_stored_and_told_to_watchers():
     world = ShardWorld(DEFAULT)
     puts = {b"%d" % number: b"%d" % number * 100 for number in range(MANY + 1)}
-    held = world.overlay.bytes
     version = world.batch(*(put(*each) for each in puts.items()))[0].version
-    assert world.overlay.bytes - held > sum(map(len, puts.values())), "by this the overlay is written in time"
     expected = [(key, value, version) for key, value in puts.items()]
     assert [(each.key, each.value, each.version) for each in world.scan(limit=100).items] == expected
     events, _ = world.applier.feed.read(version - 1, b"", b"", 10**9, "kv")

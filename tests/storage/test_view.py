@@ -48,6 +48,15 @@ def test_a_view_is_an_ordered_map_over_overlay_and_engine(steps):
         assert all(view.get(key) == value for key, value in models[name].items()) and view.get(b"none such") is None
 
 
+def test_what_is_put_at_once_is_there_and_weighs_as_what_is_put_one_by_one():
+    batches, pairs = (StateBatch(), StateBatch()), {b"a": b"1" * 100, b"b": b""}
+    at_once, singly = (ShardState(MemoryState(), 1, each, 11).view("kv") for each in batches)
+    at_once.put_all(b"d", pairs, pairs.values())
+    for key, value in pairs.items():
+        singly.put(b"d" + key, value)
+    assert batches[0] == batches[1] and batches[0].bytes == batches[1].bytes
+
+
 def test_a_scan_while_writing_shows_the_state_as_of_its_start():
     view = ShardState(MemoryState(), 1, StateBatch(), 11).view("kv")
     for n in range(10):
