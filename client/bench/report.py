@@ -119,7 +119,8 @@ def finish(drawing: Any, figure: Any, first: Any, path: Path, title: str | None 
     first.legend(title=title, fontsize="small")
     figure.tight_layout()
     path.parent.mkdir(parents=True, exist_ok=True)
-    figure.savefig(path, format="svg")
+    with drawing.rc_context({"svg.fonttype": "none"}):  # texts stay texts: a third of the size
+        figure.savefig(path, format="svg", metadata={"Creator": None, "Date": None, "Format": None, "Type": None})
     drawing.close(figure)
 
 
