@@ -108,8 +108,11 @@ def plot_costs(path: Path, rows: Sequence[Row]) -> bool:
             for x, y, (callers, _) in zip(xs, ys, points, strict=True):
                 axis.annotate(str(callers), (x, y), (3, -9), textcoords="offset points", fontsize=7, color=colour)
         axis.set(title=work, xlabel="operations per second", xscale="log", yscale="log")
-        axis.grid(True, which="both", linewidth=0.2)
-        axis.tick_params(which="minor", labelbottom=False, labelleft=False)
+        axis.minorticks_off()
+        for scale, steps in ((axis.xaxis, (1, 3)), (axis.yaxis, (1, 2, 5))):
+            scale.get_major_locator().set_params(subs=steps)
+            scale.set_major_formatter(lambda at, _: f"{at / 1000:g}k" if at >= 1000 else f"{at:g}")
+        axis.grid(True, linewidth=0.3)
     axes[0][0].set_ylabel("median of a request, ms; by callers")
     finish(drawing, figure, axes[0][0], path, "replication factor")
     return True
@@ -119,7 +122,7 @@ def finish(drawing: Any, figure: Any, first: Any, path: Path, title: str | None 
     first.legend(title=title, fontsize="small")
     figure.tight_layout()
     path.parent.mkdir(parents=True, exist_ok=True)
-    with drawing.rc_context({"svg.fonttype": "none"}):  # texts stay texts: a third of the size
+    with drawing.rc_context({"svg.fonttype": "none"}):  # texts stay texts
         figure.savefig(path, format="svg", metadata={"Creator": None, "Date": None, "Format": None, "Type": None})
     drawing.close(figure)
 
