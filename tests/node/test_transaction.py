@@ -285,3 +285,12 @@ async def test_what_a_transaction_cannot_do_is_refused_at_once(client, accounts)
             [each async for each in table.scan()]
     with pytest.raises(InvalidArgument, match="it has ended"):
         await t.put("key", "x")
+
+
+async def test_a_condition_sees_what_its_transaction_has_written_before(client, accounts):
+    """Also in a shard where it is only tried at first."""
+    async with client.transaction() as t:
+        for name in "abcd":
+            await t.table("accounts").put({"id": name, "balance": 1})
+            await t.table("accounts").update(name, change="ADD balance :one", when="balance = :one", one=1)
+    assert [each["balance"] async for each in accounts.scan()] == [2] * 4
