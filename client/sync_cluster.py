@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from tenfold.client.core.sync_wrapper import Loop, SyncWrapper, blocking
+from tenfold.client.sync_faults import SyncLocalFaults
 from tenfold.cluster.local.cluster_file import ClusterFile
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -75,6 +76,11 @@ class SyncLocalCluster(SyncWrapper[LocalCluster]):
         if self._background_loop is not None:
             self._background_loop.stop()
             self._background_loop = None
+
+    @property
+    def faults(self) -> SyncLocalFaults:
+        """Injects faults, as in `with cluster.faults.partition("n1")`."""
+        return SyncLocalFaults(self._facade.faults, self._run)
 
     @property
     def layout(self) -> Layout:

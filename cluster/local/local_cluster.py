@@ -17,6 +17,7 @@ from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.local.host import require_linux
 from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names, poll_until
 from tenfold.cluster.local.layout import Layout, make_directory
+from tenfold.cluster.local.local_faults import LocalFaults
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import NodeClient, current_leaders
@@ -98,6 +99,8 @@ class LocalCluster(MemberOperations):
         self._temporary = dir is None
         self.layout = Layout(Path(tempfile.gettempdir()) / f"tenfold-{secrets.token_hex(6)}" if dir is None else dir)
         super().__init__(Launcher(self.layout, die_with_parent=die_with_parent), NodeClient())
+        self.faults = LocalFaults(self.launcher)
+        """Injects faults, as in `async with cluster.faults.partition("n1")`."""
         # `doors` and `closed` are the old names of `protocols` and `auth`.
         _, protocols = resolve_argument("protocols", protocols, doors)
         _, auth = resolve_argument("auth", auth, closed)
@@ -138,6 +141,7 @@ class LocalCluster(MemberOperations):
     async def close(self) -> None:
         """Close the connections to the nodes. The nodes keep running."""
         await self._node_client.close()
+        await self.faults.close()
 
     @property
     def cluster(self) -> ClusterFile:

@@ -40,6 +40,7 @@ from tenfold.node import engines
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.two_phase_commit import recovery
+from tenfold.node.faults.table import FaultTable
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 
@@ -91,6 +92,7 @@ class Endpoints:
         self.ports: dict[str, int] = {name: sock.getsockname()[1] for name, sock in self._sockets.items()}
         self.shared = SharedPorts()
         self.node: Node
+        self.faults: FaultTable
         self._backgrounds: dict[str, BackgroundTasks] = {
             name: importlib.import_module(f"{engines.__name__}.{name}.background").Background()
             for name in engines.engines_with("background")
@@ -130,6 +132,7 @@ class Endpoints:
     def open(self, node: Node, spawn: Spawn) -> None:
         """Start the background tasks, and for each protocol a task that starts it when it is needed."""
         self.node = node
+        self.faults = node.faults
         node.protocols_not_ready = self._protocols_not_ready
         for name, sock in self._sockets.items():
             spawn(self._start_protocol(name, sock), f"door {name}")

@@ -201,7 +201,9 @@ async def test_no_socket_goes_to_or_comes_from_another_user(host, monkeypatch):
 
 async def test_a_node_is_behind_until_its_protocols_in_use_have_started_and_caught_up():
     endpoints = Endpoints(HOST, ProtocolSettings(["redis", "sqs"]), {}, {"redis"})
-    node = SimpleNamespace()
+    node = SimpleNamespace(
+        faults=None,
+    )
     endpoints.open(node, lambda work, name: work.close())
     assert node.protocols_not_ready() == ["redis"], "SQS had no clients"
     endpoints._stops["redis"] = lambda: asyncio.sleep(0)

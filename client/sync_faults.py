@@ -1,0 +1,133 @@
+"""The blocking versions of `Faults` and `LocalFaults`. A fault takes effect at the call, and `with` removes it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping
+from functools import update_wrapper
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar
+
+from tenfold.client.core.sync_wrapper import Loop, SyncWrapper, blocking
+from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.faults.handles import Handle, Injection, RuleHandle
+from tenfold.cluster.faults.hits import Hit
+from tenfold.cluster.local.local_faults import LocalFaults
+
+P = ParamSpec("P")
+T = TypeVar("T")
+H = TypeVar("H", bound=Handle)
+S = TypeVar("S")
+
+
+class Run(Protocol):
+    """Runs a coroutine on a background loop and waits for its result."""
+
+    def __call__(self, work: Coroutine[Any, Any, T], /) -> T: ...
+
+
+class SyncHandle:
+    """A fault that is in effect. Leaving a `with` or `async with` block ends it."""
+
+    def __init__(self, handle: Handle, run: Run) -> None:
+        self._handle = handle
+        self._run = run
+
+    def remove(self) -> None:
+        """End the fault. This has no effect if it has already ended."""
+        self._run(self._handle.remove())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.remove()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.to_thread(self.remove)
+
+
+class SyncRuleHandle(SyncHandle):
+    """The handle of a rule in the nodes' fault tables."""
+
+    def __init__(self, handle: RuleHandle, run: Run) -> None:
+        super().__init__(handle, run)
+        self.rule = handle.rule
+        self.id = handle.id
+        self._read_hits = handle.hits
+
+    def hits(self) -> list[Hit]:
+        """Return the requests that got this fault, oldest first. This also works after the fault has ended."""
+        return self._run(self._read_hits())
+
+
+def _injecting(
+    method: Callable[Concatenate[Any, P], Injection[H]], wrap_handle: Callable[[H, Run], S]
+) -> Callable[Concatenate[Any, P], S]:
+    """Return a method that injects a fault, waits until it is in effect, and returns its blocking handle."""
+
+    def inject(self: SyncFaults, /, *args: P.args, **kwargs: P.kwargs) -> S:
+        return wrap_handle(self._run(method(self._facade, *args, **kwargs)), self._run)
+
+    return update_wrapper(inject, method)
+
+
+class SyncFaults(SyncWrapper[Faults]):
+    """Injects faults from code that does not use asyncio. The arguments and errors are those of `Faults`.
+
+    with SyncFaults(addresses) as faults, faults.partition("n1"):
+        ...
+    """
+
+    def __init__(self, addresses: Mapping[str, str] | Callable[[], Mapping[str, str]]) -> None:
+        super().__init__(Faults(addresses), Loop())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connections and stop the background thread. The rules stay in force."""
+        self._run(self._facade.close())
+        self._loop.stop()
+
+    partition = _injecting(Faults.partition, SyncRuleHandle)
+    latency = _injecting(Faults.latency, SyncRuleHandle)
+    slow_disk = _injecting(Faults.slow_disk, SyncRuleHandle)
+    disk_full = _injecting(Faults.disk_full, SyncRuleHandle)
+    clock = _injecting(Faults.clock, SyncRuleHandle)
+    throttle = _injecting(Faults.throttle, SyncRuleHandle)
+    error = _injecting(Faults.error, SyncRuleHandle)
+    slow = _injecting(Faults.slow, SyncRuleHandle)
+    lose_reply = _injecting(Faults.lose_reply, SyncRuleHandle)
+    duplicate = _injecting(Faults.duplicate, SyncRuleHandle)
+    stale_reads = _injecting(Faults.stale_reads, SyncRuleHandle)
+    add = _injecting(Faults.add, SyncRuleHandle)
+    remove = blocking(Faults.remove)
+    list = blocking(Faults.list)
+    hits = blocking(Faults.hits)
+    heal = blocking(Faults.heal)
+
+
+class SyncLocalFaults(SyncFaults):
+    """The `faults` attribute of `SyncLocalCluster`. It uses the cluster's background loop."""
+
+    def __init__(self, faults: LocalFaults, run: Run) -> None:
+        self._facade = faults
+        self._run_on_cluster_loop = run
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        return self._run_on_cluster_loop(work)
+
+    def close(self) -> None:
+        """Close the connections. The rules stay in force."""
+        self._run(self._facade.close())
+
+    kill = _injecting(LocalFaults.kill, SyncHandle)
+    pause = _injecting(LocalFaults.pause, SyncHandle)
+    hits = blocking(LocalFaults.hits)
+    heal = blocking(LocalFaults.heal)

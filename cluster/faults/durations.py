@@ -1,0 +1,35 @@
+"""Durations as people write them in fault rules: `80ms`, `30s`, `5m`, or a number of seconds."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+
+from tenfold.cluster.errors import invalid
+
+Duration = float | str | timedelta
+
+SECONDS_PER_UNIT = {"d": 86_400.0, "h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
+DURATION_PATTERN = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(ms|s|m|h|d)?")
+
+
+def to_seconds(field: str, duration: Duration) -> float:
+    """Return a duration in seconds. It may be negative. Raises InvalidArgument, naming `field`."""
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, int | float) and not isinstance(duration, bool):
+        return float(duration)
+    match = DURATION_PATTERN.fullmatch(duration.strip()) if isinstance(duration, str) else None
+    if match is None:
+        raise invalid(field, f"{duration!r} is not a duration; use a number with the unit ms, s, m, h or d, as in 80ms")
+    number, unit = match.groups()
+    return float(number) * SECONDS_PER_UNIT[unit or "s"]
+
+
+def format_seconds(seconds: float) -> str:
+    """Format a duration in the largest unit that divides it, so that `to_seconds` reads it back."""
+    for unit, unit_s in SECONDS_PER_UNIT.items():
+        count = round(seconds / unit_s, 9)
+        if count and count.is_integer():
+            return f"{count:.0f}{unit}"
+    return f"{seconds * 1000:.3f}ms" if seconds else "0s"

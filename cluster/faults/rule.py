@@ -1,0 +1,210 @@
+"""A fault rule: what goes wrong, where, and for how long. A rule that exists is valid."""
+
+from __future__ import annotations
+
+import random
+import re
+from dataclasses import dataclass, fields
+from enum import StrEnum
+from typing import TypeVar
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.durations import format_seconds
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
+from tenfold.cluster.faults.targets import check_target
+from tenfold.proto.gen import fault_pb2
+
+DEFAULT_DURATION_S = 300.0
+DURATION_MAX_S = 86_400.0
+DELAY_MAX_S = 3600.0
+SKEW_MAX_S = 3650 * 86_400.0
+CLOCK_RATE_MIN = 0.1
+CLOCK_RATE_MAX = 10.0
+INTEGER_MAX = 2**63 - 1
+TEXT_LENGTH_MAX = 1024
+ID_PATTERN = re.compile(r"[A-Za-z0-9_.-]{0,64}")
+
+_COMMON_FIELDS = ("kind", "id", "nodes", "duration_s")
+_REQUEST_FIELDS = ("protocol", "op", "resource", "rate", "first", "skip", "seed", "writes_only")
+FIELDS_BY_KIND = {
+    Kind.PARTITION: ("peers", "direction"),
+    Kind.LATENCY: ("peers", "direction", "amount_s", "jitter_s"),
+    Kind.SLOW_DISK: ("amount_s", "jitter_s"),
+    Kind.DISK_FULL: (),
+    Kind.CLOCK: ("amount_s", "clock_rate"),
+    Kind.THROTTLE: _REQUEST_FIELDS,
+    Kind.ERROR: _REQUEST_FIELDS,
+    Kind.SLOW: (*_REQUEST_FIELDS, "amount_s", "jitter_s"),
+    Kind.LOSE_REPLY: _REQUEST_FIELDS,
+    Kind.DUPLICATE: _REQUEST_FIELDS,
+    Kind.STALE_READS: (*_REQUEST_FIELDS, "amount_s"),
+}
+"""The fields that each kind uses besides the common ones. The others must keep their defaults."""
+
+Choice = TypeVar("Choice", bound=StrEnum)
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    """One fault. Creating it raises InvalidArgument for a field that is out of range or that the kind does not use."""
+
+    kind: Kind
+    nodes: tuple[str, ...] = ()
+    """The affected nodes. For an endpoint fault, none means all."""
+    peers: tuple[str, ...] = ()
+    """The other side of a partition or of latency. None means every node that is not in `nodes`."""
+    direction: Direction = Direction.BOTH
+    protocol: str = ""
+    op: str = ""
+    """The operation's name, in any letter case. Empty means every operation."""
+    resource: str = ""
+    """The queue, bucket, table, topic, key or index. `*` matches any text. Empty means every resource."""
+    amount_s: float = 0.0
+    """The delay, the staleness, or the skew of a clock. Only a skew may be negative."""
+    jitter_s: float = 0.0
+    """Each delay differs from `amount_s` by a random time of up to this much."""
+    clock_rate: float = 1.0
+    """How fast the clock runs, where 1 is real time."""
+    rate: float = 1.0
+    """The probability that a matching request gets the fault."""
+    first: int | None = None
+    """The most requests that get the fault, over the whole cluster."""
+    skip: int = 0
+    """How many matching requests pass first, over the whole cluster."""
+    seed: int | None = None
+    """With a seed, `rate` chooses the same positions among the matching requests in every run."""
+    writes_only: bool = False
+    duration_s: float = DEFAULT_DURATION_S
+    """The rule expires this long after it was added."""
+    id: str = ""
+    """The controller assigns a new id to a rule that has none."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "kind", _parse_choice("kind", Kind, self.kind))
+        object.__setattr__(self, "direction", _parse_choice("direction", Direction, self.direction))
+        object.__setattr__(self, "nodes", _parse_names("nodes", self.nodes))
+        object.__setattr__(self, "peers", _parse_names("peers", self.peers))
+        self._check_unused_fields()
+        self._check_times()
+        if not ID_PATTERN.fullmatch(self.id):
+            raise invalid("id", f"{self.id!r} must be at most 64 letters, digits, dots, dashes and underscores")
+        if self.kind in ENDPOINT_KINDS:
+            self._check_request_filter()
+        elif not self.nodes:
+            raise invalid("nodes", f"a {self.kind} fault needs a node, such as n1")
+        if both_sides := [node for node in self.peers if node in self.nodes]:
+            raise invalid("peers", f"{both_sides[0]} is on both sides of the {self.kind} fault")
+
+    def _check_unused_fields(self) -> None:
+        used = (*_COMMON_FIELDS, *FIELDS_BY_KIND[self.kind])
+        for field in fields(self):
+            if field.name not in used and getattr(self, field.name) != field.default:
+                raise invalid(field.name, f"does not apply to a {self.kind} fault")
+
+    def _check_times(self) -> None:
+        """Check the durations. Errors use the names of the controller's arguments."""
+        if not 0 < self.duration_s <= DURATION_MAX_S:
+            raise invalid("duration", f"{self.duration_s:g} s, must be above 0 and at most 24 hours")
+        if self.kind is Kind.CLOCK:
+            if not abs(self.amount_s) <= SKEW_MAX_S:
+                raise invalid("skew", f"{self.amount_s:g} s, must be at most 3650 days in either direction")
+            if not CLOCK_RATE_MIN <= self.clock_rate <= CLOCK_RATE_MAX:
+                raise invalid("rate", f"{self.clock_rate:g}, must be {CLOCK_RATE_MIN:g} to {CLOCK_RATE_MAX:g}")
+            if self.amount_s == 0 and self.clock_rate == 1:
+                raise invalid("skew", "a clock fault needs a skew other than 0 or a rate other than 1")
+        elif "amount_s" in FIELDS_BY_KIND[self.kind]:
+            if not 0 < self.amount_s <= DELAY_MAX_S:
+                raise invalid("by", f"{self.amount_s:g} s, must be above 0 and at most one hour")
+            if not 0 <= self.jitter_s <= self.amount_s:
+                raise invalid("jitter", f"{self.jitter_s:g} s, must be 0 to the delay of {self.amount_s:g} s")
+
+    def _check_request_filter(self) -> None:
+        for name, text in (("op", self.op), ("resource", self.resource)):
+            if not isinstance(text, str) or len(text) > TEXT_LENGTH_MAX or not text.isprintable():
+                raise invalid(name, f"must be printable text of at most {TEXT_LENGTH_MAX} characters")
+        check_target(self.kind, self.protocol, self.op)
+        if not isinstance(self.rate, int | float) or not 0 < self.rate <= 1:
+            raise invalid("rate", f"{self.rate!r}, must be above 0 and at most 1; 0.1 means one request in ten")
+        _check_integer("skip", self.skip, 0)
+        if self.first is not None:
+            _check_integer("first", self.first, 1)
+        if self.seed is not None:
+            _check_integer("seed", self.seed, -INTEGER_MAX)
+
+    @property
+    def is_counted(self) -> bool:
+        """Whether the decision for a request depends on how many matching requests the cluster has had."""
+        return self.first is not None or self.skip > 0 or (self.seed is not None and self.rate < 1)
+
+    def delay_s(self) -> float:
+        """Draw one delay: the amount, plus or minus the jitter."""
+        return self.amount_s + random.uniform(-self.jitter_s, self.jitter_s)
+
+    def affects_link(self, source: str, destination: str) -> bool:
+        """Return whether this network fault applies to traffic from `source` to `destination`."""
+        if self.direction is not Direction.IN and source in self.nodes and self._is_peer(destination):
+            return True
+        return self.direction is not Direction.OUT and destination in self.nodes and self._is_peer(source)
+
+    def _is_peer(self, node: str) -> bool:
+        return node in self.peers if self.peers else node not in self.nodes
+
+    @property
+    def target(self) -> str:
+        """What the rule aims at, such as `n1`, `n1 -> n2` or `sqs SendMessage orders`."""
+        nodes = ",".join(self.nodes)
+        if self.kind in ENDPOINT_KINDS:
+            return " ".join(filter(None, (self.protocol, self.op, self.resource, nodes and f"on {nodes}")))
+        if not self.peers and self.direction is Direction.BOTH:
+            return nodes
+        arrow = {Direction.IN: "<-", Direction.OUT: "->", Direction.BOTH: "<->"}[self.direction]
+        return f"{nodes} {arrow} {','.join(self.peers) or 'all'}"
+
+    @property
+    def settings(self) -> str:
+        """The amount and the choice of requests, such as `by 80ms, jitter 20ms` or `first 2`."""
+        amount_name = "skew" if self.kind is Kind.CLOCK else "by"
+        parts = {
+            f"{amount_name} {format_seconds(self.amount_s)}": self.amount_s != 0,
+            f"jitter {format_seconds(self.jitter_s)}": self.jitter_s != 0,
+            f"clock rate {self.clock_rate:g}": self.clock_rate != 1,
+            f"rate {self.rate:g}": self.rate != 1,
+            f"skip {self.skip}": self.skip != 0,
+            f"first {self.first}": self.first is not None,
+            f"seed {self.seed}": self.seed is not None,
+            "writes only": self.writes_only,
+        }
+        return ", ".join(text for text, is_set in parts.items() if is_set)
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.target} ({self.settings})" if self.settings else f"{self.kind} {self.target}"
+
+    def to_message(self) -> fault_pb2.FaultRule:
+        return fault_pb2.FaultRule(**{field.name: getattr(self, field.name) for field in fields(self)})
+
+    @classmethod
+    def from_message(cls, message: fault_pb2.FaultRule) -> Rule:
+        """Return the rule in a message. Raises InvalidArgument."""
+        values = {field.name: getattr(message, field.name) for field in fields(cls)}
+        values["first"] = message.first if message.HasField("first") else None
+        values["seed"] = message.seed if message.HasField("seed") else None
+        return cls(**values)
+
+
+def _parse_choice(field: str, choices: type[Choice], value: str) -> Choice:
+    try:
+        return choices(value)
+    except ValueError:
+        raise invalid(field, f"{value!r} is unknown; choose from {', '.join(choices)}") from None
+
+
+def _parse_names(field: str, names: tuple[str, ...]) -> tuple[str, ...]:
+    """Return node names without duplicates."""
+    if isinstance(names, str) or not all(isinstance(name, str) and name for name in names):
+        raise invalid(field, f"{names!r} is not a list of node names")
+    return tuple(dict.fromkeys(names))
+
+
+def _check_integer(field: str, value: int, minimum: int) -> None:
+    if type(value) is not int or not minimum <= value <= INTEGER_MAX:
+        raise invalid(field, f"{value!r}, must be a whole number from {minimum} to {INTEGER_MAX}")

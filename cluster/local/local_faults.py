@@ -1,0 +1,75 @@
+"""The faults of a cluster on this host: the rules of `Faults`, and killing and pausing processes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
+from tenfold.cluster.faults.hits import Hit, read_logged_hits
+from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names
+
+
+class LocalFaults(Faults):
+    """The `faults` attribute of `LocalCluster`."""
+
+    def __init__(self, launcher: Launcher) -> None:
+        super().__init__(self._running_addresses)
+        self._launcher = launcher
+
+    def _running_addresses(self) -> dict[str, str]:
+        return {node: self._launcher.address(node) for node in self.nodes_in(Condition.RUNNING)}
+
+    def nodes_in(self, condition: Condition) -> list[str]:
+        """Return the nodes whose process is in this condition."""
+        conditions = self._launcher.conditions(self._launcher.cluster.names)
+        return [node for node, (current, _) in conditions.items() if current is condition]
+
+    def kill(self, *nodes: str) -> Injection[Handle]:
+        """Kill the nodes with SIGKILL. Removing the fault starts them again. It does not expire."""
+        return Injection(self._kill(self._check_names(nodes)))
+
+    async def _kill(self, nodes: Sequence[str]) -> Handle:
+        await self._launcher.kill(nodes)
+        return Handle(lambda: self._launcher.start(nodes))
+
+    def pause(self, *nodes: str) -> Injection[Handle]:
+        """Freeze the nodes with SIGSTOP. Removing the fault resumes them. It does not expire."""
+        return Injection(self._pause(self._check_names(nodes)))
+
+    async def _pause(self, nodes: Sequence[str]) -> Handle:
+        async def resume() -> None:
+            self._launcher.resume([*self._launcher.processes(nodes)])
+
+        self._launcher.pause(nodes)
+        return Handle(resume)
+
+    def _check_names(self, nodes: Sequence[str]) -> list[str]:
+        if not nodes:
+            raise invalid("nodes", "name at least one node, such as n1")
+        return check_node_names(self._launcher.cluster, nodes)
+
+    async def hits(self, id: str | None = None) -> list[Hit]:
+        """Return the requests that got an endpoint fault, or the fault `id`, oldest first.
+
+        They are read from the nodes' logs, so they include those of nodes that were killed since.
+        """
+        logs = [self._launcher.layout.log_path(node) for node in self._launcher.cluster.names]
+        hits_by_node = await asyncio.to_thread(lambda: [read_logged_hits(log) for log in logs])
+        hits = [hit for node_hits in hits_by_node for hit in node_hits if id in (None, hit.rule)]
+        return sorted(hits, key=lambda hit: hit.time)
+
+    async def heal(self) -> list[ActiveFault]:
+        """Resume paused nodes, remove all rules and start the nodes that are down. Return the removed rules.
+
+        This needs no majority. It returns once the nodes accept connections, which may be before they have leaders.
+        """
+        alive = [*self._launcher.processes(self._launcher.cluster.names)]
+        self._launcher.resume(alive)
+        self._launcher.fill(alive, full=False)
+        removed = await super().heal()
+        if down := self._launcher.down():
+            await self._launcher.start(down)
+        return removed

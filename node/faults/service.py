@@ -1,0 +1,169 @@
+"""The `Fault` RPC service of a node, and the two things for which nodes call each other's.
+
+Spreading rules: the controller sends a rule to every node that responds. A node that starts fetches the tables of its
+peers, and a node that has rules exchanges its table with them periodically (anti-entropy). A node that was down or
+paused therefore learns new rules and removals. Without rules there is no traffic.
+
+Counting: `first`, `skip` and a seeded rate need one count for the cluster. The responding node with the lowest name
+keeps it, and passes it on after each request, so that the next node can continue. A count can be off only for the
+requests that are in flight when that node fails.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from google.protobuf.message import Message
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.ports import Channel, ChannelBroken, Dial
+from tenfold.node.faults.table import Entry, FaultTable
+from tenfold.proto.gen import fault_pb2
+
+EXCHANGE_EVERY_S = 0.25
+EXCHANGE_GAP_MIN_S = 0.01
+START_TIMEOUT_S = 0.5
+"""How long a starting node waits for a peer's table. After that, the rules arrive with the next exchange."""
+CALL_TIMEOUT_S = 2.0
+
+
+class FaultService:
+    """Serves a node's fault table. `dial` must not be subject to faults."""
+
+    def __init__(self, table: FaultTable, cluster_id: bytes, seeds: Mapping[str, str], dial: Dial) -> None:
+        self.peer_addresses: Callable[[], Mapping[str, str]] = lambda: {
+            node: address for node, address in seeds.items() if node != table.node
+        }
+        """Returns the address of each other node. It is replaced once the node knows the members."""
+        self._table = table
+        self._cluster_id = cluster_id
+        self._dial = dial
+        self._channels: dict[str, Channel] = {}
+        self._exchanges: dict[str, asyncio.Task[None]] = {}
+        self._unresponsive: set[str] = set()
+        self._has_news = asyncio.Event()
+        table.claim = self._claim_in_cluster
+        table.on_change.append(self._has_news.set)
+
+    # -- the RPCs ------------------------------------------------------------------------------------------------------
+
+    async def add(self, request: fault_pb2.FaultRule, _context: object) -> fault_pb2.FaultState:
+        if not request.id:
+            raise invalid("id", "a rule needs an id")
+        self._table.add(Rule.from_message(request))
+        return self._state()
+
+    async def remove(self, request: fault_pb2.RemoveFaultsRequest, _context: object) -> fault_pb2.FaultState:
+        for rule_id in request.ids:
+            self._table.remove(rule_id)
+        return self._state()
+
+    async def list(self, _request: fault_pb2.ListFaultsRequest, _context: object) -> fault_pb2.FaultState:
+        return self._state()
+
+    async def hits(self, _request: fault_pb2.FaultHitsRequest, _context: object) -> fault_pb2.FaultHitsReply:
+        return fault_pb2.FaultHitsReply(hits=[hit.to_message() for hit in self._table.hits])
+
+    async def exchange(self, request: fault_pb2.FaultState, _context: object) -> fault_pb2.FaultState:
+        self._check_cluster(request.cluster_id)
+        self._table.merge(request)
+        self._unresponsive.discard(request.node)
+        return self._state()
+
+    async def claim(self, request: fault_pb2.FaultClaimRequest, _context: object) -> fault_pb2.FaultClaimReply:
+        self._check_cluster(request.cluster_id)
+        entry = self._table.merge_entry(request.entry)
+        if entry is None:
+            return fault_pb2.FaultClaimReply(granted=False)
+        return fault_pb2.FaultClaimReply(granted=self._count_here(entry), entry=entry.to_message())
+
+    def _check_cluster(self, cluster_id: bytes) -> None:
+        """Refuse a node of another cluster, whose peer may once have had this port."""
+        if cluster_id != self._cluster_id:
+            raise TenfoldError(Code.WRONG_CLUSTER)
+
+    def _state(self) -> fault_pb2.FaultState:
+        state = self._table.state()
+        state.cluster_id = self._cluster_id
+        state.members.extend([self._table.node, *self.peer_addresses()])
+        return state
+
+    # -- counting ------------------------------------------------------------------------------------------------------
+
+    async def _claim_in_cluster(self, entry: Entry) -> bool:
+        """Have the first responding node count a request, and return whether the request gets the fault."""
+        for node, address in sorted(self.peer_addresses().items()):
+            if node > self._table.node:
+                break
+            if node in self._unresponsive:
+                continue
+            request = fault_pb2.FaultClaimRequest(cluster_id=self._cluster_id, entry=entry.to_message())
+            reply: fault_pb2.FaultClaimReply | None = await self._call(node, address, "Claim", request)
+            if reply is not None:
+                entry.merge(reply.entry)
+                return reply.granted
+        return self._count_here(entry)
+
+    def _count_here(self, entry: Entry) -> bool:
+        self._has_news.set()
+        return entry.count_request()
+
+    # -- spreading rules -----------------------------------------------------------------------------------------------
+
+    async def fetch_rules(self) -> None:
+        """Fetch the rules from the peers. Call this before the node serves anything."""
+        self._start_exchanges()
+        deadline = time.monotonic() + START_TIMEOUT_S
+        while self._exchanges and not self._table.entries and (remaining_s := deadline - time.monotonic()) > 0:
+            await asyncio.wait(self._exchanges.values(), timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
+
+    async def run(self) -> None:
+        """Exchange tables with the peers while there are rules, and hold no connections while there are none."""
+        while True:
+            self._has_news.clear()
+            if not self._table.entries:
+                await self._disconnect()
+                await self._has_news.wait()
+                continue
+            self._start_exchanges()
+            await asyncio.sleep(EXCHANGE_GAP_MIN_S)
+            timer = asyncio.get_running_loop().call_later(EXCHANGE_EVERY_S, self._has_news.set)
+            await self._has_news.wait()
+            timer.cancel()
+
+    def _start_exchanges(self) -> None:
+        """Start an exchange with each peer that has none in progress, so that a paused peer delays no other."""
+        for node, address in self.peer_addresses().items():
+            if node not in self._exchanges:
+                self._exchanges[node] = asyncio.create_task(self._exchange_with(node, address), name="exchange faults")
+
+    async def _exchange_with(self, node: str, address: str) -> None:
+        try:
+            if (state := await self._call(node, address, "Exchange", self._state())) is not None:
+                self._table.merge(state)
+        except TenfoldError:  # The peer has a rule that this release cannot follow, or the table is full.
+            pass
+        finally:
+            del self._exchanges[node]
+
+    async def _call(self, node: str, address: str, method: str, request: Message) -> Any:
+        """Return a peer's reply, or None if it gives none. The peer then counts as unresponsive until it does."""
+        if address not in self._channels:
+            self._channels[address] = self._dial(address)
+        try:
+            reply = await self._channels[address].call("Fault", method, request, timeout_s=CALL_TIMEOUT_S)
+        except (ChannelBroken, TimeoutError, TenfoldError):
+            self._unresponsive.add(node)
+            return None
+        self._unresponsive.discard(node)
+        return reply
+
+    async def _disconnect(self) -> None:
+        channels = [*self._channels.values()]
+        self._channels.clear()
+        await asyncio.gather(*(channel.close() for channel in channels), *self._exchanges.values())
+        self._unresponsive.clear()

@@ -1,0 +1,252 @@
+"""A node's table of fault rules. It lives in memory and not in Raft, because healing must work without a majority.
+
+An endpoint asks it about each request:
+
+    if faults.has_endpoint_rules:
+        rule = await faults.choose(Request("sqs", "SendMessage", [queue], is_write=True), kinds)
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+import secrets
+import time
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Container, Sequence
+from typing import NamedTuple
+
+import structlog
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.hits import LOG_EVENT, Hit
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
+from tenfold.cluster.faults.rule import DURATION_MAX_S, Rule
+from tenfold.proto.gen import fault_pb2
+
+RULES_MAX = 1000
+HITS_KEPT = 2000
+DESCRIPTION_LENGTH_MAX = 200
+REMOVED_IDS_KEPT = 2000
+
+log = structlog.get_logger("faults")
+
+
+class Request(NamedTuple):
+    """A client's request, as far as rules look at it."""
+
+    protocol: str
+    operation: str
+    resources: Sequence[str] = ()
+    """The queues, tables, topics or keys that it names. A rule matches if its resource is any of them."""
+    is_write: bool = False
+    description: str = ""
+    """A few words that help a user to recognise the request in the list of hits."""
+
+
+class Entry:
+    """A rule in the table, with its expiry and its counts. Counts only grow, so copies merge by the maximum."""
+
+    def __init__(self, rule: Rule, expiry: asyncio.TimerHandle, expires_at: float) -> None:
+        self.rule = rule
+        self.expiry = expiry
+        self.expires_at = expires_at
+        self.matched = 0
+        self.granted = 0
+        self.hits = Counter[str]()
+        self._op = rule.op.lower()
+        self._resource_parts = rule.resource.split("*")
+
+    @property
+    def is_used_up(self) -> bool:
+        """Whether the rule has had its `first` requests."""
+        return self.rule.first is not None and self.granted >= self.rule.first
+
+    def matches(self, request: Request) -> bool:
+        """Return whether the request is one that the rule aims at."""
+        rule = self.rule
+        if rule.protocol != request.protocol or (rule.writes_only and not request.is_write):
+            return False
+        if self._op and self._op != request.operation.lower():
+            return False
+        return not rule.resource or any(map(self.matches_resource, request.resources))
+
+    def matches_resource(self, resource: str) -> bool:
+        """Return whether the rule covers a resource. Matching takes linear time, however many `*` the rule has."""
+        if len(self._resource_parts) == 1:
+            return self.rule.resource in ("", resource)
+        prefix, *middle, suffix = self._resource_parts
+        if not resource.startswith(prefix):
+            return False
+        position = len(prefix)
+        for part in middle:
+            position = resource.find(part, position)
+            if position < 0:
+                return False
+            position += len(part)
+        return resource.endswith(suffix, position)
+
+    def count_request(self) -> bool:
+        """Count one matching request, and return whether it gets the fault."""
+        rule = self.rule
+        self.matched += 1
+        if self.matched <= rule.skip or self.is_used_up:
+            return False
+        draw = random.random() if rule.seed is None else random.Random(f"{rule.seed} {self.matched}").random()
+        if draw >= rule.rate:
+            return False
+        self.granted += 1
+        return True
+
+    def merge(self, message: fault_pb2.FaultEntry) -> None:
+        """Take over the counts of another node's copy."""
+        self.matched = max(self.matched, message.matched)
+        self.granted = max(self.granted, message.granted)
+        self.hits |= Counter(dict(message.hits))
+
+    def to_message(self) -> fault_pb2.FaultEntry:
+        return fault_pb2.FaultEntry(
+            rule=self.rule.to_message(),
+            expires_in_s=self.expires_at - time.monotonic(),
+            matched=self.matched,
+            granted=self.granted,
+            hits=self.hits,
+        )
+
+
+async def _count_on_this_node(entry: Entry) -> bool:
+    return entry.count_request()
+
+
+class FaultTable:
+    """The rules that one node knows. Every node has all rules of the cluster, and applies those that concern it."""
+
+    def __init__(self, node: str) -> None:
+        self.node = node
+        self.has_endpoint_rules = False
+        """Whether any endpoint rule applies on this node. Hot paths test this before anything else."""
+        self.entries: dict[str, Entry] = {}
+        self.hits = deque[Hit](maxlen=HITS_KEPT)
+        self.on_change: list[Callable[[], None]] = []
+        """Called after a rule was added, was removed or has expired."""
+        self.claim: Callable[[Entry], Awaitable[bool]] = _count_on_this_node
+        """Counts a matching request and decides it. `FaultService` replaces this with a count over the cluster."""
+        self._endpoint_entries: list[Entry] = []
+        self._removed_until: dict[str, float] = {}
+        self._process_id = secrets.token_hex(4)
+
+    # -- requests ------------------------------------------------------------------------------------------------------
+
+    def rules(self, kind: Kind) -> list[Rule]:
+        """Return the rules of one kind, including those for other nodes."""
+        return [entry.rule for entry in self.entries.values() if entry.rule.kind is kind]
+
+    def matching(self, request: Request, kinds: Container[Kind] = ENDPOINT_KINDS) -> list[Entry]:
+        """Return the entries that may affect a request, oldest first. Nothing is counted or recorded."""
+        return [
+            entry
+            for entry in self._endpoint_entries
+            if entry.rule.kind in kinds and not entry.is_used_up and entry.matches(request)
+        ]
+
+    async def choose(self, request: Request, kinds: Container[Kind] = ENDPOINT_KINDS) -> Rule | None:
+        """Return the oldest rule of these kinds that hits the request, and record the hit. Return None if none does.
+
+        Each call counts as one request for `first` and `skip`. It suspends only for a rule that is counted.
+        """
+        for entry in self.matching(request, kinds):
+            rule = entry.rule
+            is_hit = await self.claim(entry) if rule.is_counted else random.random() < rule.rate
+            if is_hit:
+                self.record_hit(entry, request)
+                return rule
+        return None
+
+    def record_hit(self, entry: Entry, request: Request) -> None:
+        """Count a hit, and record it in memory and in the log."""
+        entry.hits[self._process_id] += 1
+        resource = next(filter(entry.matches_resource, request.resources), "")
+        hit = Hit(
+            time=time.time(),
+            rule=entry.rule.id,
+            kind=entry.rule.kind.value,
+            node=self.node,
+            protocol=request.protocol,
+            operation=_shorten(request.operation),
+            resource=_shorten(resource),
+            request=_shorten(request.description),
+        )
+        self.hits.append(hit)
+        log.info(LOG_EVENT, **{name: getattr(hit, name) for name in Hit.__struct_fields__})
+
+    def count_hit(self, rule: Rule) -> None:
+        """Count a message, a write or a clock change that an infrastructure fault affected. These are not logged."""
+        if entry := self.entries.get(rule.id):
+            entry.hits[self._process_id] += 1
+
+    # -- rules ---------------------------------------------------------------------------------------------------------
+
+    def add(self, rule: Rule, expires_in_s: float | None = None) -> None:
+        """Put a rule into effect, unless its id has been seen. Raises InvalidArgument if the table is full."""
+        lifetime_s = rule.duration_s if expires_in_s is None else min(expires_in_s, rule.duration_s)
+        if rule.id in self.entries or rule.id in self._removed_until or not lifetime_s > 0:
+            return
+        if len(self.entries) >= RULES_MAX:
+            raise invalid("faults", f"at most {RULES_MAX} can be active; remove some, or run `tenfold heal`")
+        expiry = asyncio.get_running_loop().call_later(lifetime_s, self.remove, rule.id)
+        self.entries[rule.id] = Entry(rule, expiry, time.monotonic() + lifetime_s)
+        log.info("fault added", rule=rule.id, fault=str(rule), expires_in_s=round(lifetime_s, 3))
+        self._changed()
+
+    def remove(self, rule_id: str, remember_s: float = DURATION_MAX_S) -> None:
+        """End a rule, and remember its id so that a node with an old copy cannot bring it back."""
+        self._removed_until.setdefault(rule_id, time.monotonic() + remember_s)
+        if len(self._removed_until) > REMOVED_IDS_KEPT:
+            del self._removed_until[next(iter(self._removed_until))]
+        if entry := self.entries.pop(rule_id, None):
+            entry.expiry.cancel()
+            log.info("fault ended", rule=rule_id, fault=str(entry.rule))
+            self._changed()
+
+    def _changed(self) -> None:
+        self._endpoint_entries = [
+            entry
+            for entry in self.entries.values()
+            if entry.rule.kind in ENDPOINT_KINDS and (not entry.rule.nodes or self.node in entry.rule.nodes)
+        ]
+        self.has_endpoint_rules = bool(self._endpoint_entries)
+        for listener in self.on_change:
+            listener()
+
+    # -- copies on other nodes -----------------------------------------------------------------------------------------
+
+    def state(self) -> fault_pb2.FaultState:
+        """Return the table as a message."""
+        now = time.monotonic()
+        self._removed_until = {rule_id: until for rule_id, until in self._removed_until.items() if until > now}
+        return fault_pb2.FaultState(
+            node=self.node,
+            entries=[entry.to_message() for entry in self.entries.values()],
+            removed={rule_id: until - now for rule_id, until in self._removed_until.items()},
+        )
+
+    def merge(self, state: fault_pb2.FaultState) -> None:
+        """Merge another node's table into this one. A removal wins over a rule."""
+        for rule_id, remember_s in state.removed.items():
+            self.remove(rule_id, remember_s)
+        for message in state.entries:
+            self.merge_entry(message)
+
+    def merge_entry(self, message: fault_pb2.FaultEntry) -> Entry | None:
+        """Merge another node's copy of a rule. Return the entry, or None if the rule has ended."""
+        if message.rule.id not in self.entries:
+            self.add(Rule.from_message(message.rule), message.expires_in_s)
+        if entry := self.entries.get(message.rule.id):
+            entry.merge(message)
+        return entry
+
+
+def _shorten(text: str) -> str:
+    """Return text of a bounded length without control characters, which is safe to print and to encode."""
+    return re.sub(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]", "?", text[:DESCRIPTION_LENGTH_MAX])
