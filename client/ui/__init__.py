@@ -1,0 +1,1 @@
+"""The dashboard: a local web server and the page that it serves. `tenfold ui` starts it."""
