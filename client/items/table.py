@@ -103,6 +103,14 @@ class RowRange:
         return replace(self, low=last.sort + b"\0")  # The next possible sort key.
 
 
+@dataclass(frozen=True, slots=True)
+class ItemPage:
+    """One page of a table. `cursor` resumes after its last item, and is None at the end of the table."""
+
+    items: list[Item]
+    cursor: str | None
+
+
 class Table:
     """A table of items, returned by `client.items.table(name)`.
 
@@ -288,6 +296,23 @@ class Table:
             if not remaining:
                 return
 
+    async def page(self, limit: int = 100, *, cursor: str | None = None) -> ItemPage:
+        """Return up to `limit` items in key order. Pass the `cursor` of a page to get the next one."""
+        limit = as_int(limit, "limit", 1)
+        schema = await self._schema_for_range_read("")
+        rows = replace(_row_range(schema, "", "", {}), all_partitions=True)
+        if cursor is not None:
+            rows = rows.after(_parse_cursor(cursor))
+        readers = [self._read_rows(shard, rows, limit + 1) for shard in self._items.shards]
+        items: list[Item] = []
+        position = None
+        async for row in merge_sorted(readers, lambda row: (row.partition, row.sort)):
+            if len(items) == limit:
+                return ItemPage(items, position)
+            items.append(item_of(row.document))
+            position = f"{row.partition.hex()}.{row.sort.hex()}"
+        return ItemPage(items, None)
+
     async def _read_rows(self, shard: int, rows: RowRange, limit: int) -> AsyncIterator[ItemRow]:
         """Yield the rows of a range in one shard, page by page. `limit` only sizes the pages."""
         # A node applies the page size before the filter, so a filtered read uses the node's default, which 0 selects.
@@ -336,6 +361,15 @@ def _key_conditions(
     return conditions
 
 
+def _parse_cursor(cursor: str) -> ItemRow:
+    """Return the keys of the row after which a page starts. Raises InvalidArgument."""
+    try:
+        partition, sort = map(bytes.fromhex, cursor.split("."))
+    except ValueError:
+        raise invalid("cursor", "was not returned by `page`") from None
+    return ItemRow(partition=partition, sort=sort)
+
+
 def _resolve_limit(limit: int | None) -> int:
     """Validate the `limit` argument and return it, or NO_LIMIT for None."""
     return as_int(limit, "limit", 1) if limit is not None else NO_LIMIT
@@ -358,5 +392,6 @@ class SyncTable(SyncWrapper[Table]):
     update = blocking(Table.update)
     delete = blocking(Table.delete)
     batch = blocking(Table.batch)
+    page = blocking(Table.page)
     query = blocking(Table.query, blocking_iterator)
     scan = blocking(Table.scan, blocking_iterator)

@@ -190,14 +190,20 @@ class Lock:
         state, _ = await self._calls.get_state(self._check_name(name), deadline_s)
         return to_lock_info(state)
 
-    async def list(self, prefix: str = "", *, deadline_s: float | None = None) -> list[LockInfo]:
+    async def list(
+        self, prefix: str = "", *, start: str = "", limit: int | None = None, deadline_s: float | None = None
+    ) -> list[LockInfo]:
         """Return the locks that start with `prefix` and have a holder or a waiter, sorted by name.
 
-        The deadline applies to each page of results.
+        The list begins at the name `start` and has at most `limit` locks. The deadline applies to each request.
         """
         if prefix:
             self._check_name(prefix, "prefix")
-        return await list_locks(self._calls, prefix, deadline_s)
+        if start:
+            self._check_name(start, "start")
+        if limit is not None:
+            as_int(limit, "limit", 1)
+        return await list_locks(self._calls, prefix, start, limit, deadline_s)
 
     def watch(self, name: str) -> LockWatch:
         """Return an async iterator that yields the lock's current holder and then every change of holder."""

@@ -91,20 +91,26 @@ def _to_waiter(waiter: LockWaiter) -> Waiter:
     return Waiter(waiter.owner, waiter.waited_ms, _MODE_NAMES[waiter.mode], waiter.permits, waiter.metadata)
 
 
-async def list_locks(calls: LockCalls, prefix: str, deadline_s: float | None) -> list[LockInfo]:
-    """Return the locks in use whose names start with `prefix`, from all shards, sorted by name."""
+async def list_locks(
+    calls: LockCalls, prefix: str, first_name: str, limit: int | None, deadline_s: float | None
+) -> list[LockInfo]:
+    """Return up to `limit` locks in use whose names start with `prefix`, from `first_name` on, sorted by name."""
+    page_size_max = calls.context.limits.lock_list_max
+    page_size = min(limit or page_size_max, page_size_max)
     locks: list[LockInfo] = []
     for shard in range(1, calls.context.router.shards + 1):
-        start = ""
-        while True:
-            request = LockList(start=start, prefix=prefix, limit=calls.context.limits.lock_list_max)
+        start = first_name
+        listed = 0
+        while limit is None or listed < limit:
+            request = LockList(start=start, prefix=prefix, limit=page_size)
             page, _ = await calls.query(shard, LockQuery(list=request), deadline_s)
             locks += map(to_lock_info, page.locks)
+            listed += len(page.locks)
             if not page.more:
                 break
             assert page.next > start, "each page starts after the previous one"
             start = page.next
-    return sorted(locks, key=lambda info: info.name)
+    return sorted(locks, key=lambda info: info.name)[:limit]
 
 
 class LockWatch(AsyncIterator[LockChange]):

@@ -4,6 +4,7 @@
 - `partitions`: routing to the partitions of a queue.
 - `requests`, `batching`, `receiver`: single operations, batches of sends and acks, and long polling.
 - `consumer`, `in_flight`: `Queue.consume`.
+- `peek`: `Queue.peek`.
 
 A message that moves to another shard, such as a dead letter, is first written to its own shard's *outbox* and is
 delivered from there. The protobuf schema calls such messages `put_off`.
@@ -25,6 +26,7 @@ from tenfold.client.queue.batching import SEND_BATCH, plan_ack_rounds
 from tenfold.client.queue.consumer import Consumer, Handler
 from tenfold.client.queue.operations import Message, ack_op, build_queue_op, delete_key_op, send_op, write_key_op
 from tenfold.client.queue.partitions import PartitionRouter
+from tenfold.client.queue.peek import PEEK_COUNT_MAX, PeekedMessage, PeekedPage, peek_page
 from tenfold.client.queue.receiver import Receiver, ReceiveRequest
 from tenfold.client.queue.requests import QueueRequests
 from tenfold.client.queue.state import State, add_partition_state
@@ -38,6 +40,8 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 
 __all__ = [
     "Message",
+    "PeekedMessage",
+    "PeekedPage",
     "Queue",
     "State",
     "SyncQueue",
@@ -190,6 +194,15 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         shards = [SHARD_OF_KEY] if queue else range(1, self._transactions.shards + 1)
         answers = [await self.ask(query, shard=shard, stale=stale) for shard in shards]
         return [state for answer in answers for state in answer.queues]
+
+    async def peek(self, queue: str, *, count: int = 10, cursor: str | None = None) -> PeekedPage:
+        """Return up to `count` messages (at most 100) without receiving them, including hidden ones.
+
+        No receive count and no visibility timeout changes. Messages come in the order in which they become ready, one
+        partition after the other. Pass the `cursor` of a page to get the next one.
+        """
+        count = as_int(count, "count", 1, PEEK_COUNT_MAX)
+        return await peek_page(self._requests, self._router, queue_name(queue), count, cursor)
 
     async def purge(self, queue: str) -> None:
         """Delete all messages in a queue. Messages sent during the purge are kept.
@@ -432,6 +445,7 @@ class SyncQueue(SyncWrapper[Queue]):
     create = blocking(Queue.create)
     list = blocking(Queue.list)
     state = blocking(Queue.state)
+    peek = blocking(Queue.peek)
     purge = blocking(Queue.purge)
     drop = blocking(Queue.drop)
     redrive = blocking(Queue.redrive)

@@ -410,12 +410,17 @@ class QueueQuery(_message.Message):
     PREFIX_FIELD_NUMBER: _builtins.int
     SOON_FIELD_NUMBER: _builtins.int
     UNCOUNTED_FIELD_NUMBER: _builtins.int
+    PEEK_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     prefix: _builtins.str
     soon: _builtins.bool
     """return only `ready` and `wait_ms`"""
     uncounted: _builtins.bool
     """return no message counts"""
+    @_builtins.property
+    def peek(self) -> Global___QueuePeek:
+        """return only `peeked`"""
+
     def __init__(
         self,
         *,
@@ -423,14 +428,111 @@ class QueueQuery(_message.Message):
         prefix: _builtins.str = ...,
         soon: _builtins.bool = ...,
         uncounted: _builtins.bool = ...,
+        peek: Global___QueuePeek | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["peek", b"peek"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["prefix", b"prefix", "queue", b"queue", "soon", b"soon", "uncounted", b"uncounted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["peek", b"peek", "prefix", b"prefix", "queue", b"queue", "soon", b"soon", "uncounted", b"uncounted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___QueueQuery: _TypeAlias = QueueQuery  # noqa: Y015
+
+@_typing.final
+class QueuePeek(_message.Message):
+    """Reads messages without receiving them, in the order in which they become due."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    COUNT_FIELD_NUMBER: _builtins.int
+    AFTER_DUE_FIELD_NUMBER: _builtins.int
+    AFTER_ID_FIELD_NUMBER: _builtins.int
+    count: _builtins.int
+    after_due: _builtins.int
+    """with `after_id`, the last message of the previous page"""
+    after_id: _builtins.int
+    """0: start at the first message"""
+    def __init__(
+        self,
+        *,
+        count: _builtins.int = ...,
+        after_due: _builtins.int = ...,
+        after_id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_due", b"after_due", "after_id", b"after_id", "count", b"count"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueuePeek: _TypeAlias = QueuePeek  # noqa: Y015
+
+@_typing.final
+class QueuePeeked(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Message(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ID_FIELD_NUMBER: _builtins.int
+        DUE_FIELD_NUMBER: _builtins.int
+        RECEIVES_FIELD_NUMBER: _builtins.int
+        BODY_FIELD_NUMBER: _builtins.int
+        BODY_BYTES_FIELD_NUMBER: _builtins.int
+        GROUP_FIELD_NUMBER: _builtins.int
+        AGE_MS_FIELD_NUMBER: _builtins.int
+        HIDDEN_MS_FIELD_NUMBER: _builtins.int
+        SOURCE_FIELD_NUMBER: _builtins.int
+        id: _builtins.int
+        due: _builtins.int
+        receives: _builtins.int
+        body: _builtins.bytes
+        """only its first 4096 bytes"""
+        body_bytes: _builtins.int
+        group: _builtins.str
+        age_ms: _builtins.int
+        hidden_ms: _builtins.int
+        """the time until it can be received"""
+        source: _builtins.str
+        """of a dead letter: the queue that it came from"""
+        def __init__(
+            self,
+            *,
+            id: _builtins.int = ...,
+            due: _builtins.int = ...,
+            receives: _builtins.int = ...,
+            body: _builtins.bytes = ...,
+            body_bytes: _builtins.int = ...,
+            group: _builtins.str = ...,
+            age_ms: _builtins.int = ...,
+            hidden_ms: _builtins.int = ...,
+            source: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["age_ms", b"age_ms", "body", b"body", "body_bytes", b"body_bytes", "due", b"due", "group", b"group", "hidden_ms", b"hidden_ms", "id", b"id", "receives", b"receives", "source", b"source"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
+    more: _builtins.bool
+    @_builtins.property
+    def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueuePeeked.Message]: ...
+    def __init__(
+        self,
+        *,
+        messages: _abc.Iterable[Global___QueuePeeked.Message] | None = ...,
+        more: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["messages", b"messages", "more", b"more"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___QueuePeeked: _TypeAlias = QueuePeeked  # noqa: Y015
 
 @_typing.final
 class QueueState(_message.Message):
@@ -480,22 +582,28 @@ class QueueStates(_message.Message):
     QUEUES_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
+    PEEKED_FIELD_NUMBER: _builtins.int
     ready: _builtins.bool
     """a receive would return a message"""
     wait_ms: _builtins.int
     """as in QueueOpResult"""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueState]: ...
+    @_builtins.property
+    def peeked(self) -> Global___QueuePeeked:
+        """absent if the node's release cannot peek"""
+
     def __init__(
         self,
         *,
         queues: _abc.Iterable[Global___QueueState] | None = ...,
         ready: _builtins.bool = ...,
         wait_ms: _builtins.int = ...,
+        peeked: Global___QueuePeeked | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["peeked", b"peeked"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["queues", b"queues", "ready", b"ready", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["peeked", b"peeked", "queues", b"queues", "ready", b"ready", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

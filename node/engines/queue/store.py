@@ -30,6 +30,7 @@ from tenfold.node.engines.queue.counts import fill_counts, oldest_ready_age_ms, 
 from tenfold.node.engines.queue.deduplication import DeduplicationTable, deduplication_key
 from tenfold.node.engines.queue.history import HistoryTable
 from tenfold.node.engines.queue.messages import MESSAGE_OVERHEAD_BYTES, READ_BATCH_BYTES, MessageTable
+from tenfold.node.engines.queue.peek import peek_messages
 from tenfold.node.engines.queue.receive import ReceiveOperation
 from tenfold.node.engines.queue.tables import CHANGES, SCHEMA
 from tenfold.node.engines.queue.timing import PRIORITY_MAX, PRIORITY_STEP_MS, backoff_ms, lowest_id_at, priority_of
@@ -356,12 +357,18 @@ class Store(BaseStore[QueueOp, QueueQuery]):
     # -- queries, which any replica can answer -------------------------------------------------------------------------
 
     def answer(self, query: QueueQuery, call: CallContext) -> QueueStates:
-        """Return the state of one queue or of all with a prefix. A long poll asks only whether a message is ready."""
+        """Return the state of one queue or of all with a prefix.
+
+        A long poll asks only whether a message is ready, and a peek asks only for messages.
+        """
         only_readiness = query.soon
         if only_readiness:
             settings = self._read_settings(query.queue) or QueueSettings()
             is_ready = bool(self._messages.select_ready(query.queue, call.now_ms, 1, settings))
             return QueueStates(ready=is_ready, wait_ms=self._messages.next_due_in_ms(query.queue, call.now_ms))
+        if query.HasField("peek"):
+            settings = self._read_settings(query.queue) or DEFAULT_SETTINGS
+            return QueueStates(peeked=peek_messages(self._sql, query.queue, query.peek, settings, call.now_ms))
         states = QueueStates()
         names = [query.queue] if query.queue else self._list_queues(query.prefix)
         for name in names:

@@ -198,6 +198,25 @@ def _message_document(message: Message) -> JsonObject:
 
 
 @command(app)
+async def peek(
+    client: Client,
+    output: Output,
+    queue: Name,
+    count: Annotated[int, typer.Option("--count", help="Show at most this many messages, up to 100.")] = 10,
+) -> None:
+    """Show the first messages of a queue without receiving them.
+
+    No receive count and no visibility timeout changes. Only the first 4096 bytes of each body are shown.
+    """
+    messages = (await client.queue.peek(queue, count=count)).messages
+    rows = [
+        (message.id, message.status, message.receives, repr(message.body.decode(errors="replace")))
+        for message in messages
+    ]
+    output.table({"messages": to_document(messages)}, ("id", "status", "receives", "body"), rows)
+
+
+@command(app)
 async def ack(
     client: Client,
     output: Output,

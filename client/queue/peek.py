@@ -1,0 +1,94 @@
+"""Pages through the messages of a queue without receiving them."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Literal
+
+from tenfold.client.queue.partitions import PartitionRouter
+from tenfold.client.queue.requests import QueueRequests
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.proto.gen.queue_pb2 import QueuePeek, QueuePeeked
+
+PEEK_COUNT_MAX = 100
+CURSOR = re.compile(r"([0-9]{1,4}):(-?[0-9]{1,18}):([0-9]{1,18})")
+"""The number of a partition, and the due time and ID of the last message that was returned from it."""
+
+Status = Literal["ready", "in flight", "delayed"]
+
+
+@dataclass(frozen=True, slots=True)
+class PeekedMessage:
+    """A message that is still in its queue. It has no receipt, so it cannot be acknowledged.
+
+    `body` has the first 4096 of its `size` bytes. `age` is the time since it entered the queue and `hidden_for` the
+    time until it is ready, both in seconds. `source` is the queue that a dead letter came from.
+    """
+
+    id: int
+    status: Status
+    body: bytes
+    size: int
+    receives: int
+    group: str
+    age: float
+    hidden_for: float
+    source: str
+
+
+@dataclass(frozen=True, slots=True)
+class PeekedPage:
+    """One page of a queue. `cursor` resumes after its last message, and is None at the end of the queue."""
+
+    messages: list[PeekedMessage]
+    cursor: str | None
+
+
+async def peek_page(
+    requests: QueueRequests, router: PartitionRouter, queue: str, count: int, cursor: str | None
+) -> PeekedPage:
+    """Return up to `count` messages after `cursor`, reading one partition after the other."""
+    position = CURSOR.fullmatch(cursor or "0:0:0")
+    if position is None:
+        raise invalid("cursor", "was not returned by `peek`")
+    first_partition, after_due, after_id = map(int, position.groups())
+    (state,) = (await requests.ask(requests.query(queue, queue=queue, uncounted=True))).queues
+    keys = router.compute_keys(queue, state.settings.partitions)
+    messages: list[PeekedMessage] = []
+    for partition in range(first_partition, len(keys)):
+        # Once the page is full, a count of 0 still reports whether another page follows.
+        peek = QueuePeek(count=count - len(messages), after_due=after_due, after_id=after_id)
+        page = await _peek_partition(requests, queue, keys[partition], peek)
+        messages += map(_to_message, page.messages)
+        if page.more:
+            last = page.messages[-1] if page.messages else QueuePeeked.Message()
+            return PeekedPage(messages, f"{partition}:{last.due}:{last.id}")
+        after_due = after_id = 0
+    return PeekedPage(messages, None)
+
+
+async def _peek_partition(requests: QueueRequests, queue: str, key: bytes, peek: QueuePeek) -> QueuePeeked:
+    await requests.read_current_states(requests.query(key, queue=queue))  # Brings the shard's time up to date.
+    answer = await requests.ask(requests.query(key, queue=queue, peek=peek))
+    if not answer.HasField("peeked"):
+        message = f"the leader of queue {queue!r} runs a release that cannot peek; run `tenfold restart --rolling`"
+        raise TenfoldError(Code.UNKNOWN_CAPABILITY, message)
+    return answer.peeked
+
+
+def _to_message(message: QueuePeeked.Message) -> PeekedMessage:
+    status: Status = "ready"
+    if message.hidden_ms:
+        status = "in flight" if message.receives else "delayed"
+    return PeekedMessage(
+        id=message.id,
+        status=status,
+        body=message.body,
+        size=message.body_bytes,
+        receives=message.receives,
+        group=message.group,
+        age=message.age_ms / 1000,
+        hidden_for=message.hidden_ms / 1000,
+        source=message.source,
+    )

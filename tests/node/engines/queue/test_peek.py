@@ -1,0 +1,67 @@
+"""A peek shows the messages of a queue and changes none of them."""
+
+import asyncio
+
+import pytest
+
+from tenfold.cluster.errors import InvalidArgument
+from tests.node.cluster_world import ClusterWorld
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.fixture
+async def world():
+    async with ClusterWorld(nodes=1, shards=3) as world:
+        yield world
+
+
+async def statuses(client):
+    return [(message.body, message.status, message.receives) for message in (await client.queue.peek("q")).messages]
+
+
+async def test_a_peek_shows_every_status_and_changes_nothing(client):
+    await client.queue.send("q", "taken")
+    taken = await client.queue.receive("q", visibility=30)
+    await client.queue.send("q", "later", delay=60)
+    await client.queue.send("q", "plain")
+    await client.queue.send("q", "urgent", priority=9)
+    expected = [(b"urgent", "ready", 0), (b"plain", "ready", 0), (b"taken", "in flight", 1), (b"later", "delayed", 0)]
+    assert await statuses(client) == await statuses(client) == expected
+    received = await client.queue.receive("q", count=10)
+    assert [(message.body, message.receives) for message in received] == [(b"urgent", 1), (b"plain", 1)]
+    assert await client.queue.ack(taken), "its receipt is still valid"
+
+
+async def test_a_peek_sees_the_passing_of_time(client):
+    await client.queue.create("q", retention=100)
+    await client.queue.send("q", "later", delay=60)
+    async with asyncio.timeout(200):
+        for expected in [(b"later", "delayed", 0)], [(b"later", "ready", 0)], []:
+            while await statuses(client) != expected:
+                await client.queue.receive("another", wait=10)
+
+
+@pytest.mark.parametrize("count", [1, 4, 5, 12, 100])
+async def test_pages_cover_all_partitions_once(client, count):
+    await client.queue.create("q", partitions=3)
+    for number in range(12):
+        await client.queue.send("q", str(number))
+    pages = [await client.queue.peek("q", count=count)]
+    while pages[-1].cursor is not None:
+        pages.append(await client.queue.peek("q", count=count, cursor=pages[-1].cursor))
+    assert sorted(int(message.body) for page in pages for message in page.messages) == list(range(12))
+    assert len(pages) == -(-12 // count)
+
+
+async def test_a_long_body_is_cut_and_an_empty_one_is_shown(client):
+    await client.queue.send("q", b"\0\xff" * 5000)
+    await client.queue.send("q", b"")
+    long, empty = (await client.queue.peek("q")).messages
+    assert (long.body, long.size, empty.body, empty.size) == (b"\0\xff" * 2048, 10_000, b"", 0)
+
+
+@pytest.mark.parametrize("arguments", [{"count": 0}, {"count": 101}, {"cursor": "next"}])
+async def test_bad_arguments_are_named(client, arguments):
+    with pytest.raises(InvalidArgument, match=next(iter(arguments))):
+        await client.queue.peek("q", **arguments)
