@@ -27,6 +27,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock, DiskFull
 from tenfold.cluster.raft.messages import Message, MessageKind, Ready
+from tenfold.node.metrics.replication import ReplicationMetrics
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.log import Log, ShardRound
 from tenfold.node.storage.view import NodeState, StateBatch
@@ -90,6 +91,7 @@ class ReadyLoop:
         self.rounds = 0
         self.synced_rounds = 0
         self.disk_full = False
+        self.metrics = ReplicationMetrics()
         self._log = log
         self._state = state
         self._batch = batch
@@ -253,6 +255,7 @@ class ReadyLoop:
         self._peers.flush()
         await self._sync()
         self.synced_rounds += 1
+        self.metrics.fsync.observe(self._log.last_sync_s)
         self._acknowledge(steps)
         if self._apply_now or self._apply_when_idle:
             await asyncio.sleep(0)  # Let the acknowledgements leave first.
@@ -271,6 +274,7 @@ class ReadyLoop:
                 write()
             replica.dirty = False
             ready = replica.step(now, wall_ms)
+            self.metrics.observe(replica.shard, replica.core, replica.node_of)
             if ready is None:
                 continue
             steps.append(StepResult(replica, ready))

@@ -41,6 +41,7 @@ from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.two_phase_commit import recovery
 from tenfold.node.faults.table import FaultTable
+from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 
@@ -91,6 +92,7 @@ class Endpoints:
         }
         self.ports: dict[str, int] = {name: sock.getsockname()[1] for name, sock in self._sockets.items()}
         self.shared = SharedPorts()
+        self.requests = RequestCounters()
         self.node: Node
         self.faults: FaultTable
         self._backgrounds: dict[str, BackgroundTasks] = {

@@ -1,0 +1,65 @@
+"""The events of a cluster, and the sentence that describes each."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+import msgspec
+
+
+class Category(StrEnum):
+    """What an event is about. A node keeps each log line that has one of these as its `category`."""
+
+    ELECTION = "election"
+    SNAPSHOT = "snapshot"
+    MEMBERSHIP = "membership"
+    STORAGE = "storage"
+    FAULT = "fault"
+    NODE = "node"
+
+
+LEADER_ELECTED = "leader elected"
+NODE_DOWN = "node down"
+NODE_UNRESPONSIVE = "node unresponsive"
+NODE_BACK = "node back"
+NODE_RESTARTED = "node restarted"
+
+SENTENCES = {
+    LEADER_ELECTED: "{node} became the leader of shard {shard} in term {term}",
+    "election started": "{node} started an election for shard {shard} in term {term}",
+    "leader stepped down": "{node} stepped down as the leader of shard {shard}",
+    "snapshot sent": "{node} sent a snapshot of shard {shard} to {to}",
+    "snapshot installed": "{node} installed a snapshot of shard {shard} at index {index}",
+    "member": "{member} is now {state} in the shard map (was {was})",
+    "member added": "{member} joined the cluster",
+    "member removed": "{member} was removed from the cluster",
+    "replica dropped": "{node} dropped its replica of shard {shard}",
+    "replica quarantined": "{node} quarantined its replica of shard {shard}: {reason}",
+    "configuration changed": "The voters of shard {shard} are now {voters}",
+    NODE_DOWN: "{node} is down",
+    NODE_UNRESPONSIVE: "{node} does not respond",
+    NODE_BACK: "{node} responds again",
+    NODE_RESTARTED: "{node} has restarted",
+}
+
+
+class Event(msgspec.Struct, frozen=True):
+    """Something that happened to a node at the Unix time `time_s`. `text` says it in a sentence."""
+
+    time_s: float
+    node: str
+    category: str
+    name: str
+    text: str
+    fields: dict[str, str]
+
+
+def create_event(time_s: float, node: str, category: str, name: str, fields: Mapping[str, str]) -> Event:
+    """Return an event with its sentence. An event without one, as from a newer release, lists its fields."""
+    try:
+        text = SENTENCES[name].format_map({**fields, "node": node})
+    except KeyError:
+        details = ", ".join(f"{field} {value}" for field, value in sorted(fields.items()))
+        text = f"{node}: {name} ({details})" if details else f"{node}: {name}"
+    return Event(time_s, node, str(category), name, text, dict(fields))

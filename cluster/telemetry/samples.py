@@ -1,0 +1,90 @@
+"""What one poll of a cluster returns. `msgspec.json.encode` turns any of these into JSON."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from tenfold.cluster.telemetry.events import Event
+
+
+class NodeState(StrEnum):
+    """How a node reacted to the poll."""
+
+    UP = "up"
+    UNRESPONSIVE = "unresponsive"  # no reply in time: it is paused or overloaded
+    DOWN = "down"  # nothing listens at its address
+
+
+class NodeSample(msgspec.Struct, frozen=True):
+    """One node. The fields from `incarnation` on are known only while it is up."""
+
+    node: str
+    address: str
+    state: NodeState
+    membership: str = ""
+    """Its state in the shard map: up, joining, suspect, down or leaving. Empty if the map does not list it."""
+    zone: str = ""
+    incarnation: int = 0
+    pid: int = 0
+    peers_up: tuple[str, ...] = ()
+    resident_bytes: int = 0
+    log_bytes: int = 0
+    cpu_cores: float = 0.0
+    """The CPU time that it used per second since its last reply."""
+    disk_full: bool = False
+    has_telemetry: bool = False
+    """False for an older release, which reports neither traffic nor events."""
+
+
+class ReplicaSample(msgspec.Struct, frozen=True):
+    """One replica that the shard map lists."""
+
+    node: str
+    stage: str
+    """voter, learner or leaving."""
+    role: str
+    """leader, follower, candidate, quarantined and so on. Empty if its node did not report it."""
+    applied_index: int
+    lag: int | None
+    """How many committed entries it lacks. None if neither it nor a leader reported that."""
+
+
+class ShardSample(msgspec.Struct, frozen=True):
+    """One shard. `leader` is empty if no node that replied leads it."""
+
+    shard: int
+    leader: str
+    term: int
+    commit_index: int
+    replicas: tuple[ReplicaSample, ...]
+
+
+class Traffic(msgspec.Struct, frozen=True):
+    """The requests that all nodes answered since the previous sample. Quantiles are estimated from buckets."""
+
+    protocol: str
+    operation: str
+    """Empty in the total of a protocol."""
+    requests: int
+    errors: int
+    requests_per_s: float
+    errors_per_s: float
+    p50_s: float
+    p99_s: float
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """The cluster at the Unix time `time_s`, and what happened since the previous sample.
+
+    The first sample has no traffic, but it has all the events that the nodes still remember.
+    """
+
+    time_s: float
+    epoch: int
+    nodes: tuple[NodeSample, ...]
+    shards: tuple[ShardSample, ...]
+    protocols: tuple[Traffic, ...]
+    operations: tuple[Traffic, ...]
+    events: tuple[Event, ...]

@@ -1,0 +1,40 @@
+"""Combines the nodes' views of their replicas into one view of each shard."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+
+from tenfold.cluster.telemetry.samples import ReplicaSample, ShardSample
+from tenfold.proto.gen import meta_pb2, node_pb2
+
+
+def sample_shards(shard_map: meta_pb2.ShardMap, statuses: Iterable[node_pb2.StatusReply]) -> tuple[ShardSample, ...]:
+    """Return every shard of the map, with what the nodes that replied report about it."""
+    reports: defaultdict[int, dict[str, node_pb2.ReplicaStatus]] = defaultdict(dict)
+    for status in statuses:
+        for replica in status.replicas:
+            reports[replica.shard][status.node] = replica
+    return tuple(_sample_shard(row, reports[row.id]) for row in shard_map.shards)
+
+
+def _sample_shard(row: meta_pb2.Shard, reports: Mapping[str, node_pb2.ReplicaStatus]) -> ShardSample:
+    term = max((report.term for report in reports.values()), default=0)
+    # A leader of an earlier term has been deposed, although it may not know that yet.
+    leader = next((node for node, report in reports.items() if report.role == "leader" and report.term == term), "")
+    commit_index = max((report.commit_index for report in reports.values()), default=0)
+    lags = {report.replica: commit_index - report.last_index for report in reports.values()}
+    if leader:  # Its figures are from one instant, and they include the replicas whose nodes are down.
+        leading = reports[leader]
+        lags |= {peer.replica: leading.commit_index - peer.match_index for peer in leading.progress}
+        lags[leading.replica] = 0
+
+    replicas = []
+    for replica in row.replicas:
+        report = reports.get(replica.node)
+        if report is None or report.replica != replica.id:
+            report = node_pb2.ReplicaStatus()
+        stage = meta_pb2.Replica.Stage.Name(replica.stage).lower()
+        lag = max(0, lags[replica.id]) if replica.id in lags else None
+        replicas.append(ReplicaSample(replica.node, stage, report.role, report.applied_index, lag))
+    return ShardSample(row.id, leader, term, commit_index, tuple(replicas))

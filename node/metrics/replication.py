@@ -1,0 +1,75 @@
+"""Counts and logs what happens to a node's replicas: elections, leader changes, proposals and log syncs.
+
+The Raft core is pure and cannot log, so the ready loop shows each core to `ReplicationMetrics` after stepping it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+import structlog
+
+from tenfold.cluster.raft.core import RaftCore
+from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category
+from tenfold.cluster.telemetry.histogram import Histogram
+from tenfold.cluster.types import Role
+
+log = structlog.get_logger("raft")
+
+
+class _Observation(NamedTuple):
+    """The part of a core's state whose changes are logged."""
+
+    term: int
+    role: Role
+    leader: int
+    configuration_version: int
+
+
+class ReplicationMetrics:
+    """The replication counters of one node. Those in a `Counter` are by shard."""
+
+    def __init__(self) -> None:
+        self.fsync = Histogram()
+        self.elections = Counter[int]()
+        self.leader_changes = Counter[int]()
+        self._observations: dict[int, _Observation] = {}
+        self._last_leader_terms: dict[int, int] = {}
+
+    def observe(self, shard: int, core: RaftCore, node_of: Mapping[int, str]) -> None:
+        """Count and log what has changed in a core since the last call. `node_of` names the node of each replica."""
+        state = (core.term, core.role, core.leader, core.configuration.version)
+        previous = self._observations.get(shard)
+        if state == previous:  # This is the hot path, so it builds only a plain tuple.
+            return
+        current = self._observations[shard] = _Observation(*state)
+        previous = previous or _Observation(0, Role.FOLLOWER, 0, current.configuration_version)
+        self._observe_role(shard, previous, current)
+        if current.leader and current.term != self._last_leader_terms.get(shard):
+            self._last_leader_terms[shard] = current.term
+            self.leader_changes[shard] += 1
+            if current.role is not Role.LEADER:
+                log.info("following a new leader", shard=shard, term=current.term, leader=node_of.get(current.leader))
+        has_new_configuration = current.configuration_version != previous.configuration_version
+        if has_new_configuration and current.role is Role.LEADER and not core.configuration.outgoing:
+            log.info(
+                "configuration changed",
+                category=Category.MEMBERSHIP,
+                shard=shard,
+                voters=", ".join(sorted(node_of.get(voter, "?") for voter in core.configuration.voters)),
+                learners=", ".join(sorted(node_of.get(learner, "?") for learner in core.configuration.learners)),
+            )
+
+    def _observe_role(self, shard: int, previous: _Observation, current: _Observation) -> None:
+        if (previous.term, previous.role) == (current.term, current.role):
+            return
+        if previous.role is Role.LEADER:
+            log.info("leader stepped down", category=Category.ELECTION, shard=shard, term=previous.term)
+        # The only voter of a shard wins within one step, and is never seen as a candidate.
+        if current.role in (Role.CANDIDATE, Role.LEADER) and current.term != previous.term:
+            self.elections[shard] += 1
+            log.info("election started", category=Category.ELECTION, shard=shard, term=current.term)
+        if current.role is Role.LEADER:
+            log.info(LEADER_ELECTED, category=Category.ELECTION, shard=shard, term=current.term)
