@@ -1,0 +1,91 @@
+"""What `tenfold chaos test` hands to its HTML report.
+
+All times are Unix times in seconds (`time.time()`), as in the samples. The report shows them relative to `started_s`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from tenfold.cluster.telemetry.samples import Sample
+
+
+@dataclass(frozen=True)
+class RequestHit:
+    """One request that a fault hit."""
+
+    time_s: float
+    protocol: str
+    operation: str
+    resource: str = ""
+    """The queue, table, bucket or key."""
+    node: str = ""
+    detail: str = ""
+    """Anything else that identifies the request, such as its key or the start of its body."""
+
+
+@dataclass(frozen=True)
+class InjectedFault:
+    """One fault from its start to its end."""
+
+    kind: str
+    """Its name in an experiment file, such as `kill` or `lose-reply`."""
+    target: str
+    """A node, a replica of a process such as `worker.1`, or a service."""
+    start_s: float
+    end_s: float
+    options: str = ""
+    """Its options for people, such as "op SendMessage, first 2"."""
+    on_process: bool = False
+    """Whether the target is one of the user's processes."""
+    hit_count: int = 0
+    hits: Sequence[RequestHit] = ()
+    """The requests that it hit, as far as they are known."""
+
+
+@dataclass(frozen=True)
+class ProcessRun:
+    """One run of a command, from its start to its exit. A process that is restarted has several with the same name."""
+
+    name: str
+    """`setup`, `command`, `drain`, `check`, or a replica of a process such as `worker.1`."""
+    command: str
+    start_s: float
+    end_s: float
+    ending: Literal["exited", "killed", "stopped", "timed out"]
+    """`killed` means by a fault, and `stopped` means at the end of the test."""
+    exit_code: int | None = None
+    """Set if it exited. A negative code is the signal that ended it."""
+    output: str = ""
+    """Its stdout and stderr. The report shortens long output."""
+    log: str = ""
+    """The file with all of its output, relative to the report."""
+
+
+@dataclass(frozen=True)
+class UserTest:
+    """A finished run of `tenfold chaos test`."""
+
+    name: str
+    verdict: Literal["passed", "failed", "inconclusive"]
+    reason: str
+    """The verdict as one sentence, such as "The check exited with code 1."."""
+    seed: int
+    started_s: float
+    ended_s: float
+    repeat_command: str
+    """The command line that runs the same faults again."""
+    failed_step: str = ""
+    """The name of the `ProcessRun` that failed the test. The report shows its output first."""
+    faults: Sequence[InjectedFault] = ()
+    processes: Sequence[ProcessRun] = ()
+    samples: Sequence[Sample] = ()
+    """From `cluster.telemetry.sampler.Sampler`. Four a second draw good charts."""
+    notes: Sequence[str] = ()
+    """Further findings, one sentence each, such as a requested fault that was never injected."""
+    settings: Sequence[tuple[str, str]] = ()
+    """Labels and values, such as ("cluster", "3 nodes, 3 shards")."""
+    experiment: str = ""
+    """The text of an experiment file with the schedule that ran, if there is one."""
