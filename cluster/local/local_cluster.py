@@ -37,7 +37,7 @@ class NodeStatus:
     """The state of one node.
 
     `pid` is None if the node is not running, and `reply` is None if it did not answer the status request. `trouble`
-    explains why a node failed to start.
+    explains why a node failed to start. `metrics_url` is that of its last run, and empty for an older release.
     """
 
     node: str
@@ -47,6 +47,7 @@ class NodeStatus:
     pid: int | None
     reply: node_pb2.StatusReply | None
     trouble: str = ""
+    metrics_url: str = ""
 
 
 class LocalCluster(MemberOperations):
@@ -313,6 +314,7 @@ class LocalCluster(MemberOperations):
         statuses = []
         for entry in self.cluster.nodes:
             condition, process = conditions[entry.node]
+            run = self.layout.read_run(entry.node)
             status = NodeStatus(
                 node=entry.node,
                 zone=entry.zone,
@@ -321,6 +323,7 @@ class LocalCluster(MemberOperations):
                 pid=process.pid if process else None,
                 reply=replies.get(entry.node),
                 trouble=self.launcher.trouble(entry.node) if condition is Condition.DOWN else "",
+                metrics_url=run.metrics_url if run else "",
             )
             statuses.append(status)
         return statuses

@@ -20,6 +20,8 @@ class Category(StrEnum):
 
 
 LEADER_ELECTED = "leader elected"
+MEMBER_ADDED = "member added"
+MEMBER_REMOVED = "member removed"
 NODE_DOWN = "node down"
 NODE_UNRESPONSIVE = "node unresponsive"
 NODE_BACK = "node back"
@@ -32,11 +34,13 @@ SENTENCES = {
     "snapshot sent": "{node} sent a snapshot of shard {shard} to {to}",
     "snapshot installed": "{node} installed a snapshot of shard {shard} at index {index}",
     "member": "{member} is now {state} in the shard map (was {was})",
-    "member added": "{member} joined the cluster",
-    "member removed": "{member} was removed from the cluster",
+    MEMBER_ADDED: "{member} joined the cluster",
+    MEMBER_REMOVED: "{member} was removed from the cluster",
     "replica dropped": "{node} dropped its replica of shard {shard}",
     "replica quarantined": "{node} quarantined its replica of shard {shard}: {reason}",
     "configuration changed": "The voters of shard {shard} are now {voters}",
+    "disk full: waiting for free space": "The disk of {node} is full",
+    "the disk has free space again": "The disk of {node} has free space again",
     NODE_DOWN: "{node} is down",
     NODE_UNRESPONSIVE: "{node} does not respond",
     NODE_BACK: "{node} responds again",

@@ -61,6 +61,7 @@ class Sampler:
         self._timeout_s = timeout_s
         self._dial = dial
         self._nodes: dict[str, _PolledNode] = {}
+        self._member_changes: set[str] = set()
 
     async def __aenter__(self) -> Self:
         return self
@@ -86,7 +87,7 @@ class Sampler:
         traffic = TrafficTotals()
         nodes = list(self._nodes.values())
         events_by_node = await asyncio.gather(*(self._poll(node, traffic) for node in nodes))
-        new_events = [event for node_events in events_by_node for event in node_events]
+        new_events = [event for node_events in events_by_node for event in node_events if self._is_news(event)]
         statuses = [node.reply.status for node in nodes if node.reply and node.state is NodeState.UP]
         return Sample(
             time_s=time_s,
@@ -97,6 +98,14 @@ class Sampler:
             operations=traffic.by_operation(),
             events=tuple(sorted(new_events, key=lambda event: event.time_s)),
         )
+
+    def _is_news(self, event: Event) -> bool:
+        """Return False for a change of members that another node has already reported. Names are never reused."""
+        if event.name not in (events.MEMBER_ADDED, events.MEMBER_REMOVED):
+            return True
+        is_first = event.text not in self._member_changes
+        self._member_changes.add(event.text)
+        return is_first
 
     async def _update_nodes(self) -> None:
         """Connect to new members and changed addresses, and forget the nodes that were removed."""

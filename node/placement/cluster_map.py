@@ -14,6 +14,7 @@ from typing import NamedTuple
 import structlog
 
 from tenfold.cluster.ports import DiskFull, StorageFailed
+from tenfold.cluster.telemetry.events import MEMBER_ADDED, MEMBER_REMOVED, Category
 from tenfold.node.storage.identity import Identity, SealedFile
 from tenfold.proto.gen import meta_pb2
 
@@ -102,6 +103,8 @@ class ClusterMap:
         """Adopt and persist a map if it is newer than the current one and belongs to this cluster."""
         if newer.cluster_id != self.current.cluster_id or newer.epoch <= self.current.epoch:
             return
+        if self.current.epoch:
+            _log_member_changes(self.current, newer)
         self.current = newer
         self._rows = {shard.id: shard for shard in newer.shards}
         self.wake_waiters()
@@ -142,3 +145,11 @@ class ClusterMap:
         for future in waiters:
             if not future.done():
                 future.set_result(None)
+
+
+def _log_member_changes(older: meta_pb2.ShardMap, newer: meta_pb2.ShardMap) -> None:
+    before = {member.node for member in older.members}
+    after = {member.node for member in newer.members}
+    for node in sorted(before ^ after):
+        event = MEMBER_ADDED if node in after else MEMBER_REMOVED
+        log.info(event, category=Category.MEMBERSHIP, member=node, epoch=newer.epoch)

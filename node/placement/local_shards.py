@@ -19,6 +19,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import HardState
 from tenfold.cluster.ring.shard_map import LEAVING
+from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.join import LossRecord
@@ -178,7 +179,13 @@ class Shards:
 
     def _quarantine(self, recovered_shard: RecoveredShard, reason: str) -> None:
         """Keep a replica from voting and serving, also after a restart."""
-        log.error("replica quarantined", shard=recovered_shard.shard, replica=recovered_shard.replica, reason=reason)
+        log.error(
+            "replica quarantined",
+            category=Category.STORAGE,
+            shard=recovered_shard.shard,
+            replica=recovered_shard.replica,
+            reason=reason,
+        )
         self.quarantined[recovered_shard.shard] = Quarantined(recovered_shard.replica, reason)
         self._log.quarantine(recovered_shard.shard, reason)
 
@@ -189,7 +196,7 @@ class Shards:
         if quarantined is not None:
             log.info("quarantined replica dropped", shard=shard, replica=quarantined.replica)
         if replica is not None:
-            log.info("replica dropped", shard=shard, replica=replica.core.replica)
+            log.info("replica dropped", category=Category.MEMBERSHIP, shard=shard, replica=replica.core.replica)
             self._ready_loop.remove(replica)
             replica.close(Code.NOT_LEADER)
             for callback in self.on_closed:

@@ -16,6 +16,7 @@ from tenfold.cluster.membership.detector import FailureDetector
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Clock
+from tenfold.cluster.telemetry.events import Category
 from tenfold.node.placement.local_shards import Shards
 from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.transport.peers import Peers
@@ -99,5 +100,5 @@ class MemberMonitor:
         except TenfoldError as error:  # The next check tries again.
             log.info("member state not updated", member=node, state=new.label, reason=error.message)
             return
-        log.info("member", member=node, was=old.label, state=new.label)
+        log.info("member", category=Category.MEMBERSHIP, member=node, was=old.label, state=new.label)
         self._wake_driver()

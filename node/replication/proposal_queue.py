@@ -26,6 +26,7 @@ class ProposalQueue:
     def __init__(self, core: RaftCore, clock: ShardClock, executor: LeaderExecutor, limits: Limits) -> None:
         self.queued: deque[Proposal] = deque()
         self.in_log: dict[int, list[Proposal]] = {}  # By the index of their entry.
+        self.accepted_count = 0  # Since the start, for the metrics.
         self.pending_count = 0
         self.pending_bytes = 0
         self._core = core
@@ -35,6 +36,7 @@ class ProposalQueue:
 
     def add(self, proposal: Proposal) -> None:
         """Queue a proposal for the next step."""
+        self.accepted_count += 1
         self.pending_count += 1
         self.pending_bytes += proposal.size
         if proposal.runs:  # The leader runs the command first and proposes its effects.

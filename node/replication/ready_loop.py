@@ -27,6 +27,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock, DiskFull
 from tenfold.cluster.raft.messages import Message, MessageKind, Ready
+from tenfold.cluster.telemetry.events import Category
 from tenfold.node.metrics.replication import ReplicationMetrics
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.log import Log, ShardRound
@@ -293,14 +294,14 @@ class ReadyLoop:
                 self._log.append(writes)
             except DiskFull as error:  # Nothing was written.
                 if not self.disk_full:
-                    logger.error("disk full: waiting for free space", error=str(error))
+                    logger.error("disk full: waiting for free space", category=Category.STORAGE, error=str(error))
                 self._set_disk_full(True)
                 await asyncio.sleep(DISK_FULL_RETRY_S)
                 if self._stopping:
                     return False
             else:
                 if self.disk_full:
-                    logger.info("the disk has free space again")
+                    logger.info("the disk has free space again", category=Category.STORAGE)
                     self._set_disk_full(False)
                 return True
 

@@ -25,6 +25,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, StorageFailed
 from tenfold.cluster.raft.messages import Message, MessageKind
+from tenfold.cluster.telemetry.events import Category
 from tenfold.node.replication.ready_loop import Job, ReadyLoop
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.snapshot import STALL_RETRY_S
@@ -280,7 +281,13 @@ class SnapshotInstaller:
                 self.installed += 1
                 reason = ""
                 index = snapshot.message.index
-                log.info("snapshot installed", shard=replica.shard, index=index, chunks=snapshot.next_chunk)
+                log.info(
+                    "snapshot installed",
+                    category=Category.SNAPSHOT,
+                    shard=replica.shard,
+                    index=index,
+                    chunks=snapshot.next_chunk,
+                )
         except TenfoldError as error:
             reason = error.message
             log.info("snapshot not installed", shard=replica.shard, reason=reason)

@@ -17,6 +17,7 @@ from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, Spawn, StorageFailed
 from tenfold.cluster.raft.messages import Message
 from tenfold.cluster.raft.progress import ProgressState
+from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.types import Role
 from tenfold.node.replication.ready_loop import Job, ReadyLoop
 from tenfold.node.replication.replica import Replica
@@ -103,7 +104,9 @@ class SnapshotSender:
             ok = reply.accepted
             if ok:
                 self.sent += 1
-            log.info("snapshot sent", shard=replica.shard, to=node, index=message.index, ok=ok, reason=reply.reason)
+                log.info("snapshot sent", category=Category.SNAPSHOT, shard=replica.shard, to=node, index=message.index)
+            else:
+                log.info("snapshot not accepted", shard=replica.shard, to=node, reason=reply.reason)
         except (ChannelBroken, TimeoutError, TenfoldError) as error:
             log.info("snapshot not sent", shard=replica.shard, to=node, reason=str(error))
         except StorageFailed as error:

@@ -225,6 +225,14 @@ class Frame(_message.Message):
     HELLO_FIELD_NUMBER: _builtins.int
     HEARTBEAT_FIELD_NUMBER: _builtins.int
     MESSAGES_FIELD_NUMBER: _builtins.int
+    SENT_US_FIELD_NUMBER: _builtins.int
+    ECHO_US_FIELD_NUMBER: _builtins.int
+    sent_us: _builtins.int
+    """With a heartbeat, to measure round trips (node/metrics/round_trips.py). 0 means none.
+    the sender's monotonic clock
+    """
+    echo_us: _builtins.int
+    """the receiver's last `sent_us`, plus the time since it arrived"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -237,10 +245,12 @@ class Frame(_message.Message):
         hello: Global___Hello | None = ...,
         heartbeat: Global___NodeHeartbeat | None = ...,
         messages: _abc.Iterable[Global___RaftMessage] | None = ...,
+        sent_us: _builtins.int = ...,
+        echo_us: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "hello", b"hello", "messages", b"messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "hello", b"hello", "messages", b"messages", "sent_us", b"sent_us"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

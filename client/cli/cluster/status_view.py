@@ -76,6 +76,7 @@ def node_document(status: NodeStatus, member: str | None = None) -> JsonObject:
         "state": str(status.condition),
         "member": member,
         "pid": status.pid,
+        "metrics_url": status.metrics_url or None,
     }
     if status.reply is not None and status.reply.counters.get("disk_full"):
         document["trouble"] = DISK_FULL

@@ -23,6 +23,19 @@ from tenfold.node.protocols.edge.client_connection import ClientConnection
 
 ADMIN_PREFIX = b"/.tenfold/"
 
+METRIC_PREFIX = "tenfold_edge_"
+METRIC_FAMILIES = (
+    ("requests_total", "counter", "Requests by route and class of status."),
+    ("request_duration_seconds", "histogram", "Time from the arrival of a request to the end of its response."),
+    ("answered_bytes_total", "counter", "Bytes sent in responses."),
+    ("cache_hits_total", "counter", "Requests answered from the cache."),
+    ("limited_total", "counter", "Requests rejected by a rate limit."),
+    ("server_up", "gauge", "1 unless the server fails its health checks."),
+    ("server_requests", "gauge", "Requests in progress at the server."),
+    ("log_lines_lost_total", "counter", "Lines that could not be written to the access log."),
+)
+"""The name, type and help text of each metric. No name is a prefix of another."""
+
 
 class ProxyState(Protocol):
     """The parts of the proxy that are reported."""
@@ -50,7 +63,7 @@ def serve_admin_request(proxy: ProxyState, exchange: Exchange) -> None:
         exchange.reply(404)
     elif exchange.path == ADMIN_PREFIX + b"metrics":
         proxy.access_log.flush()
-        text = "".join(f"tenfold_edge_{sample}\n" for sample in _samples(proxy))
+        text = "".join(f"{line}\n" for line in _metrics_lines(proxy))
         exchange.reply(200, [(b"content-type", b"text/plain; version=0.0.4")], text.encode())
     elif exchange.path == ADMIN_PREFIX + b"status":
         exchange.reply(200, [(b"content-type", b"application/json")], msgspec.json.encode(_status(proxy)))
@@ -58,8 +71,17 @@ def serve_admin_request(proxy: ProxyState, exchange: Exchange) -> None:
         exchange.reply(404)
 
 
+def _metrics_lines(proxy: ProxyState) -> Iterator[str]:
+    """Yield the metrics page. The format requires the samples of a metric to follow its description as one group."""
+    samples = list(_samples(proxy))
+    for name, kind, text in METRIC_FAMILIES:
+        yield f"# HELP {METRIC_PREFIX}{name} {text}"
+        yield f"# TYPE {METRIC_PREFIX}{name} {kind}"
+        yield from (METRIC_PREFIX + sample for sample in samples if sample.startswith(name))
+
+
 def _samples(proxy: ProxyState) -> Iterator[str]:
-    """Yield the lines of the metrics page, without their common prefix. Counters restart with the process."""
+    """Yield the samples of all metrics, without their common prefix. Counters restart with the process."""
     yield f"log_lines_lost_total {proxy.access_log.lost_lines}"
     for route, statistics in proxy.access_log.statistics.items():
         yield from _route_samples(_label("route", route), statistics)

@@ -86,7 +86,7 @@ class Endpoints:
         self.lag_checks: dict[str, Callable[[], bool]] = {}
         """For each protocol that replicates its own data: a function that returns whether this node lags behind."""
         self._sockets = {
-            name: _bind_own_port(host, previous_ports.get(name, 0))
+            name: bind_own_port(host, previous_ports.get(name, 0))
             for name in settings.doors
             if name not in self.unavailable
         }
@@ -149,7 +149,7 @@ class Endpoints:
         """Wait for the first connection if necessary, then start the protocol. A failure closes its ports."""
         try:
             if name not in self._eager:
-                await _wait_for_connection(sock)
+                await wait_for_connection(sock)
             if self.node.stopping:
                 return
             if sock.shared is not None:
@@ -270,7 +270,7 @@ def _accepts_connections(address: Address) -> bool:
         return probe.connect_ex(address) == 0
 
 
-def _bind_own_port(host: str, port: int) -> OwnSocket:
+def bind_own_port(host: str, port: int) -> OwnSocket:
     """Listen on `port`, or on any free port if it is taken. Raises OSError if there is none."""
     sock = OwnSocket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of the last run may be in TIME_WAIT
@@ -282,12 +282,12 @@ def _bind_own_port(host: str, port: int) -> OwnSocket:
         if not port:
             raise
         log.warning("the port of a protocol is already in use", port=port, error=str(error))
-        return _bind_own_port(host, port=0)  # the kernel chooses
+        return bind_own_port(host, port=0)  # the kernel chooses
     sock.setblocking(False)
     return sock
 
 
-async def _wait_for_connection(sock: OwnSocket) -> None:
+async def wait_for_connection(sock: OwnSocket) -> None:
     """Return when a connection waits on the own or the shared port. It is accepted once the protocol has started."""
     loop = asyncio.get_running_loop()
     connected = asyncio.Event()

@@ -5,6 +5,7 @@ import re
 
 from tenfold.node.engines.edge.access_log import AccessLog
 from tests.node.protocols.edge.harness import Harness, HttpClient, wait_until
+from tests.prometheus import promtool_problems, read_samples
 
 
 async def test_every_request_is_traced_logged_and_counted(tmp_path):
@@ -23,7 +24,7 @@ async def test_every_request_is_traced_logged_and_counted(tmp_path):
         await harness.send(b"nonsense\r\n\r\n")
         assert (await harness.request("/.tenfold/metrics", authorization="Bearer x"))[0] == 404
         _, _, text = await harness.request("/.tenfold/metrics", authorization="Bearer s3cret")
-        samples = dict(line.removeprefix("tenfold_edge_").rsplit(" ", 1) for line in text.decode().splitlines())
+        samples = {name.removeprefix("tenfold_edge_"): value for name, value in read_samples(text.decode()).items()}
         assert all(re.fullmatch(r'\w+(\{(\w+="[^"\\]*",?)+\})?', line) for line in samples)
         assert (
             samples['requests_total{route="r",code="2xx"}']
@@ -40,3 +41,4 @@ async def test_every_request_is_traced_logged_and_counted(tmp_path):
     first = {"client": "127.0.0.1", "method": "GET", "target": "/api/a", "bytes": 6, "route": "r", "trace": "ab" * 16}
     assert first.items() <= lines[0].items() and lines[0]["server"] == harness.address and lines[1]["hit"]
     assert lines[5]["target"] == '/"<\\n' and lines[-1]["cut"]
+    assert promtool_problems(text.decode()) == ""

@@ -1,0 +1,42 @@
+"""Measures the round-trip time to each peer with timestamps on heartbeats, as NTP does (RFC 5905).
+
+A heartbeat carries the sender's clock. The receiver echoes it in its next heartbeat, advanced by the time for which it
+held it. The two clocks need not agree, and no extra frame is sent.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+
+from tenfold.cluster.telemetry.histogram import Histogram
+from tenfold.proto.gen import peer_pb2
+
+MICROSECONDS_PER_S = 1_000_000
+
+
+class RoundTrips:
+    """The round-trip times of one node. `monotonic` returns seconds."""
+
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self.by_peer: defaultdict[str, Histogram] = defaultdict(Histogram)
+        self._monotonic = monotonic
+        self._offsets_us: dict[str, int] = {}  # a peer's last timestamp, minus the local clock at its arrival
+
+    def stamp(self, peer: str, heartbeat: peer_pb2.Frame) -> peer_pb2.Frame:
+        """Return a copy of a heartbeat frame with this node's clock, and with the echo that `peer` is owed."""
+        now_us = self._now_us()
+        offset_us = self._offsets_us.pop(peer, None)
+        echo_us = 0 if offset_us is None else offset_us + now_us
+        return peer_pb2.Frame(heartbeat=heartbeat.heartbeat, sent_us=now_us, echo_us=echo_us)
+
+    def receive(self, peer: str, frame: peer_pb2.Frame) -> None:
+        """Read the timestamps of a heartbeat frame. Those of an older release have none."""
+        now_us = self._now_us()
+        if frame.sent_us:
+            self._offsets_us[peer] = frame.sent_us - now_us
+        if 0 < frame.echo_us <= now_us:
+            self.by_peer[peer].observe((now_us - frame.echo_us) / MICROSECONDS_PER_S)
+
+    def _now_us(self) -> int:
+        return int(self._monotonic() * MICROSECONDS_PER_S)

@@ -1,0 +1,131 @@
+"""Presents a node's plain counters as Prometheus metrics. All the work happens during a scrape.
+
+The names follow https://prometheus.io/docs/practices/naming/, and etcd's where it has the same metric.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+
+from tenfold.cluster.telemetry.histogram import BOUNDS_S, Histogram
+from tenfold.node.app import Node
+from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.metrics.readiness import readiness_problems
+from tenfold.node.replication.replica import Replica
+
+PREFIX = "tenfold_"
+BUCKET_LABELS = (*map(str, BOUNDS_S), "+Inf")
+
+Labels = tuple[str, ...]
+
+
+class NodeCollector:
+    """A custom collector for prometheus-client."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+
+    def collect(self) -> Iterable[Metric]:
+        node = self._endpoints.node
+        is_ready = not readiness_problems(self._endpoints)
+        yield _gauge("node_info", "Always 1. The label names the node.", {(node.config.node,): 1}, ["node"])
+        yield _gauge("ready", "1 if /readyz succeeds.", {(): is_ready})
+        yield from _request_metrics(node)
+        yield from _raft_metrics(node)
+        yield from _peer_metrics(node)
+        yield from _storage_metrics(node)
+
+
+def _request_metrics(node: Node) -> Iterator[Metric]:
+    labels = ["protocol", "operation"]
+    counters = {
+        (protocol, operation): counter
+        for protocol, operations in node.requests.items()
+        for operation, counter in operations.items()
+        if counter.count
+    }
+    requests = {key: counter.count for key, counter in counters.items()}
+    errors = {key: counter.errors for key, counter in counters.items()}
+    yield _counter("requests", "Requests that were answered, including errors.", requests, labels)
+    yield _counter("request_errors", "Requests that were answered with an error.", errors, labels)
+    yield _histogram("request_duration_seconds", "Time from the arrival of a request to its reply.", counters, labels)
+
+
+def _raft_metrics(node: Node) -> Iterator[Metric]:
+    replicas = dict(sorted(node.shards.replicas.items()))
+    metrics = node.ready_loop.metrics
+
+    def gauge(name: str, text: str, read: Callable[[Replica], float]) -> Metric:
+        return _gauge(f"raft_{name}", text, {(str(shard),): read(replicas[shard]) for shard in replicas}, ["shard"])
+
+    def counter(name: str, text: str, read: Callable[[Replica], float]) -> Metric:
+        return _counter(f"raft_{name}", text, {(str(shard),): read(replicas[shard]) for shard in replicas}, ["shard"])
+
+    yield gauge("has_leader", "1 if the replica knows a leader.", lambda replica: replica.core.leader != 0)
+    yield gauge("is_leader", "1 if the replica is the leader.", lambda replica: replica.leading)
+    yield gauge("term", "The replica's current term.", lambda replica: replica.core.term)
+    yield gauge("commit_index", "The last log index known to be committed.", lambda replica: replica.core.commit_index)
+    yield gauge("applied_index", "The last log index that was applied.", lambda replica: replica.core.applied_index)
+    yield counter("elections", "Elections that the replica started.", lambda replica: metrics.elections[replica.shard])
+    yield counter("leader_changes_seen", "New leaders seen.", lambda replica: metrics.leader_changes[replica.shard])
+    yield counter("proposals", "Commands accepted as the leader.", lambda replica: replica.proposals.accepted_count)
+    yield gauge("proposals_pending", "Commands that await a result.", lambda replica: replica.proposals.pending_count)
+    lags = {
+        (str(replica.shard), replica.node_of[peer]): max(0, replica.core.commit_index - progress.match)
+        for replica in node.shards.led_replicas()
+        for peer, progress in replica.core.progress.items()
+        if peer != replica.core.replica and peer in replica.node_of
+    }
+    text = "Committed entries that a follower lacks, as its leader sees it."
+    yield _gauge("raft_replication_lag_entries", text, lags, ["shard", "peer"])
+    quarantined = len(node.shards.quarantined)
+    yield _gauge("raft_quarantined_replicas", "Replicas that are damaged and await a rebuild.", {(): quarantined})
+
+
+def _peer_metrics(node: Node) -> Iterator[Metric]:
+    peers = node.peers
+    connected = peers.up()
+    is_connected = {(peer,): peer in connected for peer in peers.members()}
+    yield _gauge("peer_connected", "1 if the connection to the peer is open.", is_connected, ["peer"])
+    if peers.round_trips is not None:
+        round_trips = {(peer,): peers.round_trips.by_peer[peer] for peer in peers.members()}
+        yield _histogram("peer_round_trip_time_seconds", "Round trips of heartbeats.", round_trips, ["peer"])
+    counts = peers.counters()
+    yield _counter("peer_messages_sent", "Raft messages sent.", {(): counts["peer_messages_sent"]})
+    yield _counter("peer_messages_dropped", "Raft messages not sent.", {(): counts["peer_messages_dropped"]})
+    yield _counter("snapshots_sent", "Snapshots that a peer accepted.", {(): node.snapshots.sent})
+    yield _counter("snapshots_installed", "Snapshots installed.", {(): node.snapshots.installer.installed})
+    yield _counter("snapshot_sent_bytes", "Bytes of snapshots sent.", {(): counts["snapshot_bytes_sent"]})
+
+
+def _storage_metrics(node: Node) -> Iterator[Metric]:
+    fsync = node.ready_loop.metrics.fsync
+    yield _histogram("wal_fsync_duration_seconds", "Time to make a round of log writes durable.", {(): fsync})
+    yield _gauge("wal_size_bytes", "Size of the write-ahead log on disk.", {(): node.log.disk_bytes})
+    yield _gauge("disk_full", "1 while the node waits for free disk space.", {(): node.ready_loop.disk_full})
+
+
+def _gauge(name: str, text: str, values: Mapping[Labels, float], labels: Sequence[str] = ()) -> Metric:
+    family = GaugeMetricFamily(PREFIX + name, text, labels=labels)
+    for label_values, value in values.items():
+        family.add_metric(label_values, value)
+    return family
+
+
+def _counter(name: str, text: str, values: Mapping[Labels, float], labels: Sequence[str] = ()) -> Metric:
+    """Return a counter. The library appends `_total` to its name."""
+    family = CounterMetricFamily(PREFIX + name, text, labels=labels)
+    for label_values, value in values.items():
+        family.add_metric(label_values, value)
+    return family
+
+
+def _histogram(name: str, text: str, histograms: Mapping[Labels, Histogram], labels: Sequence[str] = ()) -> Metric:
+    family = HistogramMetricFamily(PREFIX + name, text, labels=labels)
+    for label_values, histogram in histograms.items():
+        buckets = list(zip(BUCKET_LABELS, accumulate(histogram.counts), strict=True))
+        family.add_metric(label_values, buckets, histogram.total_s)
+    return family

@@ -1,0 +1,39 @@
+"""Binds the metrics port, and starts its server on the first connection. Until then it imports nothing slow."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+
+import structlog
+
+from tenfold.cluster.ports import Spawn
+from tenfold.node.metrics.round_trips import RoundTrips
+from tenfold.node.protocols.endpoints.registry import Endpoints, bind_own_port, wait_for_connection
+
+log = structlog.get_logger("metrics")
+
+
+class MetricsPort:
+    """The port of `/metrics`, `/livez` and `/readyz`. It stays open while the node stops, until the process exits."""
+
+    def __init__(self, host: str, previous_port: int) -> None:
+        """Bind the port of the last run if it is free, so that a scraper's configuration stays valid."""
+        self._socket = bind_own_port(host, previous_port)
+        self.port: int = self._socket.getsockname()[1]
+        self.url = f"http://{host}:{self.port}/metrics"
+
+    def open(self, endpoints: Endpoints, spawn: Spawn) -> None:
+        """Start to measure round trips, and to wait for the first connection."""
+        node = endpoints.node
+        node.peers.round_trips = RoundTrips(node.ports.clock.monotonic)
+        spawn(self._serve(endpoints), "metrics")
+
+    async def _serve(self, endpoints: Endpoints) -> None:
+        try:
+            await wait_for_connection(self._socket)
+            server = await asyncio.to_thread(importlib.import_module, f"{__package__}.server")
+            await server.serve_metrics(endpoints, self._socket)
+        except Exception as error:  # The node works without its metrics.
+            self._socket.close()
+            log.error("metrics not started", exc_info=error)
