@@ -8,6 +8,8 @@ COMPILED := $(VENV)/.tests-compiled
 SEEDS ?= 1 2 3 4 5 6 7 8 9 10
 NIGHT ?= 60m
 JOBS ?= 2
+FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py)))
+FUZZ_SECONDS ?= 600
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -22,7 +24,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # Shortens pip's output to its progress lines.
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-long test-all test-lowest static check format-check fmt lint types contracts generated proto reference golden chaos chaos-night sim-night bench clean
+.PHONY: help setup demo test test-long test-all test-lowest static check format-check fmt lint types contracts generated proto reference golden chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-14s %s\n' "$$name" "$$what"; done
@@ -125,6 +127,10 @@ chaos-night: $(READY) ## run the kill and members experiments on ten seeds, and 
 
 sim-night: $(READY) ## simulate all workloads for an hour on two cores
 	@$(BIN)/tenfold sim run --workload all --for $(NIGHT) --jobs $(JOBS) $(if $(SEED),--seed $(SEED))
+
+fuzz: $(READY) ## fuzz each parser for ten minutes with atheris; findings go to build/fuzz
+	@$(PIP) --quiet --upgrade --target build/fuzz/lib 'atheris>=3'
+	@printf '%s\n' $(FUZZ) | PYTHONPATH=build/fuzz/lib xargs -n 1 -P $(JOBS) $(BIN)/python -m tests.fuzz.run --seconds $(FUZZ_SECONDS)
 
 bench: $(READY) ## benchmark replication, rebalancing, the simulator and locks; results go to build/bench
 	@$(BIN)/tenfold bench replication --out build/bench

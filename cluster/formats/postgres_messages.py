@@ -55,8 +55,8 @@ def parse_startup_message(message: bytes) -> dict[bytes, bytes]:
     Raises ValueError if the body is not a list of name and value pairs.
     """
     # Each string ends with a zero byte, and an empty name ends the list.
-    *strings, empty_name, trailing = message[STARTUP_HEADER_BYTES:].split(b"\0")
-    if len(strings) % 2 or empty_name or trailing:
+    *strings, trailing = message[STARTUP_HEADER_BYTES:].split(b"\0")
+    if not strings or strings.pop() or trailing or len(strings) % 2 or not all(strings[::2]):
         raise ValueError("the startup message must consist of name and value pairs")
     return dict(zip(strings[::2], strings[1::2], strict=True))
 

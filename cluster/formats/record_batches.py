@@ -57,6 +57,7 @@ CATALOG_KEY = b"{streams}"
 _MURMUR_SEED = 0x9747B28C
 _MURMUR_FACTOR = 0x5BD1E995
 _UINT32_MASK = 0xFFFFFFFF
+_INT64_MAX = 2**63 - 1
 
 Headers = Sequence[tuple[str, bytes | None]]
 RecordFields = tuple[int, bytes | None, bytes | None, Headers]
@@ -381,7 +382,7 @@ def max_time_ms(batch: bytes, start: int = 0) -> int:
 
 
 def _decode_records(body: bytes, header: BatchHeader, topic: str, partition: int) -> Iterator[Record]:
-    """Yield the records of a decompressed batch. Raises IndexError if it is truncated.
+    """Yield the records of a decompressed batch. Raises IndexError if it is malformed.
 
     The loop runs for every consumed record, so it uses only locals and inlines the decoding of keys and values.
     """
@@ -394,30 +395,34 @@ def _decode_records(body: bytes, header: BatchHeader, topic: str, partition: int
     for _ in range(header.record_count):
         size, position = varint(body, position)
         end = position + size
-        if size < 0 or end > body_size:
-            raise IndexError("a record extends past the end of the batch")
         time_delta_ms, position = varint(body, position + 1)  # skips the unused attributes byte
         offset_delta, position = varint(body, position)
         size, position = varint(body, position)
         key = None if size < 0 else body[position : (position := position + size)]
         size, position = varint(body, position)
         value = None if size < 0 else body[position : (position := position + size)]
-        headers = () if body[position] == 0 else _decode_headers(body, position)
-        yield new_tuple(
-            Record, (topic, partition, base_offset + offset_delta, base_time_ms + time_delta_ms, key, value, headers)
-        )
-        position = end
+        headers, position = ((), position + 1) if body[position] == 0 else _decode_headers(body, position)
+        time_ms = base_time_ms + time_delta_ms
+        if position != end or not -_INT64_MAX <= time_ms <= _INT64_MAX:
+            raise IndexError("a record has the wrong length, or an impossible timestamp")
+        yield new_tuple(Record, (topic, partition, base_offset + offset_delta, time_ms, key, value, headers))
+    if position != body_size:
+        raise IndexError("bytes follow the last record")
 
 
-def _decode_headers(body: bytes, position: int) -> Headers:
-    """Decode the record headers that start at `position`."""
+def _decode_headers(body: bytes, position: int) -> tuple[Headers, int]:
+    """Return the record headers that start at `position`, and the position after them."""
     count, position = _decode_varint(body, position)
     headers = []
     for _ in range(count):
         name, position = _decode_bytes(body, position)
         value, position = _decode_bytes(body, position)
-        headers.append(((name or b"").decode(), value))
-    return tuple(headers)
+        if name is None:
+            raise IndexError("a record header has no name")
+        headers.append((name.decode(), value))
+    if count < 0:
+        raise IndexError("a record has a negative number of headers")
+    return tuple(headers), position
 
 
 def _decode_bytes(body: bytes, position: int) -> tuple[bytes | None, int]:
@@ -439,6 +444,8 @@ def _decode_varint(body: bytes, position: int) -> tuple[int, int]:
         position += 1
         byte = body[position]
         unsigned |= (byte & 0x7F) << shift
+        if shift > 63 or unsigned >> 64:
+            raise IndexError("a varint has more than 64 bits")
         if byte < 0x80:
             return (unsigned >> 1) ^ -(unsigned & 1), position + 1
         shift += 7

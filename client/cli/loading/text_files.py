@@ -12,7 +12,7 @@ import re
 import zlib
 from collections.abc import Iterator
 from contextlib import suppress
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from io import BufferedReader, TextIOWrapper
 from itertools import count
 from pathlib import Path
@@ -137,8 +137,15 @@ def read_json_values(file: BufferedReader) -> Iterator[tuple[int, Json]]:
                 continue
             try:
                 value, end = _decode_json(buffer, position)
+            except InvalidOperation:
+                raise BadLine(line, "a number's exponent is out of range") from None
             except (ValueError, RecursionError) as error:
                 buffer = _extend_or_fail(source, buffer, position, line, error)
+                position = 0
+                continue
+            may_be_cut_off = isinstance(value, Decimal) and len(buffer) - end <= len("e-")
+            if may_be_cut_off and (more_text := source.read(CHUNK_CHARACTERS)):
+                buffer = buffer[position:] + more_text
                 position = 0
                 continue
             yield line, value
@@ -165,6 +172,9 @@ def _extend_or_fail(source: TextIOWrapper, buffer: str, start: int, line: int, e
         more_text = source.read(max(CHUNK_CHARACTERS, len(buffer) - start))
         if more_text:
             return buffer[start:] + more_text
+    elif getattr(error, "msg", "").startswith("Unterminated string"):
+        problem = f"a string is longer than {LINE_LENGTH_MAX} characters, or its closing quote is missing"
+        raise BadLine(line + buffer.count("\n", start, error_position), problem) from None
     problem = getattr(error, "msg", error)
     if buffer.startswith(("//", "/*", "#", "```"), error_position):
         problem = "remove this comment or code fence"

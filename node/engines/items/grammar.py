@@ -18,6 +18,7 @@ Each text is parsed once and cached. Rules that depend on the placeholders of a 
 from __future__ import annotations
 
 import re
+import string
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache, partial
@@ -132,7 +133,7 @@ def tokenize(text: str) -> list[str]:
     while not tokens or tokens[-1] != END or position < len(text):
         match = TOKEN.match(text, position)
         if match is None:
-            character = text[position:].lstrip()[0]
+            character = text[position:].lstrip(string.whitespace)[0]
             context = text[max(0, position - 10) : position + 10]
             raise expression_error(f"Syntax error; token: {character!r}, near: {context!r}")
         tokens.append(match[1])

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from aiohttp import StreamReader
+from aiohttp.http_exceptions import LineTooLong
 
 from tenfold.client.blob.bodies import split_into_blocks
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
@@ -80,11 +81,14 @@ class Payload:
 
     async def document(self) -> bytes:
         """Return the whole body, verified."""
+        too_long = f"The body may have at most {DOCUMENT_BYTES_MAX} bytes."
+        if self._length and int(self._length) > DOCUMENT_BYTES_MAX:
+            raise S3Error("MaxMessageLengthExceeded", too_long)
         blocks = []
         async for block in self.blocks():
             blocks.append(block)
             if self.size > DOCUMENT_BYTES_MAX:
-                raise S3Error("MaxMessageLengthExceeded", f"The body may have at most {DOCUMENT_BYTES_MAX} bytes.")
+                raise S3Error("MaxMessageLengthExceeded", too_long)
         return b"".join(blocks)
 
     def _verify(self) -> None:
@@ -112,7 +116,7 @@ class Payload:
         signer = ChunkSigner(self._headers, self._secret) if signed else None
         is_last_chunk = False
         while not is_last_chunk:
-            header = CHUNK_HEADER.fullmatch(await reader.readline())
+            header = CHUNK_HEADER.fullmatch(await _read_line(reader))
             if header is None:
                 raise S3Error("IncompleteBody")
             remaining = int(header["size"], 16)
@@ -129,7 +133,7 @@ class Payload:
             signature = (header["signature"] or b"").decode()
             if signer is not None and not signatures_match(signer.sign_chunk(digest.digest()), signature):
                 raise S3Error("SignatureDoesNotMatch")
-            if not is_last_chunk and await reader.readline() != b"\r\n":
+            if not is_last_chunk and await _read_line(reader) != b"\r\n":
                 raise S3Error("IncompleteBody")
         await self._read_trailers(reader, signer)
 
@@ -143,7 +147,7 @@ class Payload:
             section += piece
             if len(section) > TRAILER_BYTES_MAX:
                 raise S3Error("MalformedTrailerError", f"The trailers may have at most {TRAILER_BYTES_MAX} bytes.")
-        lines = [line.partition(":") for line in section.decode().splitlines() if line.strip()]
+        lines = [line.partition(":") for line in section.decode(errors="replace").splitlines() if line.strip()]
         trailers = {name.strip().lower(): value.strip() for name, _, value in lines}
         signature = trailers.pop("x-amz-trailer-signature", "")
         if unannounced := sorted(trailers.keys() - {checksums.PREFIX + self._trailer}):
@@ -151,3 +155,11 @@ class Payload:
         if signer is not None and self._trailer and not signatures_match(signer.sign_trailer(trailers), signature):
             raise S3Error("SignatureDoesNotMatch")
         self._claims |= checksums.from_headers(trailers)
+
+
+async def _read_line(reader: StreamReader) -> bytes:
+    """Return the next line of an aws-chunked body. Raises S3Error if it is longer than the reader's buffer."""
+    try:
+        return await reader.readline()
+    except LineTooLong:
+        raise S3Error("IncompleteBody") from None

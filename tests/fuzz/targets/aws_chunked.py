@@ -25,7 +25,7 @@ WITH_LENGTH = UNSIGNED | {"x-amz-decoded-content-length": str(len(CONTENT))}
 SIGNED = {
     "x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
     "x-amz-date": "20240101T000000Z",
-    "authorization": "AWS4-HMAC-SHA256 Credential=a/20240101/us-east-1/s3/aws4_request, SignedHeaders=host, Signature=0",
+    "authorization": "AWS4-HMAC-SHA256 Credential=a/20240101/local/s3/aws4_request, SignedHeaders=host, Signature=0",
 }
 HEADERS = (UNSIGNED, WITH_TRAILER, WITH_LENGTH, SIGNED)
 DICTIONARY = [b"\r\n", b"0\r\n", b";chunk-signature=", b"x-amz-checksum-crc32:", b"x-amz-trailer-signature:", b"f" * 16]

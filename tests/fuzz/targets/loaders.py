@@ -35,7 +35,15 @@ WORDS = (
     r'"k": "Item": "Items": {"S": {"N": {"B": {"L":[ {"M":{ {"SS":[ {"NULL":true} "key": "value_base64": [ ] { } , ; | '
     r'" "" \ud800 \u0000 1e999999999999999999999 -0.5 NaN null true sep= ``` // 1.234,5'
 )
-DICTIONARY = [b"\r\n", b"\n", b"\t", b"\xef\xbb\xbf", b"\xff\xfe", b"[" * 500, *(word.encode() for word in WORDS.split())]
+DICTIONARY = [
+    b"\r\n",
+    b"\n",
+    b"\t",
+    b"\xef\xbb\xbf",
+    b"\xff\xfe",
+    b"[" * 500,
+    *(word.encode() for word in WORDS.split()),
+]
 
 
 def load_items(path):

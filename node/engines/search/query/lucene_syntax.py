@@ -122,8 +122,12 @@ def parse(text: str) -> list[Clause]:
 
 
 def unescape(text: str) -> str:
-    """Resolve backslash escapes, including Unicode ones."""
-    return ESCAPE.sub(lambda match: chr(int(match[1], 16)) if match[1] else match[2], text)
+    """Resolve backslash escapes, including Unicode ones, which are UTF-16 code units. Raises QuerySyntaxError."""
+    code_units = ESCAPE.sub(lambda match: chr(int(match[1], 16)) if match[1] else match[2], text)
+    try:
+        return code_units.encode("utf-16", "surrogatepass").decode("utf-16")
+    except UnicodeDecodeError:
+        raise QuerySyntaxError("a Unicode escape is half of a surrogate pair") from None
 
 
 def _tokenize(text: str) -> list[_Token]:
