@@ -146,6 +146,10 @@ class Limits:
     client_backoff_ms_max: int = limit(200, 20, 200)
     client_watch_events_max: int = limit(1024, 1, 16)  # received and not yet taken by the caller
 
+    def routing_key_bytes_max(self, service: str) -> int:
+        """Return the limit for the key of a database operation. An item's encoded key has a terminator of two bytes."""
+        return self.key_bytes_max + 2 if service == "items" else self.key_bytes_max
+
 
 DEFAULT = Limits()
 

@@ -97,7 +97,7 @@ class Coordinator:
 
     def shard_of(self, key: bytes) -> int:
         """Return the shard that stores `key`. Raises InvalidArgument if the key is too long."""
-        if len(key) > self._context.limits.key_bytes_max:
+        if len(key) > self._context.limits.routing_key_bytes_max("items"):  # the highest of any service
             raise invalid("key", f"{len(key)} bytes, at most {self._context.limits.key_bytes_max}")
         return self._context.router.shard_of(key)
 

@@ -71,7 +71,7 @@ class StoreClient(Generic[Op, Result, Query, Answer]):
     def _check_keys(self, *ops: TxnOp) -> None:
         """Reject a key that is too long or empty. An empty key means a whole shard, which the caller has to name."""
         for op in ops:
-            if not 1 <= len(op.key) <= DEFAULT.key_bytes_max:
+            if not 1 <= len(op.key) <= DEFAULT.routing_key_bytes_max(op.layer):
                 raise invalid(self._key_parameter, f"{len(op.key)} bytes, must be 1 to {DEFAULT.key_bytes_max}")
 
     async def run(

@@ -45,7 +45,8 @@ _JSON_OVERHEAD = (
     ('{"L":[', 4),
 )
 """For each type, the start of a value's JSON and a lower bound on its syntax characters, which add no size."""
-_NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,9})?", re.ASCII)
+_NUMBER = re.compile(r"[+-]?(\d++\.?\d*+|\.\d++)([eE][+-]?\d{1,9})?", re.ASCII)
+"""The quantifiers are possessive: backtracking would take quadratic time for digits that end in a letter."""
 _EXPONENT_BIAS = 200
 """Added to the exponent of a number in a key, so that the stored exponent is never negative."""
 # The first byte of a number in a key.
@@ -322,7 +323,7 @@ def encode_key_attribute(
     key = encode_key(value)
     bytes_max = KEY_BYTES_MAX[position]
     if len(key) > bytes_max and key_type != "N":
-        unescaped_bytes = max(len(key) - key.count(0), len(key) // 2)  # An escaped zero takes two bytes.
+        unescaped_bytes = len(key) - key.count(0)  # Each zero is followed by an escape, or is part of the terminator.
         if unescaped_bytes > bytes_max:
             problem = f"Size of {label} {name} has exceeded the maximum size limit of {bytes_max} bytes"
             raise invalid("key", f"{_INVALID_PARAMETER}: {problem}")

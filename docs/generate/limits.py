@@ -86,6 +86,10 @@ def _locks() -> Rows:
 
 def _queues() -> Rows:
     return [
+        (
+            "A message is at most {} long, unless it compresses well.",
+            _size("tenfold.node.engines.queue.validation.MESSAGE_BYTES_MAX"),
+        ),
         ("A message's priority is between 0 and {}.", _count("tenfold.node.engines.queue.timing.PRIORITY_MAX")),
         (
             "An SQS message is at most {} long, including its attributes.",
@@ -108,7 +112,16 @@ def _streams() -> Rows:
     return [
         ("A topic has at most {} partitions.", _count("tenfold.client.stream.topics.PARTITIONS_MAX")),
         ("A Kafka record batch is at most {} long.", _size("tenfold.node.protocols.kafka.configs.BATCH_BYTES_MAX")),
-        ("A Kafka request is at most {} long.", _size("tenfold.node.protocols.kafka.server.FRAME_BYTES_MAX")),
+        ("A Kafka record batch has at most {} records.", _count("tenfold.node.protocols.kafka.batches.RECORDS_MAX")),
+        (
+            "A compressed batch can be read only if it expands to at most {}.",
+            _size("tenfold.cluster.formats.record_batches.DECOMPRESSED_BYTES_MAX"),
+        ),
+        ("A Produce request is at most {} long.", _size("tenfold.node.protocols.kafka.server.FRAME_BYTES_MAX")),
+        (
+            "Any other Kafka request is at most {} long. A longer one closes the connection.",
+            _size("tenfold.node.protocols.kafka.server.OTHER_FRAME_BYTES_MAX"),
+        ),
         (
             "A Kafka transaction's timeout is at most {}.",
             _ms("tenfold.node.protocols.kafka.transactions.TIMEOUT_MS_MAX"),
@@ -127,6 +140,8 @@ def _blobs() -> Rows:
             "One `PutObject` or `UploadPart` request uploads at most {}.",
             _size("tenfold.node.protocols.s3.payload.BYTES_MAX"),
         ),
+        ("An XML body is at most {} long.", _size("tenfold.node.protocols.s3.payload.DOCUMENT_BYTES_MAX")),
+        ("An XML body has at most {} start and end tags.", _count("tenfold.node.protocols.aws.documents.TAGS_MAX")),
         ("A multipart upload has at most {} parts.", _count("tenfold.node.protocols.s3.call.PARTS_MAX")),
         (
             "Every part except the last is at least {} long.",
@@ -153,6 +168,11 @@ def _items() -> Rows:
         (
             "Lists and maps are nested at most {} levels deep.",
             _count("tenfold.cluster.formats.dynamodb_values.DEPTH_MAX"),
+        ),
+        ("A DynamoDB request is at most {} long.", _size("tenfold.node.protocols.aws.endpoint.BODY_BYTES_MAX")),
+        (
+            "An expression has at most {} characters.",
+            _count("tenfold.node.protocols.dynamodb.expressions.EXPRESSION_LENGTH_MAX"),
         ),
         ("A partition key is at most {} long.", _size(KEY_BYTES_MAX[0])),
         ("A sort key is at most {} long.", _size(KEY_BYTES_MAX[1])),
@@ -200,7 +220,21 @@ def _search() -> Rows:
         ("A document is at most {}.", _size("tenfold.node.engines.search.store.SOURCE_BYTES_MAX")),
         ("A document's ID is at most {} long.", _size("tenfold.node.protocols.elasticsearch.documents.ID_BYTES_MAX")),
         ("An index has at most {} fields.", _count("tenfold.node.engines.search.definitions.FIELDS_MAX")),
-        ("A request's body is at most {} long.", _size("tenfold.node.protocols.elasticsearch.endpoint.BODY_BYTES_MAX")),
+        ("A `_bulk` request is at most {} long.", _size("tenfold.node.protocols.elasticsearch.bulk.BODY_BYTES_MAX")),
+        ("An action line is at most {} long.", _size("tenfold.node.protocols.elasticsearch.bulk.ACTION_BYTES_MAX")),
+        (
+            "Any other request is at most {} long.",
+            _size("tenfold.node.protocols.elasticsearch.dispatch.BODY_BYTES_MAX"),
+        ),
+        ("It contains at most {} JSON values.", _count("tenfold.node.protocols.elasticsearch.dispatch.VALUES_MAX")),
+        (
+            "The text of a query or of `_analyze` has at most {} characters.",
+            _count("tenfold.node.engines.search.query.field_queries.TEXT_LENGTH_MAX"),
+        ),
+        (
+            "The words of a search that allow two edits have at most {} characters in all.",
+            _count("tenfold.node.engines.search.query.field_queries.FUZZY_LENGTH_MAX"),
+        ),
         ("`_mget` reads at most {} documents.", _count("tenfold.node.protocols.elasticsearch.reads.DOCUMENTS_MAX")),
         ("`_msearch` runs at most {} searches.", _count("tenfold.node.protocols.elasticsearch.searches.SEARCHES_MAX")),
         ("A query is nested at most {} levels deep.", _count("tenfold.node.engines.search.query.translator.DEPTH_MAX")),

@@ -2,8 +2,24 @@
 
 from __future__ import annotations
 
+import zstandard
+
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
+
+MESSAGE_BYTES_MAX = 2 << 20
+"""A message of this size can always be received."""
+RECEIVE_BYTES_MAX = (4 << 20) - 8192
+"""What a receive may put into its log entry. The margin lets a dead letter fit in a request."""
+
+
+def check_receivable(body: bytes) -> None:
+    """Reject a message that no receive could deliver, and that would therefore block its queue.
+
+    The log entry of a receive holds the message twice: in the result, and compressed in the rewritten row.
+    """
+    if len(body) > MESSAGE_BYTES_MAX and len(body) + len(zstandard.compress(body, level=1)) > RECEIVE_BYTES_MAX:
+        raise invalid("message", f"{len(body)} bytes, at most {MESSAGE_BYTES_MAX}; store larger data in a blob")
 
 
 def check_send(op: QueueOp, settings: QueueSettings, size: int) -> None:
@@ -17,6 +33,9 @@ def check_send(op: QueueOp, settings: QueueSettings, size: int) -> None:
         raise TenfoldError(Code.CONDITION_FAILED, message)
     if settings.bytes_max and size > settings.bytes_max:
         raise invalid("message", f"{size} bytes, at most {settings.bytes_max}")
+    if size > MESSAGE_BYTES_MAX:
+        for body in (op.body, *op.bodies):
+            check_receivable(body)
     if op.priority and settings.fifo:
         raise invalid("priority", "not allowed for a FIFO queue, which preserves the order within each group")
 

@@ -17,6 +17,8 @@ XmlElements = list[tuple[str, Any]]
 
 The content is text, a number, a boolean or more `XmlElements`. An element whose content is None is left out.
 """
+TAGS_MAX = 300_000
+"""The largest valid document completes an upload of 10,000 parts, each with its number, ETag and checksums."""
 _CONTROL_CHARACTER = re.compile("[\0-\x08\x0b-\x1f]")
 
 
@@ -55,11 +57,14 @@ def format_timestamp(ms: int | datetime) -> str:
 
 def parse_xml(body: bytes) -> ElementTree.Element:
     """Parse a document and strip its namespaces, which some clients leave out. Raises ValueError if it is invalid."""
-    if b"<!DOCTYPE" in body:  # Entity expansion could exhaust the memory.
+    if body.count(b"<") > TAGS_MAX:
+        raise ValueError(f"an XML document may have at most {TAGS_MAX} start and end tags")
+    # Entity expansion could exhaust the memory. The zero bytes are those of UTF-16.
+    if b"<!DOCTYPE" in body.replace(b"\0", b""):
         raise ValueError("an XML document must not have a DOCTYPE")
     try:
         root = ElementTree.fromstring(body)
-    except ElementTree.ParseError as error:
+    except (ElementTree.ParseError, LookupError) as error:  # the second for an unknown encoding
         raise ValueError(f"no XML: {error}") from None
     for element in root.iter():
         _, _, element.tag = element.tag.rpartition("}")  # ElementTree writes a qualified tag as "{namespace}name".

@@ -5,6 +5,7 @@ SDKs retry a call under the same invocation id. Operations receive it as `Invoca
 
 from __future__ import annotations
 
+import asyncio
 import json
 import uuid
 from collections.abc import Mapping
@@ -15,10 +16,15 @@ import structlog
 
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.shapes import Problem, ShapeError, Structure
+from tenfold.node.protocols.http.json_size import has_more_values
 from tenfold.node.protocols.http.server import Request, Response
 
 Json = dict[str, Any]
 """A JSON object of a request or a response. A request is checked against its shape before an operation reads it."""
+INLINE_BODY_BYTES_MAX = 2 * 1024 * 1024
+"""A larger body is decoded and checked in a thread, so that the node's other work goes on."""
+VALUES_MAX = 100_000
+"""The default limit on the JSON values in a request."""
 log = structlog.get_logger("aws")
 
 
@@ -47,7 +53,10 @@ class JsonService:
         headers = {"Content-Type": "application/x-amz-json-1.0", "x-amzn-RequestId": str(uuid.uuid4())}
         status = 200
         try:
-            result = await self.dispatch(operation, await _parse_body(request), request)
+            request_body = await request.read_body()
+            self.check_size(operation, request_body)
+            in_thread = len(request_body) > INLINE_BODY_BYTES_MAX
+            result = await self.dispatch(operation, await _parse_body(request, in_thread), request, in_thread)
             body = json.dumps(result, ensure_ascii=False).encode()
         except Exception as exception:
             error = exception if isinstance(exception, AwsError) else self.translate_error(exception)
@@ -60,13 +69,21 @@ class JsonService:
             body = json.dumps(fields).encode()
         return Response(status, headers | self.response_headers(body), body)
 
-    async def dispatch(self, operation: str, parameters: Json, request: Request) -> Json:
+    async def dispatch(self, operation: str, parameters: Json, request: Request, check_in_thread: bool = False) -> Json:
         """Check the parameters against the operation's shape, then run it."""
         shape = self.shapes.get(operation)
         if shape is None:
             raise self.unsupported_operation(operation)
-        shape.check(parameters, "")
+        if check_in_thread:
+            await asyncio.to_thread(shape.check, parameters, "")
+        else:
+            shape.check(parameters, "")
         return await getattr(self, f"do_{operation}")(parameters | self.request_context(request)) or {}
+
+    def check_size(self, operation: str, body: bytes) -> None:
+        """Raise ShapeError for a body that is too large for the operation, without decoding it."""
+        if has_more_values(body, VALUES_MAX):
+            raise ShapeError(Problem.WRONG_VALUE, f"The request has more than {VALUES_MAX} JSON values")
 
     def unsupported_operation(self, operation: str) -> AwsError:
         """Return the error for an operation that has no shape."""
@@ -89,13 +106,19 @@ class JsonService:
         return {}
 
 
-async def _parse_body(request: Request) -> Json:
+async def _parse_body(request: Request, in_thread: bool) -> Json:
     """Decode the body. `Structure.check` verifies afterwards that it is an object."""
     encoding = request.headers.get("content-encoding", "identity")
     if encoding not in ("", "identity"):
         raise ShapeError(Problem.UNSUPPORTED, f"Content-Encoding {encoding} is not supported")
+    body = await request.read_body() or b"{}"
+    parameters: Json
     try:
-        parameters: Json = json.loads(await request.read_body() or b"{}")
+        if in_thread:
+            # The decoder is written in C, and gives up the GIL only while it calls a hook that is written in Python.
+            parameters = await asyncio.to_thread(json.loads, body, object_hook=lambda members: members)
+        else:
+            parameters = json.loads(body)
     except (ValueError, RecursionError) as error:
         raise ShapeError(Problem.WRONG_TYPE, f"The request body is not valid JSON: {error}") from None
     return parameters

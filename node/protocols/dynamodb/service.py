@@ -10,19 +10,26 @@ import zlib
 
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.formats.dynamodb_values import ITEM_BYTES_MAX
 from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.operations import VALUES_MAX
 from tenfold.node.protocols.aws.shapes import Problem, ShapeError
 from tenfold.node.protocols.dynamodb.errors import DynamoDbError, to_dynamodb_error, validation_error
 from tenfold.node.protocols.dynamodb.pages import PageOperations
 from tenfold.node.protocols.dynamodb.reads import ReadOperations
-from tenfold.node.protocols.dynamodb.shapes import SHAPES
+from tenfold.node.protocols.dynamodb.shapes import SHAPES, VALUES_BYTES_MAX
 from tenfold.node.protocols.dynamodb.streams import StreamOperations
 from tenfold.node.protocols.dynamodb.writes import WriteOperations
 from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.http.json_size import has_more_values
 
 TARGETS = "DynamoDB_20120810", "DynamoDBStreams_20120810"
 """The prefixes of the `X-Amz-Target` header in requests for this service."""
 PARTIQL_OPERATIONS = "ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction"
+MULTI_ITEM_WRITES = "BatchWriteItem", "TransactWriteItems"
+"""The operations that may fill a whole request with items."""
+VALUES_PER_BYTE_MAX = 2
+"""The densest item is a list of empty strings: `{"S": ""},` is two JSON values and counts as one byte."""
 
 
 def open_service(endpoints: Endpoints, client: Client) -> DynamoDbService:
@@ -37,6 +44,19 @@ class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOpe
     internal_error_code = "InternalServerError"
     unsupported_operation_code = "UnknownOperationException"
     shapes = SHAPES
+
+    def check_size(self, operation: str, body: bytes) -> None:
+        """Refuse a request that has more JSON values than fit into the largest item and its expression values."""
+        if operation in MULTI_ITEM_WRITES:
+            return
+        bytes_max = ITEM_BYTES_MAX if operation == "PutItem" else 0
+        if b"ExpressionAttributeValues" in body:
+            bytes_max += VALUES_BYTES_MAX
+        if not bytes_max:
+            super().check_size(operation, body)
+        elif has_more_values(body, VALUES_PER_BYTE_MAX * bytes_max + VALUES_MAX):
+            subject = "Item" if bytes_max == ITEM_BYTES_MAX else "Request"
+            raise validation_error(f"{subject} size has exceeded the maximum allowed size of {bytes_max} bytes")
 
     def unsupported_operation(self, operation: str) -> AwsError:
         """Return the error for an operation that has no shape. For PartiQL it names the alternatives."""

@@ -23,6 +23,8 @@ from tenfold.node.protocols.dynamodb.values import NAME_BYTES_MAX, AttributeValu
 GETS_MAX = 100
 WRITES_MAX = 25
 ACTIONS_MAX = 100
+VALUES_BYTES_MAX = 2 << 20
+"""The limit of ExpressionAttributeValues."""
 NAME_PATTERN = "[a-zA-Z0-9_.-]+"
 _LONG_MAX = 2**63 - 1
 
@@ -38,7 +40,7 @@ _VECTORS = Unsupported("not supported: there are no vector indexes")
 _ITEM = AttributeValues(ITEM_BYTES_MAX, "Item size has exceeded the maximum allowed size")
 _KEY = AttributeValues(ITEM_BYTES_MAX, "Key size has exceeded the maximum allowed size")
 _NAMES = MapOf(Text(), Text(high=NAME_BYTES_MAX), low=1)
-_VALUES = AttributeValues(2 << 20, "ExpressionAttributeValues exceeds the maximum size", allow_empty=False)
+_VALUES = AttributeValues(VALUES_BYTES_MAX, "ExpressionAttributeValues exceeds the maximum size", allow_empty=False)
 _CAPACITY = Choice("INDEXES", "TOTAL", "NONE")
 _METRICS = Unsupported("not supported, except for NONE", neutral=("NONE",))
 

@@ -88,6 +88,7 @@ class WriteOperations(TableOperations):
             ((action, parameters),) = entry.items()
             kind = items.PUT if action == "PutRequest" else items.DELETE
             writes.append(_build_write(kind, await self._schema(name), parameters, meter))
+            await asyncio.sleep(0)  # An item of many small values takes a noticeable time.
         _decode_and_check_distinct(writes, DUPLICATE_IN_BATCH)
 
         runs = [self._items.run(write.op, token=_token_for(request["Invocation"], [write.op])) for write in writes]

@@ -8,6 +8,7 @@ from tenfold.node.engines.search.analysis import ANALYZERS, Analyzer, get_analyz
 from tenfold.node.engines.search.definitions import declared_fields
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.query.field_queries import TEXT_LENGTH_MAX
 from tenfold.node.engines.search.validation import as_list, check_keys, matches_wildcard, parse_object, parse_text
 from tenfold.node.protocols.elasticsearch.dispatch import (
     ACKNOWLEDGED,
@@ -184,6 +185,8 @@ class Catalog:
         if call.body.get("text") in (None, []):
             raise validation_error("[text] is missing")
         texts = [parse_text("text", text) for text in as_list(call.body["text"])]
+        if sum(map(len, texts)) > TEXT_LENGTH_MAX:
+            raise request_error(f"[text] has over {TEXT_LENGTH_MAX} characters")
         name = call.body.get("analyzer")
         if name is not None and name not in ANALYZERS:
             raise request_error(f"analyzer [{name}] does not exist; the analyzers are: {', '.join(ANALYZERS)}")

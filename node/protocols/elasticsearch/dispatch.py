@@ -8,7 +8,7 @@ Python client.
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from types import MappingProxyType
@@ -25,7 +25,12 @@ from tenfold.node.engines.search.validation import (
     parse_duration_s,
     parse_integer,
 )
+from tenfold.node.protocols.http.json_size import has_more_values
 
+BODY_BYTES_MAX = 16 * 1024 * 1024
+"""The limit of every request but `_bulk`."""
+VALUES_MAX = 600_000
+"""The values in one JSON request. This admits the largest document, and several `terms` queries of the largest size."""
 COMMON_PARAMETERS = "pretty human error_trace filter_path"
 EXPRESSION_PARAMETERS = "ignore_unavailable allow_no_indices"
 """The parameters of an endpoint that takes a list or a pattern of indexes."""
@@ -125,13 +130,19 @@ class Call:
         """The indexes that the path names; empty for all."""
         return self.path.get("index", "")
 
-    def lines(self) -> list[bytes]:
-        """Split a body of newline-delimited JSON."""
-        if not self.raw.strip():
+    def check_ends_with_newline(self) -> None:
+        """Raise ElasticsearchError unless the body is complete newline-delimited JSON."""
+        if not self.raw or self.raw.isspace():
             raise request_error("request body is required", "parse_exception")
         if not self.raw.endswith(b"\n"):
             raise request_error("The request must be terminated by a newline [\\n]")
-        return self.raw[:-1].split(b"\n")
+
+
+class StreamedJson(NamedTuple):
+    """A response of `size` bytes that is already filtered and encoded."""
+
+    pieces: AsyncIterator[bytes]
+    size: int
 
 
 class Route(NamedTuple):
@@ -146,6 +157,7 @@ class Route(NamedTuple):
     handler: Callable[[Call], Awaitable[Json]]
     parameters: str = ""
     body_keys: str | None = ""
+    body_bytes_max: int = BODY_BYTES_MAX
 
 
 def parse_parameters(subject: str, arguments: Mapping[str, str], allowed: str) -> JsonObject:
@@ -187,6 +199,12 @@ def decode_request(raw: bytes) -> Json:
     return decoded
 
 
+def check_value_count(raw: bytes) -> None:
+    """Raise ElasticsearchError if a body has too many JSON values to be decoded."""
+    if has_more_values(raw, VALUES_MAX):
+        raise request_error(f"the body has over {VALUES_MAX} JSON values", "content_too_long_exception", 413)
+
+
 def _reject_repeated_keys(members: list[tuple[str, Json]]) -> None:
     """Raise ElasticsearchError if a JSON object has the same key twice."""
     seen: set[str] = set()
@@ -200,6 +218,8 @@ def parse_call(route: Route, method: str, path: dict[str, str], arguments: Mappi
     """Validate the parameters and the body of a request against its route."""
     params = parse_parameters("request", arguments, f"{route.parameters} {COMMON_PARAMETERS}") if arguments else {}
     has_json = route.body_keys is not None and raw.strip()
+    if has_json:
+        check_value_count(raw)
     body = check_keys("request body", decode_request(raw), route.body_keys or "") if has_json else {}
     return Call(method, path, params, body, raw)
 

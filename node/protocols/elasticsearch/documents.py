@@ -1,4 +1,4 @@
-"""The endpoints that write documents, one at a time or in bulk.
+"""The endpoints that write one document, and the execution of writes that `_bulk` (bulk.py) shares with them.
 
 An operation is reported as successful once a majority of replicas has it, and as unknown if it may have been applied.
 Of two writes of a document in one bulk request the later one wins. A rejected document affects no other.
@@ -48,6 +48,7 @@ RESULTS = {
 }
 CONDITIONS = "if_seq_no if_primary_term version version_type"
 ACTION_KEYS = f"_index _id retry_on_conflict {CONDITIONS}"
+WRITE_PARAMETERS = "refresh timeout wait_for_active_shards"
 UPDATE_KEYS = "doc upsert doc_as_upsert detect_noop"
 NO_SUCH_SEQ = 1 << 62
 """A sequence number that no document has, for a condition that must fail."""
@@ -94,29 +95,28 @@ class Documents:
     def __init__(self, search: Search, indexes: Indexes) -> None:
         self._search = search
         self._indexes = indexes
-        self._generated_ids = _generate_ids()
-        write_parameters = "refresh timeout wait_for_active_shards"
-        update = f"{write_parameters} if_seq_no if_primary_term retry_on_conflict"
+        self._generated_ids = generate_ids()
+        update = f"{WRITE_PARAMETERS} if_seq_no if_primary_term retry_on_conflict"
         self.routes = [
             Route(
                 "PUT POST",
                 "/{index}/_doc/{id}",
                 partial(self._write_one, "index"),
-                parameters=f"{write_parameters} {CONDITIONS} op_type",
+                parameters=f"{WRITE_PARAMETERS} {CONDITIONS} op_type",
                 body_keys=None,
             ),
             Route(
                 "POST",
                 "/{index}/_doc",
                 partial(self._write_one, "create"),
-                parameters=f"{write_parameters} op_type",
+                parameters=f"{WRITE_PARAMETERS} op_type",
                 body_keys=None,
             ),
             Route(
                 "PUT POST",
                 "/{index}/_create/{id}",
                 partial(self._write_one, "create"),
-                parameters=write_parameters,
+                parameters=WRITE_PARAMETERS,
                 body_keys=None,
             ),
             Route(
@@ -130,9 +130,8 @@ class Documents:
                 "DELETE",
                 "/{index}/_doc/{id}",
                 partial(self._write_one, "delete"),
-                parameters=f"{write_parameters} {CONDITIONS}",
+                parameters=f"{WRITE_PARAMETERS} {CONDITIONS}",
             ),
-            Route("PUT POST", "/_bulk /{index}/_bulk", self._bulk, parameters=write_parameters, body_keys=None),
         ]
 
     async def write(self, writes: Sequence[Write], refresh: str, *, allow_reserved_names: bool) -> None:
@@ -227,35 +226,6 @@ class Documents:
         write = Write(call.index_expression, op)
         await self.write([write], params.get("refresh", "false"), allow_reserved_names=call.is_tenfold_client)
         return write.response()
-
-    async def _bulk(self, call: Call) -> Json:
-        """Handle `_bulk`, whose body alternates action lines and, except for deletes, documents."""
-        lines = iter(call.lines())
-        writes: list[Write] = []
-        kinds: list[str] = []
-        for line in filter(bytes.strip, lines):
-            entry = msgspec.json.decode(line)
-            if not isinstance(entry, dict) or len(entry) != 1 or next(iter(entry)) not in KINDS:
-                raise request_error(f"Malformed action/metadata line [{line[:100]!r}]")
-            ((kind, action),) = entry.items()
-            check_keys(kind, action, ACTION_KEYS)
-            name = parse_text("_index", action.get("_index") or call.index_expression)
-            if not name:
-                raise validation_error(f"[{kind}] lacks an index")
-            document = b"" if kind == "delete" else next(lines, b"")
-            write = Write(name, parse_operation(kind, action, document, self._generated_ids))
-            if not write.op.id:
-                write.outcome = request_error("if [_id] is specified it must not be empty")
-            writes.append(write)
-            kinds.append(kind)
-            if len(writes) % YIELD_EVERY == 0:
-                await asyncio.sleep(0)
-        await self.write(writes, call.params.get("refresh", "false"), allow_reserved_names=call.is_tenfold_client)
-        responses = [write.response() for write in writes]
-        items = [
-            {kind: response | {"status": status}} for kind, (status, response) in zip(kinds, responses, strict=True)
-        ]
-        return {"took": 0, "errors": any("error" in response for _, response in responses), "items": items}
 
 
 async def _check_documents(checker: DocumentChecker, writes: list[Write]) -> None:
@@ -352,7 +322,7 @@ def _add_update(op: SearchOp, update: Mapping[str, Json]) -> None:
         raise validation_error("an [upsert] cannot be used with [if_seq_no]")
 
 
-def _generate_ids() -> Iterator[str]:
+def generate_ids() -> Iterator[str]:
     """Yield unique document IDs.
 
     They rise with time, so that new documents are neighbours in SQLite's index of IDs. Consecutive ones differ only at

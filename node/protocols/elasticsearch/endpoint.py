@@ -27,12 +27,13 @@ from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.placement.local_shards import FEATURE_INDEX_OPTIONS
 from tenfold.node.protocols.elasticsearch.aliases import Aliases
+from tenfold.node.protocols.elasticsearch.bulk import Bulk
 from tenfold.node.protocols.elasticsearch.by_query import ByQuery
 from tenfold.node.protocols.elasticsearch.catalog import Catalog
 from tenfold.node.protocols.elasticsearch.cluster import Cluster
 from tenfold.node.protocols.elasticsearch.coordinator import Coordinator
 from tenfold.node.protocols.elasticsearch.cursors import Cursors
-from tenfold.node.protocols.elasticsearch.dispatch import Call, Dispatcher, Route, parse_call
+from tenfold.node.protocols.elasticsearch.dispatch import Call, Dispatcher, Route, StreamedJson, parse_call
 from tenfold.node.protocols.elasticsearch.documents import Documents
 from tenfold.node.protocols.elasticsearch.errors import error_response, translate_error
 from tenfold.node.protocols.elasticsearch.filters import filter_response
@@ -42,7 +43,6 @@ from tenfold.node.protocols.elasticsearch.searches import Searches
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response, serve
 
-BODY_BYTES_MAX = 100 * 1024 * 1024
 log = structlog.get_logger("elastic")
 
 
@@ -70,6 +70,7 @@ class ElasticsearchEndpoint:
             *Catalog(indexes).routes,
             *Aliases(indexes).routes,
             *documents.routes,
+            *Bulk(documents).routes,
             *Reads(indexes).routes,
             *cursors.routes,
             *Searches(coordinator, indexes, cursors).routes,
@@ -98,6 +99,8 @@ class ElasticsearchEndpoint:
             route, call = await self._parse_request(request)
             pretty = call.params.get("pretty", False)
             body = await route.handler(call)
+            if isinstance(body, StreamedJson):
+                return Response(200, headers, body.pieces, body.size)
             status, body = body if isinstance(body, tuple) else (200, body)
             if isinstance(body, dict) and body.get("took") == 0:  # handlers leave it to be filled in here
                 body["took"] = int((perf_counter() - started_at) * 1000)
@@ -119,7 +122,7 @@ class ElasticsearchEndpoint:
         segments = [unquote(segment) for segment in request.path.split("/") if segment]
         route, path = self._dispatcher.find(request.method, segments)
         try:
-            raw = await request.read_body(BODY_BYTES_MAX)
+            raw = await request.read_body(route.body_bytes_max)
         except ValueError as failure:
             raise request_error(str(failure), "content_too_long_exception", 413) from None
         call = parse_call(route, request.method, path, request.arguments, raw)

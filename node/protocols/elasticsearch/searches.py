@@ -15,6 +15,7 @@ from tenfold.node.protocols.elasticsearch.dispatch import (
     EXPRESSION_PARAMETERS,
     Call,
     Route,
+    check_value_count,
     decode_request,
     parse_parameters,
 )
@@ -94,9 +95,9 @@ class Searches:
 
     async def _msearch(self, call: Call) -> Json:
         """Run several searches one after the other. One that fails does not affect the others."""
-        lines = call.lines()
-        while not lines[-1].strip():
-            lines.pop()
+        call.check_ends_with_newline()
+        check_value_count(call.raw)
+        lines = call.raw.rstrip().split(b"\n", maxsplit=2 * SEARCHES_MAX + 1)
         if len(lines) % 2 and not lines[0].strip():  # a leading blank line, as opposed to an empty header
             del lines[0]
         if len(lines) % 2 or len(lines) > 2 * SEARCHES_MAX:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from io import BytesIO
 from urllib.parse import parse_qsl
 
 from aiohttp import BodyPartReader, StreamReader, web
@@ -80,14 +81,15 @@ class Request:
         """Return the whole body, which is kept for later calls. Raises ValueError if it exceeds `bytes_max`."""
         if self._body is not None:
             return self._body
-        chunks = []
-        size = 0
+        too_large = f"the body has over {bytes_max} bytes"
+        if (self._request.content_length or 0) > bytes_max:
+            raise ValueError(too_large)
+        body = BytesIO()  # unlike a list of chunks, it becomes bytes without a second copy
         async for chunk in self:
-            chunks.append(chunk)
-            size += len(chunk)
-            if size > bytes_max:
-                raise ValueError(f"the body has over {bytes_max} bytes")
-        self._body = b"".join(chunks)
+            body.write(chunk)
+            if body.tell() > bytes_max:
+                raise ValueError(too_large)
+        self._body = body.getvalue()
         return self._body
 
 

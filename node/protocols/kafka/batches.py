@@ -22,6 +22,8 @@ from tenfold.proto.gen.stream_pb2 import StreamSettings
 
 NO_TIMESTAMP = -1
 FIRST_VERSION_WITH_ZSTD = 7
+RECORDS_MAX = 500_000
+"""Whoever unpacks a batch pays for each record. Only extreme compression fits this many into one."""
 
 
 def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings) -> None:
@@ -51,8 +53,11 @@ def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings)
 
 
 def _check_header(batch: bytes, request: ProduceRequest) -> None:
-    """Reject a header with an unsupported codec or timestamp type, or with inconsistent producer fields."""
+    """Reject a header with too many records, an unsupported codec or timestamp type, or wrong producer fields."""
     header = read_header(batch)
+    if header.record_count > RECORDS_MAX:
+        problem = f"the batch has {header.record_count} records, at most {RECORDS_MAX}"
+        raise KafkaError(ErrorCode.message_too_large, problem)
     if header.codec > ZSTD:
         raise KafkaError(ErrorCode.corrupt_message, f"compression {header.codec} is unknown")
     if header.codec == ZSTD and request.__version__ < FIRST_VERSION_WITH_ZSTD:

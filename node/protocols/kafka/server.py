@@ -32,6 +32,8 @@ from tenfold.node.protocols.kafka.messages import (
 
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 """Far more than the largest valid batch, so that a client that sends a larger one still gets an error response."""
+OTHER_FRAME_BYTES_MAX = 4 * 1024 * 1024
+"""The limit for every API but Produce. Their requests consist of small fields, which are slow to parse."""
 REQUESTS_IN_FLIGHT_MAX = 100
 """A connection with this many unanswered requests is not read until one is answered."""
 READ_BUFFER_BYTES = 1024 * 1024
@@ -165,7 +167,12 @@ class Connection:
         size = int.from_bytes(await self._reader.readexactly(4), "big")
         if not CLIENT_ID_START <= size <= FRAME_BYTES_MAX:
             return None
-        return await self._reader.readexactly(size)
+        if size <= OTHER_FRAME_BYTES_MAX:
+            return await self._reader.readexactly(size)
+        key = await self._reader.readexactly(2)
+        if int.from_bytes(key, "big") in self._server.apis.keys() - {ApiKey.PRODUCE}:  # an unknown API is not parsed
+            return None
+        return key + await self._reader.readexactly(size - len(key))
 
     async def _send_responses(self) -> None:
         """Send the queued responses in order, each when it is ready. None in the queue closes the connection."""

@@ -38,7 +38,8 @@ LINGER_S = 2.0
 
 CRLF_BYTES = 2
 HEADER = re.compile(rb"[*$](\d{1,9})\r\n")
-BULK_HEADER = re.compile(rb"\$(\d{1,20})\r\n")
+ANY_HEADER = re.compile(rb"([*$])(\d{1,20})\r\n")
+HUGE_BULK_HEADER = re.compile(rb"\$\d{8}")
 HUGE_ARRAY_HEADER = re.compile(rb"[*>]\d{8}")
 """The parser would allocate all announced elements at once, and the garbage collector would stall the node on them."""
 UNBALANCED_QUOTES = b"unbalanced quotes in request"
@@ -65,13 +66,16 @@ def end_of_arrays(data: bytes) -> int:
 
 
 def announces_oversized_string(data: bytes) -> bool:
-    """Return whether the incomplete command at the start of `data` announces a string that is over the limit."""
-    header = HEADER.match(data) if data[:1] == b"*" else None
-    position = len(data) if header is None else header.end()
-    while (bulk := BULK_HEADER.match(data, position)) is not None:
-        if int(bulk[1]) > REQUEST_BYTES_MAX:
-            return True
-        position = bulk.end() + int(bulk[1]) + CRLF_BYTES
+    """Return whether `data`, which starts at the header of an array or a string, announces a string over the limit."""
+    if HUGE_BULK_HEADER.search(data) is None:  # This only saves the walk.
+        return False
+    position = 0
+    while (header := ANY_HEADER.match(data, position)) is not None:
+        position = header.end()
+        if header[1] == b"$":
+            if int(header[2]) > REQUEST_BYTES_MAX:
+                return True
+            position += int(header[2]) + CRLF_BYTES
     return False
 
 
@@ -215,10 +219,11 @@ class RespStream(asyncio.Protocol):
         if data[1:9].isdigit() and HUGE_ARRAY_HEADER.match(data) and not self.reader.has_data():
             self._end_with_error(b"invalid multibulk length")
             return
-        starts_command = self._request_bytes == len(data) and not self.reader.has_data()
+        starts_at_header = not self.reader.has_data()
         self.reader.feed(data)
         self._execute_requests()
-        if starts_command and self._request_bytes and not self.ended and announces_oversized_string(data):
+        awaits_string = self.reader.has_data() and self._may_execute() and not self.replies
+        if starts_at_header and awaits_string and announces_oversized_string(data):
             self._end_with_error(b"invalid bulk length")
 
     def _end_with_error(self, reason: bytes) -> None:

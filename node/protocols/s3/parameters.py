@@ -165,10 +165,14 @@ def _check_value(name: str, value: str) -> None:
 
 
 class Schema:
-    """The elements that an XML document may have, as paths below its root. A `*` marks an element that may repeat."""
+    """The elements that an XML document may have, as paths below its root. A `*` marks an element that may repeat.
 
-    def __init__(self, root: str, paths: Iterable[str]) -> None:
+    `required` is a child that the root must have.
+    """
+
+    def __init__(self, root: str, paths: Iterable[str], required: str = "") -> None:
         self.root = root
+        self._required = required
         self._repeatable: dict[str, bool] = {}
         for path in paths:
             steps = path.split("/")
@@ -183,6 +187,8 @@ class Schema:
             raise S3Error("MalformedXML", str(error)) from None
         if root.tag != self.root:
             raise S3Error("MalformedXML", f"The root element is {root.tag!r}, but must be {self.root!r}.")
+        if self._required and root.find(self._required) is None:
+            raise S3Error("MalformedXML", f"The XML element {self._required!r} is missing.")
         self._check_children(root, "")
         return root
 

@@ -15,7 +15,7 @@ from tenfold.node.protocols.s3.parameters import Schema
 from tenfold.node.protocols.s3.responses import version_header, xml
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobPair
 
-TAGGING = Schema("Tagging", ["TagSet/Tag*/Key", "TagSet/Tag*/Value"])
+TAGGING = Schema("Tagging", ["TagSet/Tag*/Key", "TagSet/Tag*/Value"], required="TagSet")
 OBJECT_TAGS_MAX = 10
 BUCKET_TAGS_MAX = 50
 KEY_LENGTH_MAX = 128

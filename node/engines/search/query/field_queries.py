@@ -36,6 +36,12 @@ RECHECKED_DOCUMENTS_MAX = 10_000
 INT64_MIN = -(1 << 63)
 INT64_MAX = (1 << 63) - 1
 CLAUSES_MAX = 1024
+TEXT_LENGTH_MAX = 256 * CLAUSES_MAX
+"""The characters in a text that is parsed or analyzed. A longer one is refused before its clauses are counted."""
+FUZZY_LENGTH_MAX = 4000
+"""The characters in all words of a search that allow two edits. Tantivy's automaton takes about 20 KB for each."""
+ONE_EDIT_DISCOUNT = 5
+"""The automaton for one edit is much smaller, so this many of its characters count as one."""
 PATTERN_COST_MAX = 50
 """Limits the total `Pattern.cost` of a search. Tantivy holds the GIL while it builds a pattern's automaton."""
 FREE_COST_PER_PATTERN = 2
@@ -71,6 +77,14 @@ def edit_distance(fuzziness: str, word: str) -> int:
     return sum(1 for length in thresholds if len(word) >= length)
 
 
+def check_text_length(text: str) -> str:
+    """Return the text of a query, or raise ElasticsearchError if it is too long to be parsed or analyzed."""
+    if len(text) > TEXT_LENGTH_MAX:
+        reason = f"the query's text has {len(text)} characters, at most {TEXT_LENGTH_MAX}"
+        raise request_error(reason, "too_many_clauses")
+    return text
+
+
 class FieldQueries:
     """Builds the queries of one search of one index, and enforces the limits on their total size.
 
@@ -88,6 +102,7 @@ class FieldQueries:
         self._now_ms = time_ns() // 1_000_000
         self._clause_count = 0
         self._pattern_cost = 0
+        self._fuzzy_length = 0.0
 
     def field(self, path: str) -> Field | None:
         """Return the field at a path, or None if it is not mapped."""
@@ -299,6 +314,10 @@ class FieldQueries:
         distance = edit_distance(fuzziness, word)
         if not distance or field.slot == "_index":
             return self.term(field, word)
+        self._fuzzy_length += len(word) / ONE_EDIT_DISCOUNT if distance == 1 else len(word)
+        if self._fuzzy_length > FUZZY_LENGTH_MAX:
+            reason = f"the query's fuzzy words have over {FUZZY_LENGTH_MAX} characters, counted once for each field"
+            raise request_error(reason, "too_many_clauses")
         self._add_marker(field, fuzzy_marker(word, distance, transpositions))
         similar = constant(Query.fuzzy_term_query(self._schema, field.slot, word, distance, transpositions))
         return Query.boolean_query([(Occur.Must, similar), (Occur.Should, self.term(field, word))])
@@ -313,7 +332,7 @@ class FieldQueries:
             return [self.term(field, text, options.zone)]
         analyzer = options.analyzer or self.analyzer(field)
         is_empty_keyword = not text and not field.is_text  # a valid term, although the analyzer would drop it
-        words = [text] if is_empty_keyword else analyzer.terms(text)
+        words = [text] if is_empty_keyword else analyzer.terms(check_text_length(text))
         size = field.shingle_size
         # A shingle is `size` adjacent words with their positions. For most fields it is a single word.
         shingles = [list(enumerate(words[start : start + size])) for start in range(len(words) - size + 1)]
@@ -340,7 +359,7 @@ class FieldQueries:
             if prefix:
                 raise ValueError(f"phrase prefix queries need a text field, and [{field.path}] is a {field.type}")
             return self.term(field, text, options.zone)
-        tokens = (options.analyzer or self.analyzer(field)).tokens(text)
+        tokens = (options.analyzer or self.analyzer(field)).tokens(check_text_length(text))
         if not tokens:
             return None
         words = [(token.position - tokens[0].position, token.text) for token in tokens]

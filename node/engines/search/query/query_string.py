@@ -15,7 +15,7 @@ from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.query import lucene_syntax as syntax
 from tenfold.node.engines.search.query.boolean import Clauses, boosted, combine
-from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.field_queries import FieldQueries, check_text_length
 from tenfold.node.engines.search.query.options import (
     best_field_query,
     is_lenient,
@@ -54,7 +54,7 @@ class QueryString:
         if options.get("fields") and "default_field" in options:
             raise query_error("[query_string] cannot use [fields] together with [default_field]")
         self._queries = queries
-        self._text = parse_text("query", options["query"])
+        self._text = check_text_length(parse_text("query", options["query"]))
         self._patterns = parse_field_patterns(options.get("fields") or options.get("default_field"))
         self._lenient = is_lenient(options, self._patterns)
         self._tie_breaker = parse_tie_breaker(options)

@@ -5,11 +5,12 @@ import random
 import pytest
 
 from tenfold.cluster.errors import Code
+from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.queue import groups, store
 from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueQuery, QueueSettings, QueueStates
-from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp
 from tests.node.engines.database.store_world import StoreWorld
 
 
@@ -413,3 +414,20 @@ def test_a_database_of_an_earlier_release_stays_usable(monkeypatch):
     run_ops(old, send(b"c"))
     monkeypatch.undo()
     assert counts(old, "q") == (2, 0, 0)
+
+
+@pytest.mark.parametrize(
+    ("random_bytes", "zero_bytes", "is_accepted"),
+    [(2 << 20, 0, True), (1 << 20, 2_000_000, True), (0, 4_000_000, True), (2_400_000, 0, False)],
+)
+def test_a_message_is_accepted_only_if_a_receive_fits_into_a_log_entry(world, random_bytes, zero_bytes, is_accepted):
+    body = random.Random(1).randbytes(random_bytes) + bytes(zero_bytes)
+    result = world.run(send(body))
+    if is_accepted:
+        op = TxnOp(layer="queue", key=b"k", body=QueueOp(kind=QueueOp.RECEIVE, queue="q").SerializeToString())
+        (ran,), delta = world.leader.run([TxnCommand(ops=[Txn(ops=[op])])], world.leader_view, world.now_ms)
+        assert body in ran.body and len(ran.body) + len(delta) <= DEFAULT.entry_bytes_max * 7 // 8
+    else:
+        assert result.code == Code.INVALID_ARGUMENT and "at most 2097152" in result.message
+        assert world.run(QueueOp(kind=QueueOp.SEND_ALL, queue="q", bodies=[b"a", body])).code == Code.INVALID_ARGUMENT
+        assert not receive(world)

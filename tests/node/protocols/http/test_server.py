@@ -1,5 +1,6 @@
 """The HTTP server that the protocol endpoints share."""
 
+import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from tenfold.node.protocols.http.server import Request
@@ -15,3 +16,10 @@ def test_a_repeated_header_keeps_all_its_values():
     headers = [("X-Amz-Object-Attributes", "ETag"), ("x-amz-object-attributes", "ObjectSize")]
     request = Request(make_mocked_request("GET", "/", headers=headers))
     assert request.headers["x-amz-object-attributes"] == "ETag,ObjectSize"
+
+
+async def test_a_body_that_is_announced_as_too_long_is_refused_before_it_is_requested():
+    request = Request(make_mocked_request("PUT", "/", headers={"Content-Length": "11", "Expect": "100-continue"}))
+    with pytest.raises(ValueError, match="over 10 bytes"):
+        await request.read_body(10)
+    assert request.awaits_continue

@@ -8,11 +8,14 @@ from contextlib import asynccontextmanager
 import pytest
 from kio.schema.errors import ErrorCode
 
+from tenfold.cluster.formats.record_batches import BatchBuilder
 from tenfold.node.protocols.kafka.api import Api, Effect
+from tenfold.node.protocols.kafka.batches import RECORDS_MAX, check_batch
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.groups import heartbeat_error, leave_group_error
 from tenfold.node.protocols.kafka.messages import ApiKey
-from tenfold.node.protocols.kafka.server import FRAME_BYTES_MAX, KafkaServer
+from tenfold.node.protocols.kafka.server import FRAME_BYTES_MAX, OTHER_FRAME_BYTES_MAX, KafkaServer
+from tenfold.proto.gen.stream_pb2 import StreamSettings
 
 HEARTBEAT = ApiKey.HEARTBEAT
 LEAVE_GROUP = ApiKey.LEAVE_GROUP
@@ -140,3 +143,19 @@ async def test_a_malformed_frame_closes_only_its_connection():
             other.writer.close()
         client.send(API_VERSIONS, 0)
         assert (await client.receive())[0] == 7
+
+
+async def test_a_large_frame_that_is_not_a_produce_request_is_not_awaited():
+    async with asyncio.timeout(30), serving(None) as (client, _):
+        client.send(ApiKey.PRODUCE, 0, bytes(OTHER_FRAME_BYTES_MAX))
+        assert (await client.receive())[0] == 7
+        client.writer.write(struct.pack(">ih", OTHER_FRAME_BYTES_MAX + 1, HEARTBEAT))
+        assert await client.reader.read() == b""
+
+
+def test_a_batch_of_too_many_records_is_refused_by_its_header():
+    builder = BatchBuilder()
+    builder.count = RECORDS_MAX + 1
+    with pytest.raises(KafkaError) as refused:
+        check_batch(builder.build(), None, StreamSettings(compacted=True))
+    assert refused.value.code == ErrorCode.message_too_large

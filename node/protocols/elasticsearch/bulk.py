@@ -1,0 +1,214 @@
+"""The `_bulk` endpoint, whose body alternates action lines and, except for deletes, documents.
+
+A malformed line rejects the whole request before anything is written. A large request is parsed twice for that: once to
+validate it, and once to run it group by group. So it needs memory only for its body, one group and compressed results.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import zlib
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, field
+from time import perf_counter
+
+import msgspec
+
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.store import SOURCE_BYTES_MAX
+from tenfold.node.engines.search.validation import check_keys, parse_text
+from tenfold.node.protocols.elasticsearch.dispatch import Call, Route, StreamedJson
+from tenfold.node.protocols.elasticsearch.documents import (
+    ACTION_KEYS,
+    KINDS,
+    WRITE_PARAMETERS,
+    YIELD_EVERY,
+    Documents,
+    Write,
+    generate_ids,
+    parse_operation,
+)
+from tenfold.node.protocols.elasticsearch.errors import validation_error
+from tenfold.node.protocols.elasticsearch.filters import filter_response
+
+BODY_BYTES_MAX = 100 * 1024 * 1024
+"""The default of Elasticsearch's `http.max_content_length`."""
+ACTION_BYTES_MAX = 16 * 1024
+DOCUMENT_LINE_BYTES_MAX = 4 * SOURCE_BYTES_MAX
+"""A longer line is not decoded. An update may have two documents, spelled with more bytes than are stored."""
+GROUP_WRITES_MAX = 10_000
+GROUP_BYTES = 8 * 1024 * 1024
+WHITESPACE = re.compile(rb"\s*")
+
+
+@dataclass(slots=True)
+class Group:
+    """Consecutive writes of a request that run together. `kinds` has the name of each one's action."""
+
+    writes: list[Write] = field(default_factory=list)
+    kinds: list[str] = field(default_factory=list)
+    is_last: bool = False
+
+
+class Bulk:
+    """The handler of `_bulk`."""
+
+    def __init__(self, documents: Documents) -> None:
+        self._documents = documents
+        self._generated_ids = generate_ids()
+        self.routes = [
+            Route(
+                "PUT POST",
+                "/_bulk /{index}/_bulk",
+                self._bulk,
+                parameters=WRITE_PARAMETERS,
+                body_keys=None,
+                body_bytes_max=BODY_BYTES_MAX,
+            )
+        ]
+
+    async def _bulk(self, call: Call) -> Json:
+        """Validate the whole request, and then run it."""
+        started_at = perf_counter()
+        call.check_ends_with_newline()
+        group = await _Parser(call, self._generated_ids).next_group()
+        if group.is_last:
+            return await self._run_group(call, group)
+        validator = _Parser(call, self._generated_ids)
+        while not group.is_last:
+            group = await validator.next_group()
+        parser = _Parser(call, self._generated_ids)
+        response = _LargeResponse(call)
+        while True:
+            group = await parser.next_group()
+            response.add(await self._run_group(call, group))
+            if group.is_last:
+                return response.finish(took_ms=int((perf_counter() - started_at) * 1000))
+
+    async def _run_group(self, call: Call, group: Group) -> JsonObject:
+        """Perform the writes, and return the response that they would get as a request of their own."""
+        refresh = call.params.get("refresh", "false")
+        if refresh == "wait_for" and not group.is_last:
+            refresh = "true"  # instead of waiting for a scheduled refresh once per group
+        await self._documents.write(group.writes, refresh, allow_reserved_names=call.is_tenfold_client)
+        responses = [write.response() for write in group.writes]
+        items = [
+            {kind: response | {"status": status}}
+            for kind, (status, response) in zip(group.kinds, responses, strict=True)
+        ]
+        return {"took": 0, "errors": any("error" in response for _, response in responses), "items": items}
+
+
+class _Parser:
+    """Reads the writes of a body that ends with a newline. It measures each line before it copies or decodes it."""
+
+    def __init__(self, call: Call, generated_ids: Iterator[str]) -> None:
+        self._body = call.raw
+        self._default_index = call.index_expression
+        self._generated_ids = generated_ids
+        self._position = 0
+        self._skip_whitespace()
+
+    async def next_group(self) -> Group:
+        """Return the next writes. Raises ElasticsearchError or msgspec.DecodeError for a malformed line."""
+        group = Group()
+        end = min(self._position + GROUP_BYTES, len(self._body))
+        while self._position < end and len(group.writes) < GROUP_WRITES_MAX:
+            kind, action = self._read_action()
+            group.kinds.append(kind)
+            group.writes.append(self._read_write(kind, action))
+            self._skip_whitespace()
+            if len(group.writes) % YIELD_EVERY == 0:
+                await asyncio.sleep(0)
+        group.is_last = self._position >= len(self._body)
+        return group
+
+    def _skip_whitespace(self) -> None:
+        whitespace = WHITESPACE.match(self._body, self._position)
+        assert whitespace is not None
+        self._position = whitespace.end()
+
+    def _read_line(self, bytes_max: int) -> bytes:
+        """Consume a line and return it, cut off after `bytes_max` + 1 bytes. It is empty at the end of the body."""
+        start = self._position
+        end = self._body.find(b"\n", start)
+        if end < 0:
+            return b""
+        self._position = end + 1
+        return self._body[start : min(end, start + bytes_max + 1)]
+
+    def _read_action(self) -> tuple[str, JsonObject]:
+        """Read an action line, and return the action's name and its options."""
+        line = self._read_line(ACTION_BYTES_MAX)
+        if len(line) > ACTION_BYTES_MAX:
+            raise request_error(
+                f"Malformed action/metadata line [{line[:100]!r}]: it has over {ACTION_BYTES_MAX} bytes. "
+                "The body must be newline-delimited JSON, with an action on the line before each document"
+            )
+        entry = msgspec.json.decode(line)
+        if not isinstance(entry, dict) or len(entry) != 1 or next(iter(entry)) not in KINDS:
+            raise request_error(f"Malformed action/metadata line [{line[:100]!r}]")
+        ((kind, action),) = entry.items()
+        return kind, check_keys(kind, action, ACTION_KEYS)
+
+    def _read_write(self, kind: str, action: JsonObject) -> Write:
+        """Read the action's document, if it takes one. A write that fails on its own gets its error as outcome."""
+        name = parse_text("_index", action.get("_index") or self._default_index)
+        if not name:
+            raise validation_error(f"[{kind}] lacks an index")
+        document = b"" if kind == "delete" else self._read_line(DOCUMENT_LINE_BYTES_MAX)
+        is_too_long = len(document) > DOCUMENT_LINE_BYTES_MAX
+        if is_too_long:
+            document = b'{"doc": {}}'  # valid for every action, and never written
+        write = Write(name, parse_operation(kind, action, document, self._generated_ids))
+        if is_too_long:
+            reason = f"the document has over {DOCUMENT_LINE_BYTES_MAX} bytes, at most {SOURCE_BYTES_MAX}"
+            write.outcome = request_error(reason, "content_too_long_exception", 413)
+        elif not write.op.id:
+            write.outcome = request_error("if [_id] is specified it must not be empty")
+        return write
+
+
+class _LargeResponse:
+    """Joins the responses of several groups. Their items are kept compressed, since they can outgrow the request."""
+
+    def __init__(self, call: Call) -> None:
+        self._filter_path = call.params.get("filter_path")
+        self._pretty = call.params.get("pretty", False)
+        self._has_errors = False
+        self._compressed_items: list[bytes] = []
+        self._items_bytes = 0
+
+    def add(self, response: JsonObject) -> None:
+        """Append the items of a group's response."""
+        self._has_errors |= response["errors"]
+        if items := self._filtered(response).get("items"):
+            separator = b"," if self._compressed_items else b""
+            elements = separator + self._encode(items)[1:-1].rstrip()
+            self._items_bytes += len(elements)
+            self._compressed_items.append(zlib.compress(elements, level=1))
+
+    def finish(self, took_ms: int) -> StreamedJson:
+        """Return the response for the whole request."""
+        summary = self._filtered({"took": took_ms, "errors": self._has_errors})
+        if self._compressed_items:
+            before, bracket, after = self._encode(summary | {"items": []}).partition(b"[")
+            head, tail = before + bracket, after
+        else:
+            head, tail = self._encode(summary), b""
+        return StreamedJson(self._pieces(head, tail), len(head) + self._items_bytes + len(tail))
+
+    async def _pieces(self, head: bytes, tail: bytes) -> AsyncIterator[bytes]:
+        yield head
+        for compressed in self._compressed_items:
+            yield zlib.decompress(compressed)
+        yield tail
+
+    def _filtered(self, response: JsonObject) -> JsonObject:
+        return filter_response(response, self._filter_path) if self._filter_path else response
+
+    def _encode(self, value: Json) -> bytes:
+        text = msgspec.json.encode(value)
+        return msgspec.json.format(text, indent=2) if self._pretty else text
