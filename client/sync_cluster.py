@@ -120,6 +120,7 @@ class SyncLocalCluster(SyncWrapper[LocalCluster]):
     up = blocking(LocalCluster.up)
     down = blocking(LocalCluster.down)
     purge = blocking(LocalCluster.purge)
+    reset = blocking(LocalCluster.reset)
     kill = blocking(LocalCluster.kill)
     destroy = blocking(LocalCluster.destroy)
     stop = blocking(LocalCluster.stop)

@@ -31,6 +31,7 @@ class MetadataCache(Generic[T]):
         """The expiry time and the value, by name."""
         self._fetch_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._refreshing: set[str] = set()
+        tasks.reset_hooks.append(self.forget_all)
 
     async def get(self, name: str, *, fresh: bool = False) -> T:
         """Return a value that is at most `ttl_s` old. With `fresh`, always fetch it."""
@@ -66,6 +67,11 @@ class MetadataCache(Generic[T]):
         """Invalidate the entry, and the result of any fetch that is in progress."""
         self.entries.pop(name, None)
         self._fetch_locks.pop(name, None)
+
+    def forget_all(self) -> None:
+        """Invalidate every entry, and the results of all fetches that are in progress."""
+        self.entries = {}
+        self._fetch_locks.clear()
 
     def _drop_expired(self, now: float) -> None:
         self.entries = {name: (expiry, value) for name, (expiry, value) in self.entries.items() if expiry > now}

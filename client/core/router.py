@@ -94,6 +94,8 @@ class Router:
         if old is None:
             self.leaders = [nodes[0] for nodes in new.candidates]
             return
+        if new.resets != old.resets:
+            self._tasks.run_reset_hooks()
         moved_shards = new.moved_since(old)
         for shard in moved_shards:
             leader = self.leaders[shard]

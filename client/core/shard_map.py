@@ -39,6 +39,7 @@ class Placement:
         self.cluster_id = shard_map.cluster_id
         self.epoch = shard_map.epoch
         self.defaults = shard_map.defaults  # the version of the default settings; see `DEFAULTS_NEWEST`
+        self.resets = (shard_map.resets_begun, shard_map.resets_finished)
         self.shards = len(shard_map.shards) - 1
         self.addresses = {member.node: member.address for member in shard_map.members}
         self.states = {member.node: state_of(member) for member in shard_map.members}

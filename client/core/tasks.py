@@ -29,6 +29,12 @@ class Tasks:
         self._owner_pid = 0
         self.close_hooks: dict[Callable[[], Awaitable[None]], None] = {}
         """An ordered set of functions that release resources before the client closes."""
+        self.reset_hooks: list[Callable[[], None]] = []
+        """Functions that forget cached data, because the cluster was reset."""
+
+    def run_reset_hooks(self) -> None:
+        for hook in self.reset_hooks:
+            hook()
 
     def require_loop(self) -> asyncio.AbstractEventLoop:
         """Return the running loop. Raises InvalidArgument in any but the owning loop, where requests would hang."""

@@ -121,6 +121,7 @@ class Topics:
         self._context = context
         self.metadata_cache: dict[str, TopicMetadata] = {}  # by topic; the producer fills it
         self.known = self.metadata_cache  # a deprecated alias from the first release
+        context.tasks.reset_hooks.append(self.metadata_cache.clear)
 
     async def run(self, shard: int, *ops: StreamOp) -> list[StreamOpResult]:
         """Commit low-level operations to a shard in one log entry."""

@@ -21,6 +21,7 @@ from tenfold.cluster.local.local_faults import LocalFaults
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import NodeClient, current_leaders
+from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
 from tenfold.cluster.local.rolling import Restarted, RollingRestart
 from tenfold.cluster.protocols import parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
@@ -238,6 +239,14 @@ class LocalCluster(MemberOperations):
         async with directory_lock(self.layout.lock_path):
             await self.launcher.stop(self.nodes)
             return self.layout.purge()
+
+    async def reset(self, timeout_s: float = RESET_TIMEOUT_S) -> None:
+        """Delete the data of every service without a restart. Addresses, secret and connections stay.
+
+        A majority of each shard must be running. Raises DeadlineExceeded after `timeout_s` seconds. A reset that has
+        begun is finished by the cluster itself, even if this call fails.
+        """
+        await reset_cluster(self._admin, timeout_s)
 
     async def kill(self, *nodes: str) -> None:
         """Kill the nodes with SIGKILL and wait until their processes have exited."""

@@ -28,9 +28,11 @@ class NodeClient:
             self._channels[address] = self._dial(address)
         return self._channels[address]
 
-    async def call(self, address: str, method: str, request: Message, timeout_s: float) -> Any:
+    async def call(
+        self, address: str, method: str, request: Message, timeout_s: float, *, service: str = "Node"
+    ) -> Any:
         """Call a method and return its reply. Raises ChannelBroken, TimeoutError or TenfoldError, as `Channel` does."""
-        return await self._channel(address).call("Node", method, request, timeout_s=timeout_s)
+        return await self._channel(address).call(service, method, request, timeout_s=timeout_s)
 
     async def status(self, address: str, timeout_s: float = TIMEOUT_S) -> node_pb2.StatusReply | None:
         """Return the status of the node at `address`, or None if the call fails or times out."""

@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.periodic import until_due
 from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.txn_pb2 import TxnOp, TxnQuery
 
@@ -31,8 +32,8 @@ DUTY_CYCLE_MAX = 0.02
 log = structlog.get_logger("background")
 
 
-class BackgroundTasks:
-    """The base class of an engine's `Background`, which runs for as long as the node does."""
+class BackgroundTasks(ResetHook):
+    """The base class of an engine's `Background`, which runs for as long as the node does and takes part in resets."""
 
     handlers: Sequence[tuple[str, object]] = ()
     """The RPC services that it offers to other nodes, each as its name and its implementation."""

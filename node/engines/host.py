@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.app import Node
+from tenfold.node.engines.reset.hook import ResetHook
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -21,6 +22,8 @@ class EngineHost(Protocol):
     settings: ProtocolSettings
     ports: dict[str, int]
     """This node's own port for each protocol that it serves."""
+    reset_hooks: dict[str, ResetHook]
+    """What the engines and the running protocols do in a reset of the cluster, by their names."""
 
     @property
     def addresses(self) -> Mapping[str, str]:

@@ -36,6 +36,7 @@ from tenfold.proto.gen.meta_pb2 import (
     Shard,
     ShardMap,
 )
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 
 _MAP_KEY = b"map"
 
@@ -63,6 +64,8 @@ class MetaMachine:
             "retire_replica": _retire_replica,
             "settle": _settle,
             "set_rebalancing": _set_rebalancing,
+            "begin_reset": _begin_reset,
+            "finish_reset": _finish_reset,
         }
 
     @property
@@ -157,6 +160,10 @@ class MetaMachine:
     def pulse(self, stamp: Stamp, view: View) -> None:
         """Do nothing: no part of the map expires."""
 
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """Delete nothing: a reset keeps the members and the placement."""
+        return True
+
     def check_invariants(self, view: ReadView) -> None:
         """Assert that the stored map equals the one in memory and is valid."""
         pairs = list(view.scan(b"", b""))
@@ -203,6 +210,21 @@ def _keep_member(draft: ShardMap, node: str) -> bool:
     if state_of(member) is not MemberState.LEAVING:
         return False
     member.state = Member.UP  # The failure detector corrects this if necessary.
+    return True
+
+
+def _begin_reset(draft: ShardMap, reset: int) -> bool:
+    """Record that a reset has begun. The metadata leader then carries it out; see `engines/reset`."""
+    if reset <= draft.resets_begun:
+        return False
+    draft.resets_begun = reset
+    return True
+
+
+def _finish_reset(draft: ShardMap, reset: int) -> bool:
+    if not draft.resets_finished < reset <= draft.resets_begun:
+        return False
+    draft.resets_finished = reset
     return True
 
 

@@ -181,6 +181,8 @@ class ShardMap(_message.Message):
     REBALANCING_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     DEFAULTS_FIELD_NUMBER: _builtins.int
+    RESETS_BEGUN_FIELD_NUMBER: _builtins.int
+    RESETS_FINISHED_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """16 bytes"""
     epoch: _builtins.int
@@ -190,6 +192,9 @@ class ShardMap(_message.Message):
     """set while the driver is evening out the replicas"""
     defaults: _builtins.int
     """the default settings with which the cluster was created; see cluster/types.py"""
+    resets_begun: _builtins.int
+    """a reset is in progress while this is above `resets_finished`"""
+    resets_finished: _builtins.int
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
@@ -211,10 +216,12 @@ class ShardMap(_message.Message):
         rebalancing: _builtins.bool = ...,
         removed: _abc.Iterable[_builtins.str] | None = ...,
         defaults: _builtins.int = ...,
+        resets_begun: _builtins.int = ...,
+        resets_finished: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "epoch", b"epoch", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "epoch", b"epoch", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -403,10 +410,15 @@ class MetaCommand(_message.Message):
     SETTLE_FIELD_NUMBER: _builtins.int
     SET_REBALANCING_FIELD_NUMBER: _builtins.int
     KEEP_MEMBER_FIELD_NUMBER: _builtins.int
+    BEGIN_RESET_FIELD_NUMBER: _builtins.int
+    FINISH_RESET_FIELD_NUMBER: _builtins.int
     remove_member: _builtins.str
     """the member must hold no replicas"""
     keep_member: _builtins.str
     """cancels the member's drain and marks it as up"""
+    begin_reset: _builtins.int
+    """the number of the reset; a number that has been used changes nothing"""
+    finish_reset: _builtins.int
     @_builtins.property
     def bootstrap(self) -> Global___ShardMap:
         """the first map; rejected if a map exists"""
@@ -440,12 +452,14 @@ class MetaCommand(_message.Message):
         settle: Global___SettleShard | None = ...,
         set_rebalancing: Global___SetRebalancing | None = ...,
         keep_member: _builtins.str = ...,
+        begin_reset: _builtins.int = ...,
+        finish_reset: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "bootstrap", b"bootstrap", "command", b"command", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "bootstrap", b"bootstrap", "command", b"command", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member"]  # noqa: Y015
+    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset"]  # noqa: Y015
     _WhichOneofArgType_command: _TypeAlias = _typing.Literal["command", b"command"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_command) -> _WhichOneofReturnType_command | None: ...
 

@@ -81,6 +81,8 @@ class Txn(_message.Message):
         """apply `ops` from another shard's outbox, in the order of their `numbers`"""
         SENT: Txn._Step.ValueType  # 6
         """delete this shard's outbox entries up to the one in `numbers`"""
+        WIPE: Txn._Step.ValueType  # 7
+        """delete a batch of all rows, for a reset; only the shard's leader may propose this"""
 
     class Step(_Step, metaclass=_StepEnumTypeWrapper): ...
     RUN: Txn.Step.ValueType  # 0
@@ -97,6 +99,8 @@ class Txn(_message.Message):
     """apply `ops` from another shard's outbox, in the order of their `numbers`"""
     SENT: Txn.Step.ValueType  # 6
     """delete this shard's outbox entries up to the one in `numbers`"""
+    WIPE: Txn.Step.ValueType  # 7
+    """delete a batch of all rows, for a reset; only the shard's leader may propose this"""
 
     STEP_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
@@ -107,6 +111,7 @@ class Txn(_message.Message):
     COMMITTED_FIELD_NUMBER: _builtins.int
     NUMBERS_FIELD_NUMBER: _builtins.int
     SAID_FIELD_NUMBER: _builtins.int
+    WIPE_FIELD_NUMBER: _builtins.int
     step: Global___Txn.Step.ValueType
     id: _builtins.bytes
     home: _builtins.int
@@ -127,6 +132,10 @@ class Txn(_message.Message):
     def numbers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """SEND and SENT: the numbers of outbox entries"""
 
+    @_builtins.property
+    def wipe(self) -> Global___DatabaseWipe:
+        """WIPE"""
+
     def __init__(
         self,
         *,
@@ -139,14 +148,92 @@ class Txn(_message.Message):
         committed: _builtins.bool = ...,
         numbers: _abc.Iterable[_builtins.int] | None = ...,
         said: _builtins.bytes = ...,
+        wipe: Global___DatabaseWipe | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["wipe", b"wipe"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "said", b"said", "shards", b"shards", "step", b"step", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "said", b"said", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Txn: _TypeAlias = Txn  # noqa: Y015
+
+@_typing.final
+class InFlight(_message.Message):
+    """What shards may still send to each other about data that a reset has deleted."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class OutboxNumbersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    OUTBOX_NUMBERS_FIELD_NUMBER: _builtins.int
+    INTENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def outbox_numbers(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """the last number that each shard's outbox has used"""
+
+    @_builtins.property
+    def intents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Intent]: ...
+    def __init__(
+        self,
+        *,
+        outbox_numbers: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        intents: _abc.Iterable[Global___Intent] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["intents", b"intents", "outbox_numbers", b"outbox_numbers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InFlight: _TypeAlias = InFlight  # noqa: Y015
+
+@_typing.final
+class DatabaseWipe(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROWS_MAX_FIELD_NUMBER: _builtins.int
+    FINAL_FIELD_NUMBER: _builtins.int
+    STALE_FIELD_NUMBER: _builtins.int
+    rows_max: _builtins.int
+    final: _builtins.bool
+    """also delete the intents, which the first pass of a reset keeps in order to report them"""
+    @_builtins.property
+    def stale(self) -> Global___InFlight:
+        """reject these deliveries and transactions from now on"""
+
+    def __init__(
+        self,
+        *,
+        rows_max: _builtins.int = ...,
+        final: _builtins.bool = ...,
+        stale: Global___InFlight | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stale", b"stale"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["final", b"final", "rows_max", b"rows_max", "stale", b"stale"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DatabaseWipe: _TypeAlias = DatabaseWipe  # noqa: Y015
 
 @_typing.final
 class TxnCommand(_message.Message):
@@ -207,6 +294,7 @@ class TxnResult(_message.Message):
     COMMITTED_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     SAID_FIELD_NUMBER: _builtins.int
+    WIPED_IN_COMMIT_FIELD_NUMBER: _builtins.int
     code: _builtins.int
     message: _builtins.str
     failed: _builtins.int
@@ -217,6 +305,8 @@ class TxnResult(_message.Message):
     """after a rejection: how long until a retry may succeed"""
     said: _builtins.bytes
     """the fingerprint that was stored with the token"""
+    wiped_in_commit: _builtins.int
+    """WIPE: the number of this commit if it leaves nothing to delete, and otherwise 0"""
     @_builtins.property
     def blocker(self) -> Global___Intent:
         """the transaction that holds a needed lock"""
@@ -236,10 +326,11 @@ class TxnResult(_message.Message):
         committed: _builtins.bool = ...,
         wait_ms: _builtins.int = ...,
         said: _builtins.bytes = ...,
+        wiped_in_commit: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "message", b"message", "results", b"results", "said", b"said", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "code", b"code", "committed", b"committed", "failed", b"failed", "message", b"message", "results", b"results", "said", b"said", "wait_ms", b"wait_ms", "wiped_in_commit", b"wiped_in_commit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,6 +18,7 @@ ADAPTERS = (
     "node/engines/postgres/",
     "node/engines/cache/",
     "node/engines/edge/",
+    "node/engines/reset/",
     "node/engines/search/",
     "node/storage/disk.py",
     "node/storage/threads.py",
@@ -35,6 +36,7 @@ ADAPTERS = (
 """Code that uses the real event loop, threads or processes. The simulator replaces it or does not run it."""
 
 FILE_OPENERS = (
+    "node/engines/reset/",
     "node/engines/search/",
     "node/storage/",
     "cluster/protocols.py",

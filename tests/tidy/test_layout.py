@@ -6,7 +6,7 @@ import pytest
 
 from tests.tidy import tree
 
-INTERNAL_ENGINES = frozenset({"database", "two_phase_commit"})
+INTERNAL_ENGINES = frozenset({"database", "reset", "two_phase_commit"})
 """These serve other engines and have no API of their own."""
 
 OTHER_NAMES = {"postgres": "sql"}

@@ -44,6 +44,7 @@ class Background(BackgroundTasks):
             chunks = ChunkService(files, Path("..") / MASTER_KEYS, Threads(IO_THREADS, "chunks").run)
         self.chunks = chunks
         self.handlers = [("Chunk", self.chunks)]
+        self._host: EngineHost | None = None
 
     def configure_client(self, client: Client, node: str) -> None:
         """Let the in-process client access this node's files without the network."""
@@ -51,11 +52,20 @@ class Background(BackgroundTasks):
 
     async def run(self, host: EngineHost) -> None:
         """Apply lifecycle rules and maintain the chunk files, forever."""
+        self._host = host
         host.node.count_files = lambda: len(self.chunks.names)
         await asyncio.gather(
             repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S),
             self._maintain_files(host),
         )
+
+    async def drop_caches(self) -> None:
+        """Remove the chunk files that a reset has made garbage, without the usual grace period for readers."""
+        if self._host is not None and self.chunks.names:
+            from tenfold.node.engines.blob.garbage import find_garbage
+
+            for name in await find_garbage((await self._host.client()).blob, list(self.chunks.names)):
+                await self.chunks.remove(name)
 
     async def _maintain_files(self, host: EngineHost) -> None:
         """Wait until the cluster has chunk files, then repair, sweep and scrub this node's files forever."""

@@ -66,6 +66,13 @@ WITHOUT ROWID;
 PRIMARY KEY(upload, number)) WITHOUT ROWID;
         {BodyReferences.schema}"""
     changes = ("CREATE INDEX upload_key ON upload(bucket, key)",)
+    kept_tables = ("need", "retired", "floor")
+
+    def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
+        """Drop all references to a batch of bodies, which makes their chunk files garbage."""
+        referenced = "SELECT body FROM need WHERE uses<>0 LIMIT ?"
+        self._sql(f"UPDATE need SET uses=0, dropped=? WHERE body IN ({referenced})", (now_ms, rows_max))
+        return self._changed_rows()
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """Yield the locks of an operation, each with whether it is shared. A bucket is locked as a whole.

@@ -8,7 +8,9 @@ from __future__ import annotations
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.replication.state_machine.wipe import WipeBatch
 from tenfold.proto.gen.redis_pb2 import RedisWrites
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 
 
 class RedisMachine:
@@ -38,6 +40,12 @@ class RedisMachine:
 
     def pulse(self, stamp: Stamp, view: View) -> None:
         """Nothing expires here."""
+
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """Delete a batch of records. The leader keeps its databases closed meanwhile; see `protocols/redis/reset`."""
+        batch = WipeBatch(view, command.batch_bytes)
+        batch.delete_range(b"", b"")
+        return not batch.is_full
 
     def check_invariants(self, view: ReadView) -> None:
         """Any set of records is valid."""

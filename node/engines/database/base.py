@@ -85,6 +85,8 @@ class BaseStore(Generic[Op, Query]):
     """The SQL that creates the store's tables. It never changes after a release."""
     changes: tuple[str, ...] = ()
     """The migrations that later releases have appended."""
+    kept_tables: tuple[str, ...] = ()
+    """The tables that a reset does not empty."""
     _op_type: type[Op]
     _query_type: type[Query]
     _method_names: Mapping[type[Message], Mapping[int, str]]
@@ -130,6 +132,10 @@ class BaseStore(Generic[Op, Query]):
         request = self._query_type.FromString(query.body)
         field_limits.check(request)
         return self._dispatch(request, "answer", CallContext(query.key, now_ms))
+
+    def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
+        """Change nothing. A store with `kept_tables` may override this; see `StoreProtocol`."""
+        return 0
 
     def count_available(self, query: TxnOp, now_ms: int, waiter_count: int) -> tuple[int, int]:
         """Reject a long poll. A store that supports long polling overrides this; see `StoreProtocol`."""

@@ -19,6 +19,7 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node import engines
 from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
+from tenfold.node.engines.database.wipe import delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
 
 log = structlog.get_logger("sql")
@@ -44,6 +45,11 @@ class StoreProtocol(Protocol):
     """The SQL that creates the store's tables. It never changes after a release."""
     changes: tuple[str, ...]
     """Migrations that later releases have appended. A database runs the ones it lacks, once and in order."""
+    kept_tables: tuple[str, ...]
+    """The tables that a reset does not empty, but leaves to `wipe_kept_tables`."""
+
+    def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
+        """Bring up to `rows_max` rows of `kept_tables` in line with an empty service, and return how many changed."""
 
     def locks(self, op: TxnOp) -> Iterable[tuple[bytes, bool]]:
         """Return the name of each lock that the operation needs, and whether it is shared (only read)."""
@@ -78,6 +84,7 @@ class Database:
         CREATE TABLE inbox(shard INTEGER PRIMARY KEY, number INTEGER)"""
 
     def __init__(self, connection: apsw.Connection) -> None:
+        self._connection = connection
         self.sql: Execute = connection.execute
         self.commit = 0
         """The number of the current commit. Rows written now have this version."""
@@ -178,6 +185,25 @@ class Database:
             self.run_ops(ops, now_ms)
         finally:
             self.must_apply = False
+
+    def wipe_tables(self, kept_tables: Iterable[str], rows_max: int, now_ms: int) -> bool:
+        """Delete a batch of rows for a reset, and return whether none is left.
+
+        Every table is emptied unless it is named here or by its store, so a new store needs no code for this.
+        """
+        kept = {"layer", "inbox", *kept_tables}
+        for store in self.stores.values():
+            kept.update(store.kept_tables)
+        rows_left = rows_max
+        while rows_left > 0:  # A trigger may write to a table that was already emptied.
+            changed = delete_rows(self.sql, kept, rows_left)
+            changed += sum(store.wipe_kept_tables(rows_left, now_ms) for store in self.stores.values())
+            if not changed:
+                break
+            rows_left -= changed
+        if rows_left < rows_max:
+            self._open_stores(self._connection)  # New stores have no cached rows.
+        return rows_left > 0
 
     # -- the outbox ----------------------------------------------------------------------------------------------------
 

@@ -29,6 +29,7 @@ from tenfold.node.engines.database.vfs import connect
 from tenfold.node.replication.long_polls import LongPollLimit, LongPolls, PollKey
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.entry_pb2 import Ran
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnCommand, TxnQuery
 
 T = TypeVar("T")
@@ -175,6 +176,14 @@ class SqlMachine:
 
     def pulse(self, stamp: Stamp, view: View) -> None:
         """Do nothing: this machine has no timers."""
+
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """Do nothing: the leader has emptied the database before, with commands of the step WIPE."""
+        return True
+
+    def last_commit(self, view: ReadView) -> int:
+        """Return the number of the last commit that is applied."""
+        return self._applied_pages(view).last_commit
 
     def used(self, view: ReadView) -> bool:
         """Return whether anything was ever written to the database."""

@@ -134,6 +134,16 @@ class Cache:
                 self._purge(purge)
         self.last_purge_index = max([self.last_purge_index, *log_indexes.values()])
 
+    def purge_all(self) -> None:
+        """Remove every response, and keep running fetches from storing theirs."""
+        for url in list(self.store.variants):
+            self.store.remove(url)
+        self.uncacheable_until.clear()
+        self.modified_urls.clear()
+        for fetch in list(self.fetches):
+            fetch.is_purged = True
+            fetch.abandon()
+
     def _purge(self, purge: bytes) -> None:
         """Remove what a purge covers from the store, and keep running fetches from putting it back."""
         if not purge.startswith(b"tag/"):

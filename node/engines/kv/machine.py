@@ -29,6 +29,7 @@ from tenfold.cluster.formats.kv_puts import BULK_DECODE_OPS_MIN, decode_puts
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.replication.state_machine.wipe import WipeBatch
 from tenfold.proto.gen.kv_pb2 import (
     KvAnswer,
     KvCommand,
@@ -42,6 +43,7 @@ from tenfold.proto.gen.kv_pb2 import (
     KvScan,
     KvTransaction,
 )
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 
 # Record formats.
 _PLAIN = 1
@@ -315,6 +317,18 @@ class KvMachine:
                 view.delete(_DATA_PREFIX + key)
                 stamp.changes.append((key, _EXPIRED))
         self.load(view)
+
+    # -- reset ---------------------------------------------------------------------------------------------------------
+
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """Delete a batch of keys, which watches see as deletions, and after the last one the expiry index."""
+        kept = tuple(command.kept_prefixes)
+        batch = WipeBatch(view, command.batch_bytes)
+        deleted = batch.delete_range(_DATA_PREFIX, _DATA_END, keep=lambda row: row.startswith(kept, len(_DATA_PREFIX)))
+        stamp.changes += [(row.removeprefix(_DATA_PREFIX), _DELETED) for row in deleted]
+        batch.delete_range(_EXPIRY_PREFIX, _EXPIRY_END, keep=lambda row: row.startswith(kept, _EXPIRY_KEY_HEADER.size))
+        self.load(view)
+        return not batch.is_full
 
     # -- invariants ----------------------------------------------------------------------------------------------------
 

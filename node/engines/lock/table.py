@@ -20,6 +20,7 @@ index.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain, islice
 
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ReadView, View
@@ -28,9 +29,12 @@ from tenfold.node.engines.lock.events import emit_attempt_event, emit_holder_cha
 from tenfold.node.engines.lock.records import Claim, ClaimKey, Lease, Lock
 from tenfold.node.replication.state_machine.deadlines import Deadlines
 from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.replication.state_machine.wipe import ROW_COST_BYTES
 from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, LockEvent
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 
 EXPIRED_REASON = "the lease expired"
+RESET_REASON = "the cluster was reset"
 _UNLIMITED_BUDGET = 1 << 62
 
 
@@ -282,6 +286,29 @@ class LockTable:
         lock.delay_until_ms = 0
         del self.delayed_locks[lock.name]
         self.unsettled.setdefault(lock, False)
+
+    # Reset
+
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """End a batch of waits, then of holds, then of leases and delays.
+
+        The headers of locks whose last token is ahead of the log stay.
+        """
+        budget = max(1, command.batch_bytes // ROW_COST_BYTES)
+        holders = (claim for name in sorted(self.locks) for _, claim in sorted(self.locks[name].holders.items()))
+        claims = list(islice(chain((self.waiters[key] for key in sorted(self.waiters)), holders), budget))
+        for claim in claims:
+            self.remove(claim, stamp, view, LockEvent.LOST, RESET_REASON)
+            self.store_lease(claim.lease, view)
+        is_complete = len(claims) < budget
+        if is_complete:
+            is_complete = len(self.leases) <= budget
+            for lease_id in sorted(self.leases)[:budget]:
+                self.delete_lease(self.leases[lease_id], view)
+            for name in sorted(self.delayed_locks):
+                self.end_delay(self.delayed_locks[name])
+        self.settle(stamp, view)
+        return is_complete
 
     # Invariants
 

@@ -99,6 +99,11 @@ class Server:
         atexit.register(self._stop_at_exit)
 
     @property
+    def major(self) -> int:
+        """The major version of Postgres."""
+        return self._programs.major
+
+    @property
     def has_data(self) -> bool:
         return DATA.exists()
 

@@ -69,6 +69,10 @@ class Background(background.BackgroundTasks):
             self._indexers = NodeIndexers(Path("search"), node.shards, node.ports.spawn, node.peers.all_support)
             await background.repeat(lambda: self._reconcile_tasks(host), POLL_S)
 
+    async def drop_caches(self) -> None:
+        """Stop the sync tasks before they refill their indexes. Those that are still attached start again."""
+        await cancel_and_wait(list(self._tasks.values()))
+
     async def _reconcile_tasks(self, host: EngineHost) -> None:
         """Start and cancel sync tasks until they match the attachments, and restart those that have ended."""
         applied = {replica: replica.state.applied_index for replica in host.node.shards.led_replicas()}

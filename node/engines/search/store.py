@@ -65,6 +65,8 @@ class Store(BaseStore[SearchOps, SearchQuery]):
         "\n        CREATE TABLE home(name TEXT PRIMARY KEY, idx INTEGER, body BLOB)"
     )
 
+    kept_tables = ("known",)
+
     def __init__(self, database: apsw.Connection) -> None:
         super().__init__(database)
         self._last_seq = self.last_seq()
@@ -78,6 +80,11 @@ class Store(BaseStore[SearchOps, SearchQuery]):
             else:
                 outcomes.append(self._write_document(op))
         return SearchOutcomes(ops=outcomes)
+
+    def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
+        """Mark every index as dropped, so that a late write cannot bring its definition back."""
+        self._sql("UPDATE known SET version=?1, body=NULL WHERE version<?1", (DROPPED_VERSION,))
+        return self._changed_rows()
 
     def _change_index(self, op: SearchOp) -> SearchOutcome:
         """Apply an operation on an index or an alias."""

@@ -7,13 +7,15 @@ paused and is no longer the leader therefore cannot change anything.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from typing import Protocol
 
 from tenfold.client.stream import Stream
 from tenfold.node.app import Node
+from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.engines.stream import error_codes, offsets
 from tenfold.node.engines.stream.consumer_group import ConsumerGroup, GroupError
 from tenfold.node.replication.replica import Replica
@@ -35,7 +37,7 @@ class LocalBroker(Protocol):
         """Return this node's replica of a key's shard if it leads and has applied all entries of earlier leaders."""
 
 
-class GroupCoordinator:
+class GroupCoordinator(ResetHook):
     """Loads groups on demand, advances their time, and replicates their writes. Call `close` to stop its timer."""
 
     def __init__(self, broker: LocalBroker) -> None:
@@ -135,6 +137,14 @@ class GroupCoordinator:
                     await group.store_departures()
         finally:
             del self._store_tasks[name]
+
+    @asynccontextmanager
+    async def wiping_shard(self, replica: Replica) -> AsyncIterator[None]:
+        """Unload a shard's groups once their rows are gone. Members that are still running join again."""
+        yield
+        for name in list(self._groups):
+            if self._broker.local_leader(name.encode()) is replica:
+                self._groups.pop(name).close(error_codes.NOT_COORDINATOR)
 
     def close(self) -> None:
         """Stop, and make every waiting member look for another coordinator."""

@@ -20,6 +20,8 @@ from tenfold.node.engines.stream.partition import DELETE_COST_BYTES, Partition, 
 from tenfold.node.engines.stream.partition_log import PartitionLog
 from tenfold.node.replication.state_machine.deadlines import Deadlines
 from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.replication.state_machine.wipe import WipeBatch
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 from tenfold.proto.gen.stream_pb2 import (
     StreamAnswer,
     StreamCommand,
@@ -48,6 +50,8 @@ _DROP_ORDER = (
     keys.BATCH,
 )
 """Batches come last, so that no index ever refers to a deleted batch."""
+_KEPT_BY_WIPE = frozenset((keys.PRODUCER_COUNTER, *keys.BATCH_SENTINELS))
+"""The counter stays, so that no new producer gets the id of one that is still connected."""
 
 _SHARD_OPERATIONS: Mapping[int, Callable[[StreamOp, Stamp, View], StreamOpResult | None]] = MappingProxyType(
     {
@@ -92,6 +96,14 @@ class StreamMachine:
             if retention_limits(StreamPartition.FromString(row)):
                 self._partitions[name] = Partition(name, row, view)
         self._expiries.rebuild()
+
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """Delete a batch of rows. The partitions go first, so that none is ever read with half of its rows."""
+        batch = WipeBatch(view, command.batch_bytes)
+        batch.delete_range(*prefix_range(keys.PARTITION))
+        batch.delete_range(b"", b"", keep=_KEPT_BY_WIPE.__contains__)
+        self.load(view)
+        return not batch.is_full
 
     def partition(self, name: bytes, view: ReadView) -> Partition | None:
         """Return a partition, or None if it does not exist."""

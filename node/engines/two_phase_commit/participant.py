@@ -20,7 +20,7 @@ import apsw
 
 from tenfold.cluster.errors import Code, invalid
 from tenfold.node.engines.database.database import LISTED_ROWS_MAX, STORE_NAMES, Database
-from tenfold.proto.gen.txn_pb2 import Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
+from tenfold.proto.gen.txn_pb2 import InFlight, Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
 
 # A prepared transaction can no longer be rejected, so it must be small enough to be sure to fit in a log entry.
 PREPARED_OPS_MAX = 256
@@ -39,6 +39,7 @@ STEP_METHODS: dict[int, str] = {
     Txn.FORGET: "_forget_decision",
     Txn.SEND: "_receive_delivery",
     Txn.SENT: "_acknowledge_delivery",
+    Txn.WIPE: "_wipe",
 }
 """Methods are looked up by name on each call, so that the simulator can replace them with planted bugs."""
 
@@ -71,6 +72,25 @@ WITHOUT ROWID;
         """Run one step of a transaction."""
         step: Callable[[Txn, int], TxnResult] = getattr(self, STEP_METHODS[txn.step])
         return step(txn, now_ms)
+
+    # -- reset ---------------------------------------------------------------------------------------------------------
+
+    def _wipe(self, txn: Txn, now_ms: int) -> TxnResult:
+        """Delete a batch of rows. After the last one, shut out what other shards had in flight before the reset."""
+        wipe = txn.wipe
+        if not self.wipe_tables(() if wipe.final else ("intent", "lock"), wipe.rows_max, now_ms):
+            return TxnResult()
+        for shard, number in sorted(wipe.stale.outbox_numbers.items()):
+            self.sql("INSERT INTO inbox VALUES(?1,?2) ON CONFLICT DO UPDATE SET number=max(number,?2)", (shard, number))
+        for intent in wipe.stale.intents:
+            self._abort_if_undecided(Txn(id=intent.id), now_ms)
+        return TxnResult(wiped_in_commit=self.commit)
+
+    def in_flight(self, shard: int) -> InFlight:
+        """Return the last number that the outbox has used, as that of `shard`, and all prepared transactions."""
+        intents = [Intent(id=txn_id, home=home) for txn_id, home in self.sql("SELECT id, home FROM intent")]
+        last_number = self.sql("SELECT seq FROM sqlite_sequence WHERE name='outbox'").get
+        return InFlight(outbox_numbers={shard: last_number} if last_number else {}, intents=intents)
 
     # -- steps in the primary shard ------------------------------------------------------------------------------------
 

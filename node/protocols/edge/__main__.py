@@ -43,6 +43,7 @@ async def serve(directory: str, sock: socket.socket, log_path: str) -> None:
         edge.machine_names = machine_names(sock.getsockname()[0])
         edge.directory = Layout(directory).root
         edge.shared_ports.join(cluster_key(client.cluster_id, Path(directory)), f"edge worker {os.getpid()}")
+        edge.cluster._tasks.reset_hooks.append(edge.cache.purge_all)
         edge.spawn(follow_configuration(edge))
         gc.collect()
         gc.freeze()  # later collections skip the objects that live as long as the process

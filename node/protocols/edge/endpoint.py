@@ -13,6 +13,7 @@ from tenfold.client.edge.spec import PREFIX
 from tenfold.client.kv.watch import Change, WatchEvent
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.edge.table import ABSENT, StoredValues
+from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.protocols.edge.server import EdgeServer
 from tenfold.node.protocols.endpoints.registry import Endpoints
 
@@ -33,9 +34,26 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     edge = EdgeServer(client, endpoints.node.config.node, list(sockets), secret, admin_token, "access.log")
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
     edge.shared_ports = endpoints.shared
-    edge.spawn(follow_configuration(edge))
+    endpoints.reset_hooks["edge"] = ConfigurationFollower(edge)
     edge.spawn(keep_registered(edge))
     return edge.stop
+
+
+class ConfigurationFollower(ResetHook):
+    """Runs `follow_configuration`, and starts it again in a reset, so that the old routes are gone when that ends."""
+
+    def __init__(self, edge: EdgeServer) -> None:
+        self._edge = edge
+        self._task = edge.spawn(follow_configuration(edge))
+
+    async def drop_caches(self) -> None:
+        self._edge.cache.purge_all()  # Also before the wait, which fails on a node that cannot reach the store.
+        if self._edge.listeners:  # Otherwise the edge is starting or stopping, and serves no routes.
+            self._task.cancel()
+            loaded = asyncio.Event()
+            self._task = self._edge.spawn(follow_configuration(self._edge, loaded.set))
+            await loaded.wait()
+        self._edge.cache.purge_all()
 
 
 async def keep_registered(edge: EdgeServer) -> None:
@@ -49,7 +67,7 @@ async def keep_registered(edge: EdgeServer) -> None:
             await asyncio.sleep(REGISTRATION_RETRY_S)
 
 
-async def follow_configuration(edge: EdgeServer) -> None:
+async def follow_configuration(edge: EdgeServer, on_loaded: Callable[[], None] = lambda: None) -> None:
     """Load the configuration, start the edge, and apply every later change, until cancelled.
 
     The watch begins before the scan, so that no change falls between them.
@@ -60,6 +78,7 @@ async def follow_configuration(edge: EdgeServer) -> None:
                 await _load_configuration(edge)
                 if not edge.listeners:  # not earlier: an empty table would answer 404
                     await edge.start()
+                on_loaded()
                 async for event in watch:
                     _apply_event(edge, event)
         except TenfoldError as error:

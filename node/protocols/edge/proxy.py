@@ -80,11 +80,12 @@ class Proxy:
         self.unavailable_ports: set[int] = set()  # configured TCP ports that could not be opened
         self.directory: Path | None = None  # the cluster's; its other processes may share the ports
 
-    def spawn(self, work: Coroutine[object, object, object]) -> None:
+    def spawn(self, work: Coroutine[object, object, object]) -> asyncio.Task[object]:
         """Run `work` in a task that is cancelled when the edge stops."""
         task = asyncio.get_running_loop().create_task(work)
         self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
+        return task
 
     def handle_request(self, exchange: Exchange) -> None:
         """Route a request whose head has arrived. Answer it, or pass it on to its policies and a server."""

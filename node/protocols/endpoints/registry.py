@@ -39,6 +39,7 @@ from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
 from tenfold.node import engines
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
+from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.engines.two_phase_commit import recovery
 from tenfold.node.faults.table import FaultTable
 from tenfold.node.metrics.requests import RequestCounters
@@ -99,6 +100,7 @@ class Endpoints:
             name: importlib.import_module(f"{engines.__name__}.{name}.background").Background()
             for name in engines.engines_with("background")
         }
+        self.reset_hooks: dict[str, ResetHook] = dict(self._backgrounds)
         self._client: Client | None = None
         self._client_lock = asyncio.Lock()
         self._stops: dict[str, Callable[[], Awaitable[None]]] = {}

@@ -48,6 +48,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     client, _ = await asyncio.gather(endpoints.client(), peers_started)
     broker = Broker(endpoints, client.stream)
     coordinator = GroupCoordinator(broker)
+    endpoints.reset_hooks["kafka"] = coordinator
     apis = build_apis(broker, coordinator)
     # Most clients choose the newest version.
     await asyncio.to_thread(preload_schemas, {key: api.newest for key, api in apis.items()})

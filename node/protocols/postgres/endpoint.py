@@ -23,6 +23,7 @@ from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.postgres.client_connection import ClientConnection
 from tenfold.node.protocols.postgres.handoff import HandoffListener
 from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy
+from tenfold.node.protocols.postgres.reset import PostgresReset
 
 LEAVE_TO_PEERS_S = 10.0
 """How long a restarted node leaves new clients to the other nodes while it does not know the primary."""
@@ -56,6 +57,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     ports = Ports(client, server, relay, proxy, node.ports.clock, node.map.staying_members, wake_peers)
     member = Member(ports, endpoints.settings.secret)
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
+    endpoints.reset_hooks["postgres"] = PostgresReset(proxy, endpoints.settings.secret, server)
     tasks = [asyncio.create_task(member.run()), asyncio.create_task(accept_clients())]
 
     async def stop() -> None:

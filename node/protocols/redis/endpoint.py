@@ -12,7 +12,7 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import shard_operations, waits
 from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, InternalCommand
-from tenfold.node.engines.cache.sharding.settings import watch_settings
+from tenfold.node.engines.cache.sharding.settings import SettingsWatch
 from tenfold.node.engines.cache.transactions import cross_shard, isolation, locks, multi_exec
 from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -20,6 +20,7 @@ from tenfold.node.protocols.redis import client_commands, keyspace_commands
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.connection import Clients
 from tenfold.node.protocols.redis.dispatch import DispatchingConnection
+from tenfold.node.protocols.redis.reset import RedisReset
 
 DRAIN_S = 1.0
 """How long a stopping node lets its clients' commands finish."""
@@ -65,10 +66,10 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     channels = Channels()
     scripts = ScriptCache(engine)
     engine.internal_commands |= internal_commands(engine, clients, channels, scripts)
-    settings_loaded = asyncio.Event()
     maintenance = engine.spawn(engine.run_maintenance())
-    settings_watch = engine.spawn(watch_settings(engine, await endpoints.client(), settings_loaded))
-    await settings_loaded.wait()
+    settings_watch = SettingsWatch(engine, await endpoints.client())
+    await settings_watch.load()
+    endpoints.reset_hooks["redis"] = RedisReset(engine, scripts, settings_watch)
     servers = [
         await listen(sock, lambda: DispatchingConnection(engine, clients, channels, scripts)) for sock in sockets
     ]

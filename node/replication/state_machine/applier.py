@@ -33,7 +33,9 @@ from tenfold.node.replication.state_machine.interface import (
     StateMachine,
 )
 from tenfold.node.replication.state_machine.sessions import Outcome, Sessions
+from tenfold.node.replication.state_machine.wipe import RESET_SERVICE, store_mark
 from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
+from tenfold.proto.gen.reset_pb2 import ShardWipe, ShardWipeResult
 
 __all__ = ["Applier", "Outcome", "ParsedEntry"]
 
@@ -82,7 +84,7 @@ class Applier:
 
     def load(self, view_of: Callable[[str], View], time_ms: int) -> None:
         """Rebuild all in-memory state from the views, after a start or after installing a snapshot."""
-        self._views = {name: view_of(name) for name in (*self.machines, "session", "fence", "feed")}
+        self._views = {name: view_of(name) for name in (*self.machines, "session", "fence", "feed", RESET_SERVICE)}
         for name, machine in self.machines.items():
             machine.load(self._views[name])
         self.sessions.load(self._views["session"])
@@ -137,6 +139,8 @@ class Applier:
         service = request.capability
         machine = self.machines.get(service)
         if machine is None:
+            if service == RESET_SERVICE:
+                return self._apply_wipe(ShardWipe.FromString(request.body), stamp, changes)
             return Outcome(Code.UNKNOWN_CAPABILITY, f"shard {self.shard} does not serve {service!r}", b"", stamp.index)
 
         session = request.session
@@ -199,6 +203,19 @@ class Applier:
             machine.pulse(stamp, self._views[name])
         self.sessions.pulse(stamp.time_ms, self._views["session"])
         self.fences.pulse(stamp.time_ms, self._views["fence"])
+
+    def _apply_wipe(self, command: ShardWipe, stamp: Stamp, changes: ChangesByService) -> Outcome:
+        """Delete a batch from every state machine, and store the command's mark if all of them are empty now.
+
+        Sessions and fences stay, so that no request from before the reset is applied again or with an old token.
+        """
+        is_complete = True
+        for name, machine in self.machines.items():
+            stamp.changes = changes[name] = []
+            is_complete &= machine.wipe(command, stamp, self._views[name])
+        if is_complete:
+            store_mark(command.mark, self._views[RESET_SERVICE])
+        return Outcome(_OK, "", ShardWipeResult(complete=is_complete).SerializeToString(), stamp.index)
 
     def due_ms(self) -> int | None:
         """Return the earliest deadline of any state machine, in shard time."""

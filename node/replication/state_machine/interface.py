@@ -18,6 +18,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.ports import ReadView, View
 from tenfold.proto.gen.entry_pb2 import Ran
+from tenfold.proto.gen.reset_pb2 import ShardWipe
 
 # Each service has its own types for these, and the replication layer passes them through without looking inside.
 Command: TypeAlias = Any
@@ -69,6 +70,12 @@ class StateMachine(Protocol):
 
     def pulse(self, stamp: Stamp, view: View) -> None:
         """Expire a limited number of the keys that are due at `stamp`. The rest stay due."""
+
+    def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
+        """Delete a batch of the users' data for a reset, and return whether none is left.
+
+        Counters from which versions, tokens or IDs are drawn must stay. `wipe.WipeBatch` limits the batch.
+        """
 
     def check_invariants(self, view: ReadView) -> None:
         """Raise AssertionError if an invariant is broken. This reads everything and is meant for tests."""

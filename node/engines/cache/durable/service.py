@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import OrderedDict
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -111,6 +111,18 @@ class DurableService:
         for db, database in list(self.databases.items()):
             if not database.current or not self._executor.is_durable(db):
                 self.databases.pop(db).close()
+
+    @asynccontextmanager
+    async def keep_closed(self, shard: int) -> AsyncIterator[None]:
+        """Close the databases of a shard, and open none within the block. Their requests wait and are then repeated."""
+        dbs = [db for db in range(DATABASES) if self._executor.shard_of_key(db, b"") == shard]
+        if not any(self._executor.is_durable(db) for db in dbs):
+            yield
+            return
+        async with self._opening:
+            for db in self.databases.keys() & dbs:
+                self.databases.pop(db).close()
+            yield
 
     def close(self) -> None:
         while self.databases:

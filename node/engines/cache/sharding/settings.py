@@ -20,7 +20,27 @@ RETRY_S = 0.2
 log = structlog.get_logger("redis")
 
 
-async def watch_settings(table: LeaderTable, client: Client, loaded: asyncio.Event) -> None:
+class SettingsWatch:
+    """The task that keeps the settings in `table` current."""
+
+    def __init__(self, table: LeaderTable, client: Client) -> None:
+        self._table = table
+        self._client = client
+        self._task: asyncio.Task[None] | None = None
+
+    async def load(self) -> None:
+        """Start the watch, in place of any earlier one, and return once the current settings are in force."""
+        self.cancel()
+        loaded = asyncio.Event()
+        self._task = self._table.spawn(_watch_settings(self._table, self._client, loaded))
+        await loaded.wait()
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+
+async def _watch_settings(table: LeaderTable, client: Client, loaded: asyncio.Event) -> None:
     """Apply every change of the settings. No client may be served until `loaded` is set, after the first read."""
     while True:
         try:

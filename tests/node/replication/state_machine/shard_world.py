@@ -25,7 +25,7 @@ from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvOpResult, KvQuery
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockResult
 from tenfold.proto.gen.meta_pb2 import MetaCommand
 
-VIEWS = ("kv", "lock", "meta", "stream", "session", "fence", "feed")
+VIEWS = ("kv", "lock", "meta", "stream", "session", "fence", "feed", "reset")
 
 
 class CountedView:

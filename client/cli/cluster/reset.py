@@ -1,0 +1,48 @@
+"""`tenfold reset`, which empties every service of a running cluster."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tenfold.client.cli.command import command
+from tenfold.client.cli.output import Exit, Output, fail
+
+if TYPE_CHECKING:
+    from tenfold.cluster.local.local_cluster import LocalCluster
+
+app = typer.Typer()
+
+
+@command(app)
+async def reset(
+    cluster: LocalCluster,
+    output: Output,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask. Required without a terminal.")] = False,
+) -> None:
+    """Delete the data of every service, without a restart.
+
+    The nodes, the addresses and the secret stay the same, and clients stay connected. A majority of each shard must be
+    running. The command asks for confirmation on a terminal.
+    """
+    directory = cluster.layout.root
+    if not yes:
+        if not sys.stdin.isatty():
+            fail(Exit.USAGE, f"reset deletes all data of the cluster in {directory}; pass --yes to confirm")
+        if not _confirm(f"Delete all data of the cluster in {directory}?"):
+            fail(Exit.FAILED, "nothing was deleted")
+    await cluster.reset()
+    output.result({"dir": str(directory), "reset": True}, "all services are empty")
+
+
+def _confirm(question: str) -> bool:
+    """Ask on the terminal. Ctrl-C ends the command at once, although the event loop has its own handler for it."""
+    loop_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
+        return sys.stdin.readline().strip().lower() in ("y", "yes")
+    finally:
+        signal.signal(signal.SIGINT, loop_handler)

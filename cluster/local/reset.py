@@ -1,0 +1,31 @@
+"""Ask a running cluster to empty all its services, and wait for it. See docs/internals/reset.md."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.admin import AdminClient
+from tenfold.proto.gen.reset_pb2 import ResetReply, ResetRequest
+
+RESET_TIMEOUT_S = 60.0
+
+
+async def reset_cluster(admin: AdminClient, timeout_s: float) -> None:
+    """Run a reset to its end. Raises DeadlineExceeded, with a message that says whether it may still finish."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout_s
+    reply = ResetReply()
+    try:
+        while not reply.finished:
+            reply = await admin.call("Run", ResetRequest(reset=reply.reset), deadline - now(), service="Reset")
+    except TenfoldError as error:
+        if error.code is not Code.DEADLINE_EXCEEDED:
+            raise
+        reason = reply.obstacle or "the metadata shard has no reachable leader"
+        if reply.reset:
+            outcome = "it continues by itself as soon as it can, and then also deletes newer data"
+        else:
+            outcome = "nothing was deleted"
+        message = f"the reset did not finish within {timeout_s:g} s: {reason}; {outcome}; run `tenfold heal`"
+        raise TenfoldError(Code.DEADLINE_EXCEEDED, message) from None

@@ -1,0 +1,155 @@
+"""Takes a primary back to the databases, roles and schemas of a new cluster.
+
+The default database is emptied instead of dropped. That is faster, and the idle connections of a pool stay usable.
+Every step can be repeated after a failure.
+"""
+
+from __future__ import annotations
+
+from psycopg import sql
+from psycopg.abc import Params, QueryNoTemplate
+from psycopg.rows import TupleRow
+
+from tenfold.cluster.protocols import USER
+from tenfold.node.engines.postgres import roles
+from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.server import EXTENSION_PATH_SINCE_MAJOR, Server
+from tenfold.node.engines.postgres.settings import SUPERUSER
+from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE, query
+
+OUT_OF_LOCKS = "53200"
+"""The SQLSTATE of a transaction that drops more tables than the server's lock table can hold."""
+PUBLIC_SCHEMA_RESTRICTED_SINCE_MAJOR = 15
+
+SESSION_SETTINGS = {
+    # These override what a client has set for its database.
+    "default_transaction_read_only": "off",
+    "statement_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+    "role": "none",
+    "lock_timeout": "2s",  # A session has taken a lock meanwhile. The next attempt ends that session.
+    "client_min_messages": "warning",
+    "log_min_error_statement": "panic",  # keeps the password out of postgres.log
+}
+
+END_SESSIONS = sql.SQL("""
+    select pg_terminate_backend(pid) from pg_stat_activity
+    where backend_type = 'client backend' and usename is distinct from {superuser} and (
+        xact_start is not null or usename is distinct from {role} or datname not in ({role}, {maintenance})
+        or pid in (select pid from pg_locks where locktype = 'advisory'))
+""").format(superuser=SUPERUSER, role=USER, maintenance=MAINTENANCE_DATABASE)
+"""Ends the sessions that are in a transaction, hold a lock, or use a role or a database that will be dropped."""
+
+NEXT_TRANSACTION_ID = sql.SQL("select txid_snapshot_xmax(txid_current_snapshot())")
+"""Changes whenever a transaction that has written anything ends, in any database."""
+OWN_TRANSACTIONS = 3
+"""How many writing transactions a wipe runs if it neither drops nor creates a database."""
+
+LIST_DATABASES_AND_ROLES = sql.SQL("""
+    select array(select datname::text from pg_database where datname not in ('template0', 'template1', {maintenance})),
+           array(select rolname::text from pg_roles where rolname !~ '^pg_' and rolname <> {superuser})
+""").format(maintenance=MAINTENANCE_DATABASE, superuser=SUPERUSER)
+
+DROP_SCHEMAS = sql.SQL("""
+    do $$ declare schema_name name; begin
+        for schema_name in select nspname from pg_namespace where nspname !~ '^pg_|^information_schema$' loop
+            execute format('drop schema if exists %I cascade', schema_name);
+        end loop;
+    end $$
+""")
+CREATE_PUBLIC_SCHEMA = sql.SQL("""
+    create schema public authorization pg_database_owner;
+    grant usage on schema public to public
+""")
+CREATE_OPEN_PUBLIC_SCHEMA = sql.SQL("create schema public; grant all on schema public to public")
+
+RESTORE_DEFAULT_DATABASE = sql.SQL("""
+    alter database {role} owner to {role};
+    alter database {role} allow_connections true connection limit -1 is_template false;
+    grant connect, temporary on database {role} to public
+""").format(role=roles.DEFAULT_ROLE)
+RESTORE_DEFAULT_ROLE = sql.SQL("""
+    alter role {role} login createdb inherit connection limit -1;
+    alter role {role} reset all;
+    alter role {role} in database {role} reset all;
+    alter role {role} in database {maintenance} reset all;
+    alter database {role} reset all;
+    grant all on database {role} to {role}
+""").format(role=roles.DEFAULT_ROLE, maintenance=sql.Identifier(MAINTENANCE_DATABASE))
+
+
+class ServerWiper:
+    """Empties this node's server, whose default role has the password `secret`."""
+
+    def __init__(self, server: Server, secret: str) -> None:
+        self._secret = secret
+        self._server = server
+        self._empty_until_id = 0
+        """The server is known to be empty for as long as this is the next transaction ID."""
+
+    async def wipe(self) -> None:
+        """Empty the server, which must be the primary, unless it is still empty. Raises ServerError."""
+        path = self._server.socket_path
+        [(first_id,)] = await _run(path, _join(END_SESSIONS, NEXT_TRANSACTION_ID))
+        if first_id == self._empty_until_id:
+            return
+        [(databases, role_names)] = await _run(path, LIST_DATABASES_AND_ROLES)
+        for database in databases:
+            if database != USER:
+                await _drop_database(path, database)
+        if USER not in role_names:
+            await _run(path, roles.CREATE_DEFAULT_ROLE)
+        other_roles = [sql.Identifier(name) for name in role_names if name != USER]
+        drop_owned = sql.SQL("drop owned by {} cascade").format(sql.SQL(", ").join([roles.DEFAULT_ROLE, *other_roles]))
+        if USER in databases:
+            await self._empty_default_database(path, drop_owned)
+        else:
+            await _run(path, roles.CREATE_DEFAULT_DATABASE)
+
+        password = sql.Literal(self._secret or None)
+        [(next_id,)] = await _run(
+            path,
+            _join(
+                drop_owned,
+                *(sql.SQL("drop role {}").format(role) for role in other_roles),
+                RESTORE_DEFAULT_ROLE,
+                *(
+                    statement.format(role=roles.DEFAULT_ROLE, password=password)
+                    for statement in roles.RESET_DEFAULT_ROLE
+                ),
+                sql.SQL("select txid_current() + 1"),
+            ),
+        )
+        # With any other number, a client may have written in between.
+        self._empty_until_id = next_id if next_id == first_id + OWN_TRANSACTIONS else 0
+
+    async def _empty_default_database(self, path: str, drop_owned: sql.Composed) -> None:
+        """Drop everything in the default database in one transaction, or else create the database again."""
+        await _run(path, RESTORE_DEFAULT_DATABASE)
+        is_restricted = self._server.major >= PUBLIC_SCHEMA_RESTRICTED_SINCE_MAJOR
+        statements = [DROP_SCHEMAS, drop_owned, CREATE_PUBLIC_SCHEMA if is_restricted else CREATE_OPEN_PUBLIC_SCHEMA]
+        if self._server.major < EXTENSION_PATH_SINCE_MAJOR:
+            statements += [sql.SQL("set local search_path = public"), roles.INSTALL_EXTRA_EXTENSIONS]
+        try:
+            await _run(path, _join(*statements), database=USER)
+        except ServerError as error:
+            if error.code != OUT_OF_LOCKS:
+                raise
+            await _drop_database(path, USER)
+            await _run(path, roles.CREATE_DEFAULT_DATABASE)
+
+
+async def _drop_database(path: str, name: str) -> None:
+    await _run(path, "update pg_database set datistemplate = false where datname = %s and datistemplate", [name])
+    await _run(path, sql.SQL("drop database if exists {} with (force)").format(sql.Identifier(name)))
+
+
+async def _run(
+    path: str, statement: QueryNoTemplate, parameters: Params | None = None, *, database: str = MAINTENANCE_DATABASE
+) -> list[TupleRow]:
+    return await query(path, statement, parameters, database=database, **SESSION_SETTINGS)
+
+
+def _join(*statements: sql.Composable) -> sql.Composed:
+    """Return the statements as one transaction."""
+    return sql.SQL(";").join(statements)

@@ -1,0 +1,7 @@
+"""`tenfold reset`: empties every service of a running cluster. See docs/internals/reset.md.
+
+background.py  the RPC service, and the tasks that follow the shard map
+driver.py      the metadata leader's side: the order of the steps
+shards.py      a shard leader's side: the log entries that empty one shard
+hook.py        how an engine or a protocol takes part, if it has state outside the shards
+"""

@@ -1,0 +1,178 @@
+"""The `Reset` RPC service of a node, and the tasks that act on the resets in the shard map."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import structlog
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS, META_SHARD
+from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors
+from tenfold.node.engines.host import EngineHost
+from tenfold.node.engines.reset.driver import ResetDriver
+from tenfold.node.engines.reset.hook import NotWipedHere, ResetHook
+from tenfold.node.engines.reset.shards import ShardWiper
+from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.state_machine.wipe import RESET_SERVICE
+from tenfold.proto.gen import reset_pb2
+from tenfold.proto.gen.meta_pb2 import MetaCommand, ShardMap
+
+if TYPE_CHECKING:
+    from tenfold.client.client import Client
+
+RUN_WAIT_S = 1.0
+"""How long one call of `Run` waits. The caller then repeats it, and so notices a metadata leader that hangs."""
+DROP_CACHES_TIMEOUT_S = 10.0
+STARTING_POLL_S = 0.02
+
+log = structlog.get_logger("reset")
+
+
+class Background(BackgroundTasks):
+    """Offers the `Reset` service, and runs its tasks."""
+
+    def __init__(self) -> None:
+        self._service = ResetService()
+        self._client: Client | None = None
+        self.handlers = [("Reset", self._service)]
+
+    def configure_client(self, client: Client, node: str) -> None:
+        self._client = client
+
+    async def drop_caches(self) -> None:
+        """Make the in-process client forget table schemas, bucket settings and the like."""
+        if self._client is not None:
+            self._client._tasks.run_reset_hooks()
+
+    async def run(self, host: EngineHost) -> None:
+        await self._service.serve(host)
+
+
+class ResetService:
+    """One handler per RPC of proto/reset.proto."""
+
+    _host: EngineHost
+    _driver: ResetDriver
+
+    def __init__(self) -> None:
+        self._serving = asyncio.Event()  # The RPC server starts before the background tasks.
+        self._wiper = ShardWiper()
+        self._caches_dropped_for = 0
+        """The number of the last reset for which this node has dropped its caches."""
+
+    async def serve(self, host: EngineHost) -> None:
+        """Carry out resets as the metadata leader, and catch up with those that this node has missed, forever."""
+        self._host = host
+        self._driver = ResetDriver(host, self)
+        self._caches_dropped_for = host.node.map.current.resets_finished
+        self._serving.set()
+        await asyncio.gather(self._driver.run(), self._catch_up())
+
+    async def _catch_up(self) -> None:
+        """Drop the caches whenever the map shows a reset that finished without this node."""
+        cluster_map = self._host.node.map
+        while True:
+            changed = cluster_map.changed()
+            with log_and_skip_errors("cannot drop the caches after a reset"):
+                await self._drop_caches(cluster_map.current.resets_finished)
+            await changed
+
+    async def _drop_caches(self, reset: int) -> None:
+        """Run every hook's `drop_caches`, unless that was done for this reset."""
+        if reset > self._caches_dropped_for:
+            async with asyncio.timeout(DROP_CACHES_TIMEOUT_S):
+                await asyncio.gather(*(hook.drop_caches() for hook in self._host.reset_hooks.values()))
+            self._caches_dropped_for = max(reset, self._caches_dropped_for)
+
+    # -- on the metadata leader ----------------------------------------------------------------------------------------
+
+    async def run(self, request: reset_pb2.ResetRequest, context: object) -> reset_pb2.ResetReply:
+        """Begin a reset unless it has begun, and wait a while for its end. Without a number, only choose one.
+
+        Raises NOT_LEADER, or UNKNOWN_CAPABILITY while a node may run a release that cannot apply a reset.
+        """
+        await self._serving.wait()
+        meta = self._host.node.meta
+        self._require_support(meta.leader_map())
+        if not request.reset:
+            # A deposed leader would choose a number that is already finished, so confirm the leadership with a commit.
+            await meta.propose(MetaCommand(begin_reset=0))
+            return reset_pb2.ResetReply(reset=meta.leader_map().resets_begun + 1)
+        if meta.leader_map().resets_begun < request.reset:
+            await meta.propose(MetaCommand(begin_reset=request.reset))
+            log.info("reset begun", reset=request.reset)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RUN_WAIT_S):
+                while meta.leader_map().resets_finished < request.reset:
+                    await meta.changed()
+        finished = meta.leader_map().resets_finished >= request.reset
+        return reset_pb2.ResetReply(reset=request.reset, finished=finished, obstacle=self._driver.obstacle)
+
+    def _require_support(self, shard_map: ShardMap) -> None:
+        """Raise UNKNOWN_CAPABILITY unless every member, running or not, is known to understand a reset's entries."""
+        peers = self._host.node.peers
+        if outdated := peers.outdated_peer_by_feature.get(RESET_SERVICE):
+            message = f"{outdated} runs an older release; upgrade it with `tenfold restart --rolling`"
+            raise TenfoldError(Code.UNKNOWN_CAPABILITY, message)
+        # No release without resets creates a cluster with these defaults.
+        is_known_to_support = shard_map.resets_begun or shard_map.defaults >= DEFAULTS_DURABLE_REDIS
+        if not is_known_to_support and not peers.all_support(RESET_SERVICE):
+            message = "a node that is down may still run an older release; start all nodes with `tenfold up`"
+            raise TenfoldError(Code.UNKNOWN_CAPABILITY, message)
+
+    # -- on every node -------------------------------------------------------------------------------------------------
+
+    async def wipe_shards(self, request: reset_pb2.WipeShardsRequest, context: object) -> reset_pb2.WipeShardsReply:
+        """Run a pass in the shards that this node leads, and return those that have completed it."""
+        reply = reset_pb2.WipeShardsReply()
+
+        async def wipe(replica: Replica) -> None:
+            with log_and_skip_errors("cannot empty a shard", shard=replica.shard):
+                hooks = list(self._host.reset_hooks.values())
+                reply.in_flight.MergeFrom(await self._wiper.wipe(replica, request, hooks))
+                reply.shards.append(replica.shard)
+
+        if await self._is_current(request.mark) and not self._starting_protocols():
+            replicas = self._host.node.shards.led_replicas()
+            await asyncio.gather(*(wipe(replica) for replica in replicas if replica.shard != META_SHARD))
+        return reply
+
+    async def clear_node(self, request: reset_pb2.ClearNodeRequest, context: object) -> reset_pb2.ClearNodeReply:
+        """Drop this node's caches, and delete the data that services keep outside the shards."""
+        reply = reset_pb2.ClearNodeReply()
+
+        async def wipe_own_data(name: str, hook: ResetHook) -> None:
+            try:
+                await hook.wipe_own_data(request.mark.reset)
+                reply.done.append(name)
+            except NotWipedHere as reason:
+                reply.waiting[name] = str(reason)
+            except Exception as error:  # A bug in one service must not stop the node. The reset stays unfinished.
+                log.error("cannot empty a service", service=name, exc_info=error)
+                reply.waiting[name] = repr(error)
+
+        async def drop_caches() -> None:
+            with log_and_skip_errors("cannot drop the caches after a reset"):  # `_catch_up` tries again
+                await self._drop_caches(request.mark.reset)
+
+        if await self._is_current(request.mark):
+            while self._starting_protocols():
+                await asyncio.sleep(STARTING_POLL_S)
+            hooks = self._host.reset_hooks.items()
+            await asyncio.gather(drop_caches(), *(wipe_own_data(name, hook) for name, hook in hooks))
+        return reply
+
+    async def _is_current(self, mark: reset_pb2.WipeMark) -> bool:
+        """Return whether a request is for an unfinished reset. Raises WRONG_CLUSTER if it is for another cluster."""
+        await self._serving.wait()
+        shard_map = self._host.node.map.current
+        if mark.cluster_id != shard_map.cluster_id:
+            raise TenfoldError(Code.WRONG_CLUSTER)
+        return mark.reset > shard_map.resets_finished
+
+    def _starting_protocols(self) -> list[str]:
+        """Return the protocols that are in use but have yet to start here, and so to add their hooks."""
+        return [name for name in self._host.node.protocols_not_ready() if name not in self._host.reset_hooks]

@@ -1,0 +1,144 @@
+"""The metadata leader's side of a reset: it takes all nodes through the steps, and then records the end.
+
+1. Every shard is emptied, and reports what it may still send to other shards.
+2. Every node drops its caches, and Postgres is emptied.
+3. Every shard is emptied again, of what background work has written meanwhile. From then on it rejects what step 1
+   has reported.
+
+The driver keeps nothing but the two counters in the shard map. After a failover, the next leader repeats the steps.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from typing import Any, Protocol
+
+from google.protobuf.message import Message
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.node.engines.host import EngineHost
+from tenfold.proto.gen.meta_pb2 import MetaCommand
+from tenfold.proto.gen.reset_pb2 import ClearNodeReply, ClearNodeRequest, WipeMark, WipeShardsReply, WipeShardsRequest
+from tenfold.proto.gen.txn_pb2 import InFlight
+
+CALL_TIMEOUT_S = 60.0
+RETRY_PAUSE_S = 0.05
+LIVENESS_POLL_S = 0.1
+"""How often the driver checks that the nodes for which it waits still respond."""
+
+
+class LocalSteps(Protocol):
+    """The handlers of this node, which the driver calls without the network."""
+
+    async def wipe_shards(self, request: WipeShardsRequest, context: object) -> WipeShardsReply: ...
+
+    async def clear_node(self, request: ClearNodeRequest, context: object) -> ClearNodeReply: ...
+
+
+class ResetDriver:
+    """Finishes the reset that the shard map says has begun, while this node leads the metadata shard."""
+
+    def __init__(self, host: EngineHost, local: LocalSteps) -> None:
+        self.obstacle = ""
+        """What the reset in progress is waiting for."""
+        self._host = host
+        self._local = local
+        self._channels: dict[str, Channel] = {}  # by address
+
+    async def run(self) -> None:
+        """Wait for resets and carry them out, until cancelled."""
+        meta = self._host.node.meta
+        while True:
+            shard_map = meta.map
+            if not meta.term or shard_map is None or shard_map.resets_begun <= shard_map.resets_finished:
+                await meta.changed()
+                continue
+            try:
+                await self._reset(WipeMark(cluster_id=shard_map.cluster_id, reset=shard_map.resets_begun))
+            except TenfoldError:  # The leadership has probably ended.
+                await asyncio.sleep(RETRY_PAUSE_S)
+
+    async def _reset(self, mark: WipeMark) -> None:
+        in_flight = await self._wipe_shards(WipeShardsRequest(mark=mark))
+        await self._clear_nodes(ClearNodeRequest(mark=mark))
+        mark.final = True
+        await self._wipe_shards(WipeShardsRequest(mark=mark, in_flight=in_flight))
+        await self._host.node.meta.propose(MetaCommand(finish_reset=mark.reset))
+
+    async def _wipe_shards(self, request: WipeShardsRequest) -> InFlight:
+        """Repeat a pass until every shard has completed it, and return what the shards have reported."""
+        remaining = set(range(1, self._host.node.shards.data_shards + 1))
+        in_flight = InFlight()
+        while True:
+            self.obstacle = _describe_shards(remaining)
+            async with aclosing(self._call_all_nodes(request)) as replies:
+                async for reply in replies:
+                    remaining -= set(reply.shards)
+                    in_flight.MergeFrom(reply.in_flight)
+                    if not remaining:
+                        return in_flight
+                    self.obstacle = _describe_shards(remaining)
+            await asyncio.sleep(RETRY_PAUSE_S)
+
+    async def _clear_nodes(self, request: ClearNodeRequest) -> None:
+        """Have every responsive node drop its caches, and repeat until some node has deleted each service's data."""
+        self.obstacle = "the nodes are still deleting data outside the shards"
+        done: set[str] = set()
+        waiting: dict[str, str] = {}
+        while True:
+            async with aclosing(self._call_all_nodes(request)) as replies:
+                async for reply in replies:
+                    done.update(reply.done)
+                    waiting.update(reply.waiting)
+            if waiting.keys() <= done:
+                return
+            self.obstacle = "; ".join(f"{name}: {waiting[name]}" for name in sorted(waiting.keys() - done))
+            await asyncio.sleep(RETRY_PAUSE_S)
+
+    async def _call_all_nodes(self, request: Message) -> AsyncGenerator[Any, None]:
+        """Yield the nodes' replies as they arrive. A node that fails or stops responding is left out.
+
+        Raises NOT_LEADER once this node no longer leads the metadata shard.
+        """
+        host = self._host
+        this_node = host.node.config.node
+        nodes = [this_node, *host.responsive_peers()]
+        calls = {asyncio.create_task(self._call(node, request)): node for node in reversed(nodes)}
+        try:
+            while calls:
+                finished, _ = await asyncio.wait(calls, timeout=LIVENESS_POLL_S, return_when=asyncio.FIRST_COMPLETED)
+                if not host.node.meta.term:
+                    raise TenfoldError(Code.NOT_LEADER)
+                for call in finished:
+                    del calls[call]
+                    if (reply := call.result()) is not None:
+                        yield reply
+                responsive = {this_node, *host.responsive_peers()}
+                for call in [call for call, node in calls.items() if node not in responsive]:
+                    del calls[call]
+                    call.cancel()
+        finally:
+            for call in calls:
+                call.cancel()
+
+    async def _call(self, node: str, request: Message) -> object:
+        """Send a step's request to a node. Return its reply, or None if the call fails."""
+        local_node = self._host.node
+        with suppress(ChannelBroken, TimeoutError, TenfoldError):
+            if node == local_node.config.node and isinstance(request, WipeShardsRequest):
+                return await self._local.wipe_shards(request, None)
+            if node == local_node.config.node and isinstance(request, ClearNodeRequest):
+                return await self._local.clear_node(request, None)
+            if address := local_node.map.addresses().get(node):
+                if address not in self._channels:
+                    self._channels[address] = local_node.ports.dial(address)
+                method = request.DESCRIPTOR.name.removesuffix("Request")
+                return await self._channels[address].call("Reset", method, request, timeout_s=CALL_TIMEOUT_S)
+        return None
+
+
+def _describe_shards(shards: set[int]) -> str:
+    return f"these shards are not empty yet, or have no reachable leader: {', '.join(map(str, sorted(shards)))}"

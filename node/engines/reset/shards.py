@@ -1,0 +1,150 @@
+"""Empties the shards that this node leads, with ordinary log entries.
+
+The shard database goes first, and then the deterministic state machines. Their last entry stores the pass's mark.
+
+Invariant: a pass that a shard has completed is never run there again, however late its request arrives. The leader
+checks the mark with all entries of earlier terms applied, and proposes only in that same term.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import AsyncExitStack
+from typing import NamedTuple, cast
+
+from google.protobuf.message import Message
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.engines.database.pages import HEADER_KEY
+from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.state_machine.wipe import RESET_SERVICE, has_completed
+from tenfold.node.replication.tickets import Latch, Proposal
+from tenfold.proto.gen.entry_pb2 import Request
+from tenfold.proto.gen.reset_pb2 import ShardWipe, ShardWipeResult, WipeShardsRequest
+from tenfold.proto.gen.txn_pb2 import DatabaseWipe, InFlight, Txn, TxnCommand, TxnResults
+
+DATABASE_SERVICE = "txn"
+KEPT_KEY_PREFIXES = (b"{postgres}/", b"{edge}/node/")
+"""The keys that describe the cluster itself: the Postgres election, and the addresses of the nodes' edges."""
+BATCH_BYTES = 2 << 20
+BATCH_ROWS_MAX = 1000
+BATCH_SHRINK_FACTOR = 8
+"""A batch of rows that takes too long, or changes too many pages, is tried again this much smaller."""
+PROPOSAL_TIMEOUT_S = 10.0
+
+
+class EmptyDatabase(NamedTuple):
+    """A shard database as this node last left it. While its header is the same, it needs no further wipe."""
+
+    header: bytes | None
+    delivered: dict[int, int]
+    in_flight: InFlight
+
+
+class ShardWiper:
+    """Runs one pass of a reset in the shards that this node leads."""
+
+    def __init__(self) -> None:
+        self._locks: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._empty_databases: dict[int, EmptyDatabase] = {}
+
+    async def wipe(self, replica: Replica, request: WipeShardsRequest, hooks: Iterable[ResetHook]) -> InFlight:
+        """Empty a shard unless it has completed this pass, and return what it may still send to other shards.
+
+        Raises TenfoldError if the replica does not lead the shard throughout.
+        """
+        async with self._locks[replica.shard], AsyncExitStack() as stack:
+            term = replica.core.term
+            _require_leadership(replica, term)
+            if not has_completed(request.mark, replica.state.view(RESET_SERVICE)):
+                for hook in hooks:
+                    await stack.enter_async_context(hook.wiping_shard(replica))
+                await self._wipe_database(replica, term, request)
+                await _wipe_state_machines(replica, term, request)
+            return self._read_in_flight(replica)
+
+    async def _wipe_database(self, replica: Replica, term: int, request: WipeShardsRequest) -> None:
+        """Empty the shard database. One that is unused, or unchanged since its last wipe, is not even opened."""
+        wipe = DatabaseWipe(rows_max=BATCH_ROWS_MAX, final=request.mark.final)
+        wipe.stale.outbox_numbers.update(request.in_flight.outbox_numbers)
+        wipe.stale.intents.extend(intent for intent in request.in_flight.intents if intent.home == replica.shard)
+        delivered = dict(wipe.stale.outbox_numbers)
+        previous = self._empty_databases.get(replica.shard, EmptyDatabase(None, {}, InFlight()))
+        is_unchanged = previous.header == _database_header(replica) and not previous.in_flight.intents
+        if is_unchanged and delivered.items() <= previous.delivered.items() and not wipe.stale.intents:
+            return
+
+        # Remember the header only if no other commit can lie between the last batch and reading it.
+        commit = await _delete_all_rows(replica, term, wipe)
+        self._empty_databases.pop(replica.shard, None)
+        if _machine(replica).last_commit(replica.state.view(DATABASE_SERVICE)) <= commit:
+            in_flight = self._read_in_flight(replica)
+            delivered = previous.delivered | delivered
+            self._empty_databases[replica.shard] = EmptyDatabase(_database_header(replica), delivered, in_flight)
+
+    def _read_in_flight(self, replica: Replica) -> InFlight:
+        """Return the shard's last outbox number and its prepared transactions."""
+        header = _database_header(replica)
+        previous = self._empty_databases.get(replica.shard)
+        if previous is not None and previous.header == header:
+            return previous.in_flight
+        if header is None:
+            return InFlight()
+        in_flight: InFlight = _machine(replica).reader(replica.state.view(DATABASE_SERVICE)).in_flight(replica.shard)
+        return in_flight
+
+
+def _machine(replica: Replica) -> SqlMachine:
+    return cast(SqlMachine, replica.applier.machines[DATABASE_SERVICE])
+
+
+def _database_header(replica: Replica) -> bytes | None:
+    """Return a value that changes with every commit to the shard database, or None if it was never used."""
+    return replica.state.view(DATABASE_SERVICE).get(HEADER_KEY)
+
+
+async def _delete_all_rows(replica: Replica, term: int, wipe: DatabaseWipe) -> int:
+    """Delete the database's rows in batches, and return the number of the commit that the last batch was part of."""
+    while True:
+        command = TxnCommand(ops=[Txn(step=Txn.WIPE, wipe=wipe)])
+        (result,) = TxnResults.FromString(await _commit(replica, term, DATABASE_SERVICE, command)).ops
+        if result.code and wipe.rows_max == 1:
+            raise TenfoldError(Code(result.code), result.message)
+        if result.code:
+            wipe.rows_max = max(1, wipe.rows_max // BATCH_SHRINK_FACTOR)
+        elif result.wiped_in_commit:
+            return result.wiped_in_commit
+
+
+async def _wipe_state_machines(replica: Replica, term: int, request: WipeShardsRequest) -> None:
+    """Empty the deterministic state machines in batches, and store the mark."""
+    wipe = ShardWipe(batch_bytes=BATCH_BYTES, kept_prefixes=KEPT_KEY_PREFIXES, mark=request.mark)
+    while not ShardWipeResult.FromString(await _commit(replica, term, RESET_SERVICE, wipe)).complete:
+        pass
+
+
+async def _commit(replica: Replica, term: int, service: str, command: Message) -> bytes:
+    """Propose a command as the leader of `term`, and return its result. Raises TenfoldError."""
+    _require_leadership(replica, term)
+    request = Request(capability=service, principal="node", body=command.SerializeToString())
+    proposal = Proposal(Latch(), request, command, None)
+    proposal.runs = service == DATABASE_SERVICE
+    replica.propose(proposal)
+    try:
+        await proposal.latch.wait(PROPOSAL_TIMEOUT_S)
+    finally:
+        proposal.expire()  # Withdraws a proposal that is still queued. It has no effect on a resolved one.
+    assert proposal.outcome is not None
+    if proposal.outcome.code:
+        raise TenfoldError(Code(proposal.outcome.code), proposal.outcome.message)
+    return proposal.outcome.body
+
+
+def _require_leadership(replica: Replica, term: int) -> None:
+    """Raise NOT_LEADER unless the replica leads in `term` and has applied the entries of all earlier leaders."""
+    if not (replica.leading and replica.clock.running and replica.core.term == term):
+        raise TenfoldError(Code.NOT_LEADER)

@@ -1,0 +1,35 @@
+"""What a node's Postgres endpoint does in a reset of the cluster. A node without that endpoint starts no server."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.server import Server
+from tenfold.node.engines.postgres.wipe import ServerWiper
+from tenfold.node.engines.reset.hook import NotWipedHere, ResetHook
+from tenfold.node.protocols.postgres.proxy import Proxy
+
+
+class PostgresReset(ResetHook):
+    """Empties the server if it is the primary. The standbys get that through replication."""
+
+    def __init__(self, proxy: Proxy, secret: str, server: Server) -> None:
+        self._proxy = proxy
+        self._wiper = ServerWiper(server, secret)
+        self._lock = asyncio.Lock()
+        self._last_reset = 0
+
+    async def wipe_own_data(self, reset: int) -> None:
+        async with self._lock:
+            if reset <= self._last_reset:
+                return
+            proxy = self._proxy
+            if not proxy.has_local_primary or time.monotonic() > proxy.lease_valid_until:
+                raise NotWipedHere("no primary has emptied its databases; see `tenfold sql status`")
+            try:
+                await self._wiper.wipe()
+            except ServerError as error:
+                raise NotWipedHere(str(error)) from None
+            self._last_reset = reset

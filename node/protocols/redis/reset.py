@@ -1,0 +1,39 @@
+"""What a node's Redis endpoint does in a reset of the cluster. Its clients stay connected."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.reply import Context
+from tenfold.node.engines.cache.scripting.cache import ScriptCache
+from tenfold.node.engines.cache.sharding.settings import SettingsWatch
+from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.replication.replica import Replica
+
+
+class RedisReset(ResetHook):
+    """Discards the keys in memory, the scripts, and the settings of the databases."""
+
+    def __init__(self, engine: CacheEngine, scripts: ScriptCache, settings: SettingsWatch) -> None:
+        self._engine = engine
+        self._scripts = scripts
+        self._settings = settings
+
+    @asynccontextmanager
+    async def wiping_shard(self, replica: Replica) -> AsyncIterator[None]:
+        """Discard a shard's memory, and keep its durable databases closed while their records are deleted.
+
+        Holding the lease means that the keys of the previous leader have arrived, and cannot come back later.
+        """
+        state = await self._engine.wait_for_lease(replica.shard)
+        for db in list(state.spaces):
+            state.reset_database(db)
+        state.scans.clear()
+        async with self._engine.durable.keep_closed(replica.shard):
+            yield
+
+    async def drop_caches(self) -> None:
+        await self._scripts.on_flush(Context())
+        await self._settings.load()

@@ -1,0 +1,59 @@
+"""What state machines need to empty themselves for a reset of the cluster.
+
+A wipe takes as many log entries as it needs. Each deletes a limited batch, so that no entry stalls the node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from tenfold.cluster.ports import ReadView, View
+from tenfold.proto.gen.reset_pb2 import WipeMark
+
+RESET_SERVICE = "reset"
+"""The service name of a wipe's log entries, the name of the view that stores its mark, and the name of the feature."""
+ROW_COST_BYTES = 1024
+"""What deleting a row costs besides its size."""
+_MARK_KEY = b"mark"
+
+
+class WipeBatch:
+    """Deletes rows from a view until it has used up `batch_bytes`."""
+
+    def __init__(self, view: View, batch_bytes: int) -> None:
+        self._view = view
+        self._bytes_left = batch_bytes
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the batch has reached its limit, so that rows may remain."""
+        return self._bytes_left <= 0
+
+    def delete_range(self, start: bytes, end: bytes, *, keep: Callable[[bytes], bool] | None = None) -> list[bytes]:
+        """Delete rows with start <= key < end, except those that `keep` selects, and return their keys."""
+        keys = list(self._select(start, end, keep))
+        for key in keys:
+            self._view.delete(key)
+        return keys
+
+    def _select(self, start: bytes, end: bytes, keep: Callable[[bytes], bool] | None) -> Iterator[bytes]:
+        for key, value in self._view.scan(start, end):
+            if self.is_full:
+                return
+            if keep is None or not keep(key):
+                self._bytes_left -= ROW_COST_BYTES + len(key) + len(value)
+                yield key
+
+
+def store_mark(mark: WipeMark, view: View) -> None:
+    """Record that the shard has completed a pass."""
+    view.put(_MARK_KEY, mark.SerializeToString())
+
+
+def has_completed(mark: WipeMark, view: ReadView) -> bool:
+    """Return whether the shard has completed this pass or a later one.
+
+    A mark from before a restore has another cluster ID, and does not count.
+    """
+    stored = WipeMark.FromString(view.get(_MARK_KEY) or b"")
+    return stored.cluster_id == mark.cluster_id and (stored.reset, stored.final) >= (mark.reset, mark.final)
