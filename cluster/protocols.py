@@ -20,6 +20,8 @@ from tenfold.cluster.errors import invalid
 
 USER = "tenfold"
 """The user name with which clients of all protocols log in."""
+USED_PROTOCOLS_DIRECTORY = "opened"
+"""The folder in a node's directory that holds an empty file for each protocol that has had a client."""
 
 
 class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):

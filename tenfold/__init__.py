@@ -207,9 +207,9 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     groups = _find_groups()
     first_word = next((argument for argument in arguments if not argument.startswith("-")), "")
     if first_word not in groups:
-        from tenfold.client.cli.cluster import diagnostics, lifecycle, node_control, rebalance, reset
+        from tenfold.client.cli.cluster import dashboard, diagnostics, lifecycle, node_control, rebalance, reset
 
-        for module in (lifecycle, node_control, rebalance, reset, diagnostics):
+        for module in (lifecycle, node_control, rebalance, reset, dashboard, diagnostics):
             app.add_typer(module.app)
     import_all = complete or COMPLETION_VARIABLE in os.environ
     for name, path in groups.items():

@@ -1,1 +1,8 @@
-"""The dashboard: a local web server and the page that it serves. `tenfold ui` starts it."""
+"""The dashboard: a local web server and the page that it serves. See docs/internals/dashboard.md.
+
+- `server`, `guard`: the routes, and who may use them.
+- `monitor`, `state`: sampling the cluster, and the document that the page polls.
+- `actions`: what the page's buttons do.
+- `services/`: one module for each service that the page can browse.
+- `static/`: the page.
+"""

@@ -1,0 +1,183 @@
+"""What the page's buttons do. Each action also knows the command line that has the same effect."""
+
+from __future__ import annotations
+
+import msgspec
+
+from tenfold.client.cli.output import format_count
+from tenfold.client.ui.connection import Connection
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.durations import to_seconds
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
+from tenfold.cluster.faults.rule import Rule
+
+
+class Action(msgspec.Struct, tag_field="action", forbid_unknown_fields=True, frozen=True):
+    """The base of all actions. The page sends one as JSON, with its tag in the field `action`."""
+
+    def words(self) -> list[str]:
+        """Return the arguments of the equivalent `tenfold` command."""
+        raise NotImplementedError
+
+    async def run(self, connection: Connection) -> str:
+        """Perform the action, and return a sentence about the result. Raises TenfoldError."""
+        raise NotImplementedError
+
+
+class Kill(Action, tag="kill", frozen=True):
+    node: str
+
+    def words(self) -> list[str]:
+        return ["kill", self.node]
+
+    async def run(self, connection: Connection) -> str:
+        await connection.cluster.kill(self.node)
+        return f"Killed {self.node}."
+
+
+class Pause(Action, tag="pause", frozen=True):
+    node: str
+
+    def words(self) -> list[str]:
+        return ["pause", self.node]
+
+    async def run(self, connection: Connection) -> str:
+        await connection.cluster.pause(self.node)
+        return f"Paused {self.node}."
+
+
+class Resume(Action, tag="resume", frozen=True):
+    node: str
+
+    def words(self) -> list[str]:
+        return ["resume", self.node]
+
+    async def run(self, connection: Connection) -> str:
+        await connection.cluster.resume(self.node)
+        return f"Resumed {self.node}."
+
+
+class Restart(Action, tag="restart", frozen=True):
+    node: str
+
+    def words(self) -> list[str]:
+        return ["restart", self.node]
+
+    async def run(self, connection: Connection) -> str:
+        await connection.cluster.restart(self.node)
+        return f"Started {self.node}."
+
+
+class AddNode(Action, tag="add-node", frozen=True):
+    def words(self) -> list[str]:
+        return ["node", "add"]
+
+    async def run(self, connection: Connection) -> str:
+        (node,) = await connection.cluster.add()
+        moves = await connection.cluster.rebalance()
+        return f"Added {node} and moved {format_count(len(moves), 'replica', 'replicas')}."
+
+
+class Heal(Action, tag="heal", frozen=True):
+    def words(self) -> list[str]:
+        return ["heal"]
+
+    async def run(self, connection: Connection) -> str:
+        await connection.cluster.faults.heal()
+        return "Removed all faults. Every node is running."
+
+
+class InjectFault(Action, tag="inject-fault", frozen=True):
+    """Adds a fault rule. `target` is a protocol for an endpoint fault, and otherwise a node.
+
+    The other fields have the text of the form, and are empty if they are not set. `amount` is a delay or a clock skew.
+    """
+
+    kind: Kind
+    target: str
+    duration: str
+    peer: str = ""
+    direction: Direction = Direction.BOTH
+    amount: str = ""
+    op: str = ""
+    rate: str = ""
+
+    @property
+    def _amount_name(self) -> str:
+        return "skew" if self.kind is Kind.CLOCK else "by"
+
+    def words(self) -> list[str]:
+        options = {
+            "from" if self.kind is Kind.PARTITION else "to": self.peer,
+            "direction": "" if self.direction is Direction.BOTH else self.direction,
+            self._amount_name: self.amount,
+            "op": self.op,
+            "rate": self.rate,
+            "for": self.duration,
+        }
+        words = ["fault", self.kind, self.target]
+        for name, value in options.items():
+            if value:
+                words += [f"--{name}", value]
+        return words
+
+    async def run(self, connection: Connection) -> str:
+        handle = await connection.faults.add(self._to_rule())
+        return f"Injected {handle.rule}."
+
+    def _to_rule(self) -> Rule:
+        """Return the rule, which validates the fields. Raises InvalidArgument."""
+        try:
+            rate = float(self.rate or 1)
+        except ValueError:
+            raise invalid("rate", f"{self.rate!r} is not a number; 0.1 means one request in ten") from None
+        at_endpoint = self.kind in ENDPOINT_KINDS
+        return Rule(
+            self.kind,
+            nodes=() if at_endpoint else (self.target,),
+            protocol=self.target if at_endpoint else "",
+            peers=(self.peer,) if self.peer else (),
+            direction=self.direction,
+            amount_s=to_seconds(self._amount_name, self.amount or 0),
+            op=self.op,
+            rate=rate,
+            duration_s=to_seconds("duration", self.duration),
+        )
+
+
+class RemoveFault(Action, tag="remove-fault", frozen=True):
+    id: str
+
+    def words(self) -> list[str]:
+        return ["fault", "remove", self.id]
+
+    async def run(self, connection: Connection) -> str:
+        await connection.faults.remove(self.id)
+        return "Removed the fault."
+
+
+class Redrive(Action, tag="redrive", frozen=True):
+    queue: str
+
+    def words(self) -> list[str]:
+        return ["queue", "redrive", self.queue]
+
+    async def run(self, connection: Connection) -> str:
+        client = await connection.client()
+        moved = await client.queue.redrive(self.queue)
+        return f"Moved {format_count(moved, 'dead letter', 'dead letters')} back."
+
+
+AnyAction = Kill | Pause | Resume | Restart | AddNode | Heal | InjectFault | RemoveFault | Redrive
+
+
+class Button(msgspec.Struct, frozen=True):
+    """A button of the page. It shows `command`, and sends `action` back when it is pressed."""
+
+    label: str
+    command: str
+    action: Action
+
+
+def create_button(connection: Connection, label: str, action: Action) -> Button:
+    return Button(label, connection.command_line(*action.words()), action)

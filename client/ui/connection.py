@@ -1,0 +1,73 @@
+"""The dashboard's access to a cluster, which outlasts restarts of the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar, cast
+
+from tenfold.client.client import Client
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+T = TypeVar("T")
+
+PRINCIPAL = "tenfold-ui"
+"""Nodes do not count the requests of Tenfold's own tools as traffic, and inject no faults into them."""
+DEADLINE_S = 3.0
+"""The deadline of a request. It outlasts an election, and a failed read is repeated by the page anyway."""
+
+
+class Connection:
+    """The handles on one cluster. `directory_option` is the `--dir` that a user needs to reach it, if any."""
+
+    def __init__(self, cluster: LocalCluster, directory_option: Sequence[str] = ()) -> None:
+        self.cluster = cluster
+        self.responsive: dict[str, str] = {}
+        """The address of each node that answered the monitor's last poll."""
+        self.faults = Faults(lambda: self.responsive)  # A paused node would delay every call.
+        self._directory_option = directory_option
+        self._client: Client | None = None
+        self._client_target: tuple[str, dict[str, str]] | None = None
+        self._client_lock = asyncio.Lock()
+        self._cache: dict[str, tuple[float, object]] = {}
+
+    def command_line(self, *words: str) -> str:
+        """Return the `tenfold` command with these words, quoted for a shell. The last one may be a user's name."""
+        *leading, last = words
+        if last.startswith("-") and not leading[-1].startswith("--"):
+            return shlex.join(["tenfold", *leading, *self._directory_option, "--", last])
+        return shlex.join(["tenfold", *words, *self._directory_option])
+
+    async def client(self) -> Client:
+        """Return a connected client. It is replaced if the nodes' addresses or the cluster itself have changed."""
+        if not self.responsive:
+            raise TenfoldError(Code.UNREACHABLE, "no node responds")
+        async with self._client_lock:
+            target = self.cluster.cluster.cluster_id, self.cluster.addresses
+            if self._client is None or target != self._client_target:
+                await self._close_client()
+                root = self.cluster.layout.root
+                client = Client.from_directory(root, deadline_s=DEADLINE_S, principal=PRINCIPAL)
+                await client.start()
+                self._client, self._client_target = client, target
+            return self._client
+
+    async def cached(self, name: str, lifetime_s: float, fetch: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `fetch`, which is reused under `name` for `lifetime_s` seconds."""
+        if name not in self._cache or time.monotonic() > self._cache[name][0]:
+            value = await fetch()
+            self._cache[name] = time.monotonic() + lifetime_s, value
+        return cast("T", self._cache[name][1])
+
+    async def close(self) -> None:
+        await self._close_client()
+        await self.faults.close()
+
+    async def _close_client(self) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            await client.close()

@@ -1,0 +1,67 @@
+"""Decides which requests the dashboard answers, and restricts what its page may do in the browser.
+
+The dashboard can read all data and kill nodes. Other users of the host are kept out by the token, other websites by the
+check of `Origin`, and DNS rebinding by the check of `Host`. The token is not a cookie, because browsers send cookies to
+every port of a host.
+"""
+
+from __future__ import annotations
+
+import re
+from hmac import compare_digest
+
+from aiohttp import hdrs, web
+from aiohttp.typedefs import Handler, Middleware
+
+LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", re.IGNORECASE)
+"""Any port is allowed, because an SSH tunnel may forward another one."""
+
+CONTENT_SECURITY_POLICY = (
+    "default-src 'none'",
+    "script-src 'self'",
+    "style-src 'self'",
+    "img-src 'self'",
+    "connect-src 'self'",
+    "base-uri 'none'",
+    "form-action 'none'",
+    "frame-ancestors 'none'",
+    "require-trusted-types-for 'script'",  # With this, assigning to innerHTML throws.
+)
+SECURITY_HEADERS = {
+    "Content-Security-Policy": "; ".join(CONTENT_SECURITY_POLICY),
+    "Cache-Control": "no-store",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+}
+
+
+def require_token(token: str) -> Middleware:
+    """Return a middleware that refuses requests from other hosts and origins, and those without `token`."""
+
+    @web.middleware
+    async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
+        host = request.headers.get(hdrs.HOST, "")
+        if not LOOPBACK_HOST.fullmatch(host):
+            raise web.HTTPForbidden(text="The dashboard answers only requests for 127.0.0.1 or localhost.\n")
+        if any(origin != f"http://{host}" for origin in request.headers.getall(hdrs.ORIGIN, ())):
+            raise web.HTTPForbidden(text="The dashboard does not answer requests from other origins.\n")
+        if not compare_digest(_presented_token(request).encode(errors="replace"), token.encode()):
+            raise web.HTTPUnauthorized(
+                text="The token is missing or wrong. Open the URL that `tenfold ui` printed.\n",
+                headers={hdrs.WWW_AUTHENTICATE: "Bearer"},
+            )
+        return await handler(request)
+
+    return guard
+
+
+def _presented_token(request: web.Request) -> str:
+    """Return the token of a request: the page has it in the query, its files in the path, and API calls in a header."""
+    header_token = request.headers.get(hdrs.AUTHORIZATION, "").removeprefix("Bearer ")
+    return header_token or request.match_info.get("token") or request.query.get("token", "")
+
+
+async def add_security_headers(request: web.Request, response: web.StreamResponse) -> None:
+    response.headers.update(SECURITY_HEADERS)

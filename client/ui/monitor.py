@@ -1,0 +1,116 @@
+"""Samples the cluster for all open pages, and keeps the recent history."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.state import (
+    FaultView,
+    Point,
+    Snapshot,
+    Update,
+    create_point,
+    describe_fault,
+    describe_nodes,
+    summarize_operations,
+)
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.telemetry.events import Event
+from tenfold.cluster.telemetry.sampler import Sampler
+from tenfold.cluster.telemetry.samples import NodeState, Sample
+
+INTERVAL_S = 0.9
+NODE_TIMEOUT_S = 0.7
+"""Shorter than the interval, so that a paused node does not slow the page down."""
+HISTORY_S = 15 * 60
+EVENTS_MAX = 1000
+OPERATIONS_WINDOW_S = 10
+
+
+class Monitor:
+    """Polls the nodes while `run` is running. It needs no majority, and no node has to be up."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._sampler = self._create_sampler()
+        self._cluster_id = ""
+        self._snapshot = Snapshot()
+        self._sequence = 0  # The number of samples so far. Points and events are stored with that of their sample.
+        self._points = deque[tuple[int, Point]](maxlen=round(HISTORY_S / INTERVAL_S))
+        self._events = deque[tuple[int, Event]](maxlen=EVENTS_MAX)
+        self._recent_samples = deque[Sample](maxlen=round(OPERATIONS_WINDOW_S / INTERVAL_S))
+        self._sampled = asyncio.Condition()
+        self._sample_now = asyncio.Event()
+
+    def _create_sampler(self) -> Sampler:
+        return Sampler(lambda: self._connection.cluster.addresses, timeout_s=NODE_TIMEOUT_S)
+
+    async def run(self) -> None:
+        """Sample until cancelled."""
+        try:
+            while True:
+                next_sample_at = asyncio.get_running_loop().time() + INTERVAL_S
+                self._sample_now.clear()
+                await self._sample_and_publish()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(next_sample_at):
+                        await self._sample_now.wait()
+        finally:
+            await self._sampler.close()
+
+    def sample_now(self) -> None:
+        """Take the next sample without delay, to show the effect of an action."""
+        self._sample_now.set()
+
+    async def wait_for_update(self, after: int) -> Update:
+        """Wait for a sample that is newer than the sequence number `after`, and return everything since."""
+        async with self._sampled:
+            after = min(after, self._sequence)
+            await self._sampled.wait_for(lambda: self._sequence > after)
+        points = [point for sequence, point in self._points if sequence > after]
+        events = [event for sequence, event in self._events if sequence > after]
+        return Update(self._sequence, self._snapshot, points, events)
+
+    async def _sample_and_publish(self) -> None:
+        try:
+            await self._sample()
+        except TenfoldError as error:  # The directory was purged. It may hold a cluster again later.
+            self._connection.responsive = {}
+            self._snapshot = Snapshot(problem=error.message.removeprefix("dir: "))
+        async with self._sampled:
+            self._sequence += 1
+            self._sampled.notify_all()
+
+    async def _sample(self) -> None:
+        connection = self._connection
+        settings = connection.cluster.cluster
+        if settings.cluster_id != self._cluster_id:  # The shard map of another cluster would hide this one's.
+            await self._sampler.close()
+            self._sampler = self._create_sampler()
+            self._cluster_id = settings.cluster_id
+
+        sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
+        connection.responsive = {node.node: node.address for node in sample.nodes if node.state is NodeState.UP}
+        self._recent_samples.append(sample)
+        self._snapshot = Snapshot(
+            replication_factor=settings.replication_factor,
+            nodes=describe_nodes(connection, sample.nodes),
+            shards=sample.shards,
+            faults=faults,
+            operations=summarize_operations(self._recent_samples),
+        )
+        sequence = self._sequence + 1
+        self._points.append((sequence, create_point(sample, self._snapshot)))
+        self._events.extend((sequence, event) for event in sample.events)
+
+    async def _list_faults(self) -> list[FaultView]:
+        """Return the faults in force, or the previous ones if a node has just stopped responding."""
+        try:
+            async with asyncio.timeout(NODE_TIMEOUT_S):
+                faults = await self._connection.faults.list()
+        except (TimeoutError, TenfoldError):
+            return list(self._snapshot.faults)
+        return [describe_fault(self._connection, fault) for fault in faults]

@@ -1,0 +1,173 @@
+"""The dashboard's HTTP server: the page, its files, and the JSON API that it calls."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from http import HTTPStatus
+from pathlib import Path
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+from xxhash import xxh3_64_intdigest
+
+from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.client.ui.actions import Action, AddNode, AnyAction, Heal, create_button
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.guard import add_security_headers, require_token
+from tenfold.client.ui.monitor import Monitor
+from tenfold.client.ui.services import SERVICES
+from tenfold.client.ui.services.page import Query
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.targets import PROTOCOL_NAMES
+from tenfold.cluster.ring.ring import HASH_SPACE, routing_key, shard_of
+
+STATIC_DIRECTORY = Path(__file__).parent / "static"
+CONTENT_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+TOKEN_BYTES = 24
+REQUEST_BYTES_MAX = 64 * 1024
+SHUTDOWN_TIMEOUT_S = 0.5
+STATUS_BY_CODE = {Code.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST, Code.CONDITION_FAILED: HTTPStatus.CONFLICT}
+"""Every other error means that the cluster cannot serve the request now."""
+
+
+class PollQuery(msgspec.Struct, forbid_unknown_fields=True):
+    after: int = 0
+
+
+class KeyQuery(msgspec.Struct, forbid_unknown_fields=True):
+    key: str
+
+
+class Dashboard:
+    """The handlers of all routes."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.token = secrets.token_hex(TOKEN_BYTES)
+        self.monitor = Monitor(connection)
+        self._connection = connection
+        self._index = (STATIC_DIRECTORY / "index.html").read_text(encoding="utf-8").replace("{token}", self.token)
+        self._files = {
+            path.relative_to(STATIC_DIRECTORY).as_posix(): path.read_bytes()
+            for path in STATIC_DIRECTORY.rglob("*")
+            if path.suffix in CONTENT_TYPES
+        }
+
+    def create_app(self) -> web.Application:
+        middlewares = [require_token(self.token), _report_errors]
+        app = web.Application(middlewares=middlewares, client_max_size=REQUEST_BYTES_MAX)
+        app.on_response_prepare.append(add_security_headers)
+        app.router.add_get("/", self._get_index)
+        app.router.add_get("/static/{token}/{name:.+}", self._get_file)
+        app.router.add_get("/api/setup", self._get_setup)
+        app.router.add_get("/api/state", self._get_state)
+        app.router.add_get("/api/locate", self._locate_key)
+        app.router.add_get("/api/services/{service}", self._get_service_page)
+        app.router.add_post("/api/preview", self._preview_action)
+        app.router.add_post("/api/actions", self._run_action)
+        return app
+
+    async def _get_index(self, request: web.Request) -> web.Response:
+        return web.Response(text=self._index, content_type="text/html")
+
+    async def _get_file(self, request: web.Request) -> web.Response:
+        name = request.match_info["name"]
+        if name not in self._files:
+            raise web.HTTPNotFound
+        return web.Response(body=self._files[name], content_type=CONTENT_TYPES[Path(name).suffix], charset="utf-8")
+
+    async def _get_setup(self, request: web.Request) -> web.Response:
+        """Return what does not change while the dashboard runs."""
+        return _json_response(
+            {
+                "services": [{"name": name, "title": service.title} for name, service in SERVICES.items()],
+                "protocols": PROTOCOL_NAMES,
+                "add_node": create_button(self._connection, "Add node", AddNode()),
+                "heal": create_button(self._connection, "Heal everything", Heal()),
+            }
+        )
+
+    async def _get_state(self, request: web.Request) -> web.Response:
+        query = msgspec.convert(_parameters(request), PollQuery, strict=False)
+        return _json_response(await self.monitor.wait_for_update(query.after))
+
+    async def _locate_key(self, request: web.Request) -> web.Response:
+        """Return a key's shard, and its position on the ring from 0 to 1. This needs no running node."""
+        key = msgspec.convert(_parameters(request), KeyQuery).key.encode()
+        hashed_part = routing_key(key)
+        key_hash = xxh3_64_intdigest(hashed_part)
+        return _json_response(
+            {
+                "shard": shard_of(key, self._connection.cluster.cluster.shards),
+                "hash": f"{key_hash:016x}",
+                "position": key_hash / HASH_SPACE,
+                "tag": hashed_part.decode() if hashed_part != key else "",
+            }
+        )
+
+    async def _get_service_page(self, request: web.Request) -> web.Response:
+        service = SERVICES.get(request.match_info["service"])
+        if service is None:
+            raise invalid("service", f"is unknown; choose from {', '.join(SERVICES)}")
+        query = msgspec.convert(_parameters(request), Query)
+        return _json_response(await service.browse(self._connection, query))
+
+    async def _preview_action(self, request: web.Request) -> web.Response:
+        action = await _read_action(request)
+        return _json_response({"command": self._connection.command_line(*action.words())})
+
+    async def _run_action(self, request: web.Request) -> web.Response:
+        action = await _read_action(request)
+        try:
+            return _json_response({"result": await action.run(self._connection)})
+        finally:
+            self.monitor.sample_now()
+
+
+def _parameters(request: web.Request) -> dict[str, str]:
+    return {name: value for name, value in request.query.items() if name != "token"}
+
+
+async def _read_action(request: web.Request) -> Action:
+    try:
+        action: Action = msgspec.json.decode(await request.read(), type=AnyAction)
+    except UnicodeDecodeError:
+        raise invalid("action", "is not valid UTF-8") from None
+    return action
+
+
+def _json_response(document: object, status: int = HTTPStatus.OK) -> web.Response:
+    return web.Response(body=msgspec.json.encode(document), status=status, content_type="application/json")
+
+
+@web.middleware
+async def _report_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Turn bad input and errors of the cluster into `{"error": message}`."""
+    try:
+        return await handler(request)
+    except msgspec.DecodeError as error:
+        return _json_response({"error": str(error)}, HTTPStatus.BAD_REQUEST)
+    except TenfoldError as error:
+        return _json_response({"error": error.message}, STATUS_BY_CODE.get(error.code, HTTPStatus.SERVICE_UNAVAILABLE))
+
+
+@asynccontextmanager
+async def serve(connection: Connection, listener: socket.socket) -> AsyncIterator[str]:
+    """Serve the dashboard on a listening socket until the block ends. Yield its URL, which contains the token."""
+    dashboard = Dashboard(connection)
+    runner = web.AppRunner(dashboard.create_app(), access_log=None, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
+    # The task group ends the block if the monitor fails, so that the page never shows a frozen cluster as live.
+    async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+        stack.push_async_callback(connection.close)
+        stack.push_async_callback(runner.cleanup)
+        monitoring = tasks.create_task(dashboard.monitor.run())
+        await dashboard.monitor.wait_for_update(0)
+        await runner.setup()
+        await web.SockSite(runner, listener).start()
+        host, port = listener.getsockname()
+        yield f"http://{host}:{port}/?token={dashboard.token}"
+        await cancel_and_wait([monitoring])

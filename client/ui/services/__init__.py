@@ -1,0 +1,32 @@
+"""The Services view. Each module turns the data of one service into a `Page`, which one piece of JavaScript draws.
+
+Invariant: looking changes no data, and starts no protocol that no client has used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services import buckets, cache, edge, keys, locks, queues, search, sql, tables, topics
+from tenfold.client.ui.services.page import Page, Query
+
+
+class Service(NamedTuple):
+    title: str
+    browse: Callable[[Connection, Query], Awaitable[Page]]
+
+
+SERVICES = {
+    "keys": Service("Keys", keys.browse),
+    "locks": Service("Locks", locks.browse),
+    "queues": Service("Queues", queues.browse),
+    "topics": Service("Topics", topics.browse),
+    "buckets": Service("Buckets", buckets.browse),
+    "tables": Service("Tables", tables.browse),
+    "cache": Service("Cache", cache.browse),
+    "sql": Service("Postgres", sql.browse),
+    "search": Service("Search", search.browse),
+    "edge": Service("Edge", edge.browse),
+}

@@ -1,0 +1,50 @@
+"""Buckets and the objects in them."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from tenfold.client.client import Client
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import code, entry_link, printable, size
+from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    if query.name:
+        return await _show_bucket(connection, client, query)
+    buckets, cursor = page_by_name(await client.blob.buckets(), lambda bucket: bucket.name, query)
+    return Page(
+        command=connection.command_line("blob", "ls"),
+        filter="Name prefix",
+        tables=[Table(("Bucket", "Created"), [[entry_link(bucket.name), _time(bucket.made)] for bucket in buckets])],
+        empty=Hint("There are no buckets yet.", connection.command_line("blob", "create", "photos")),
+        cursor=cursor,
+    )
+
+
+async def _show_bucket(connection: Connection, client: Client, query: Query) -> Page:
+    settings = await client.blob.settings(query.name)
+    objects = await client.blob.list(query.name, query.prefix, after=query.cursor, limit=PAGE_ROWS + 1)
+    rows = [
+        [code(entry.key), size(entry.size or 0), _time(entry.modified), code(entry.etag)]
+        for entry in objects[:PAGE_ROWS]
+    ]
+    return Page(
+        command=connection.command_line("blob", "ls", "--recursive", query.name),
+        title=printable(query.name),
+        facts={
+            "Versioning": "on" if settings.versions else "off",
+            "Encryption": "on" if settings.encrypted else "off",
+            "Erasure coding": settings.coding or "off",
+        },
+        filter="Key prefix",
+        tables=[Table(("Object", "Size", "Modified", "ETag"), rows)],
+        empty=Hint("This bucket is empty."),
+        cursor=objects[PAGE_ROWS - 1].key if len(objects) > PAGE_ROWS else None,
+    )
+
+
+def _time(moment: datetime | None) -> Cell:
+    return Cell(f"{moment.astimezone():%Y-%m-%d %H:%M:%S}" if moment else "–")

@@ -1,0 +1,62 @@
+"""The Redis databases with their hit ratios."""
+
+from __future__ import annotations
+
+from tenfold.client.cache import Settings, Stats
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import NO_VALUE, code, size
+from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, number
+
+WRITE_MODES = {
+    "durable": "durable",
+    "none": "in memory",
+    "through": "write-through",
+    "around": "write-around",
+    "back": "write-back",
+}
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    command = connection.command_line("cache", "stats", "--watch")
+    empty = Hint(
+        "No Redis client has used this cluster since its nodes started.",
+        f'eval "$({connection.command_line("env")})" && redis-cli -u "$REDIS_CACHE_URL" set greeting hello',
+    )
+    client = await connection.client()
+    if not connection.cluster.layout.has_used_protocol("redis"):  # Asking for the statistics would start it.
+        return Page(command=command, empty=empty)
+    settings = await client.cache.settings()
+    databases = await client.cache.stats()
+    hot_keys = [
+        [code(key), number(database.db), number(hits_per_s)]
+        for database in databases
+        for key, hits_per_s in database.hot.items()
+    ]
+    return Page(
+        command=command,
+        tables=[
+            Table(
+                ("Database", "Storage", "Hit ratio", "Hits", "Misses", "Keys", "Memory", "Evicted", "Expired"),
+                [_database_row(database, settings[database.db]) for database in databases],
+            ),
+            Table(("Key", "Database", "Hits per second"), hot_keys, "Hot keys"),
+        ],
+        empty=empty,
+    )
+
+
+def _database_row(database: Stats, settings: Settings) -> list[Cell]:
+    hit_ratio = NO_VALUE
+    if reads := database.hits + database.misses:
+        hit_ratio = Cell(f"{database.hits / reads:.1%}", "number", "good", meter=database.hits / reads)
+    return [
+        Cell(str(database.db)),
+        Cell(WRITE_MODES[settings.write]),
+        hit_ratio,
+        number(database.hits),
+        number(database.misses),
+        number(database.keys),
+        size(database.bytes),
+        number(database.lost.get("room", 0)),
+        number(database.lost.get("ttl", 0)),
+    ]

@@ -1,0 +1,95 @@
+"""The edge's routes, and the health of their servers as the nodes see it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from tenfold.client.client import Client
+from tenfold.client.edge.spec import PREFIX, Route, Service
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import code, printable
+from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
+
+Entry = TypeVar("Entry", Route, Service)
+
+Problems = Mapping[str, Sequence[str]]
+"""The sentences of `Edge.status` by node, for each node whose edge is running and has answered."""
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    routes = await _read_entries(client, "route", Route)
+    services = await _read_entries(client, "service", Service)
+    statuses = await client.edge.status() if routes else []  # It asks only nodes whose edge has started.
+    answered = [status for status in statuses if "connections" in status]
+    problems: Problems = {status["node"]: status["wrong"] for status in answered}
+    names, cursor = page_by_name(routes, str, query)
+    rows = [row for name in names for row in _route_rows(name, routes[name], services, problems)]
+    node_rows = [
+        [
+            Cell(status["node"]),
+            number(status["connections"]),
+            number(status["requests"]),
+            _problem_list(status["wrong"]),
+        ]
+        for status in answered
+    ]
+    example = connection.command_line("edge", "route", "/api", "http://127.0.0.1:9000", "--health", "/health")
+    return Page(
+        command=connection.command_line("edge", "status"),
+        filter="Route prefix",
+        tables=[
+            Table(("Route", "Policies", "Server", "Health"), rows),
+            Table(("Node", "Connections", "In flight", "Problems"), node_rows if rows else [], "Gateways"),
+        ],
+        empty=Hint("The edge has no routes yet.", example),
+        cursor=cursor,
+    )
+
+
+async def _read_entries(client: Client, kind: str, entry_type: type[Entry]) -> dict[str, Entry]:
+    """Return the stored routes or services by name. The nodes report an entry that is not valid as a problem."""
+    prefix = f"{PREFIX}{kind}/"
+    entries = {}
+    async for item in client.kv.scan(prefix=prefix, consistency="stale"):
+        try:
+            entries[printable(item.key).removeprefix(prefix)] = msgspec.json.decode(item.value, type=entry_type)
+        except msgspec.DecodeError:
+            continue
+    return entries
+
+
+def _route_rows(name: str, route: Route, services: Mapping[str, Service], problems: Problems) -> Iterator[list[Cell]]:
+    """Yield a row for each server of a route."""
+    match = route.host + route.path
+    route_cells = [Cell(name, "code", note="" if match == name else match), Cell(", ".join(route.policies) or "–")]
+    for service_name in route.services:
+        service = services.get(service_name)
+        if service is None:
+            yield [*route_cells, code(service_name), badge("no such service", "bad")]
+            continue
+        for server in service.servers:
+            yield [*route_cells, code(server), _server_health(f"{server} of {service_name} is ", service, problems)]
+
+
+def _server_health(subject: str, service: Service, problems: Problems) -> Cell:
+    """Summarise a server's health. A problem about it reads `subject`, a state, a colon and the reason."""
+    if not problems:
+        return Cell("unknown", "badge", "muted", note="the edge starts with its first request")
+    reports = {
+        node: sentence.removeprefix(subject)
+        for node, sentences in problems.items()
+        for sentence in sentences
+        if sentence.startswith(subject)
+    }
+    if not reports:
+        return badge("healthy", "good") if service.health else Cell("in use", "badge", "muted", note="no health check")
+    state, _, _ = next(iter(reports.values())).partition(":")
+    return Cell(state, "badge", "bad" if state == "down" else "warning", note=f"seen by {', '.join(reports)}")
+
+
+def _problem_list(sentences: Sequence[str]) -> Cell:
+    return Cell(printable(" ".join(sentences)) or "none")

@@ -1,0 +1,56 @@
+"""Turns users' bytes, and quantities, into the text of cells."""
+
+from __future__ import annotations
+
+from tenfold.client.cli.cluster.status_view import format_size
+from tenfold.client.ui.services.page import Cell, Query
+
+PREVIEW_CHARACTERS = 160
+NO_VALUE = Cell("–", "number")
+ESCAPED_BYTES = range(0xDC80, 0xDD00)
+"""The characters that the error handler `surrogateescape` makes of bytes that are not UTF-8."""
+
+
+def printable(data: bytes | str, *, multiline: bool = False) -> str:
+    r"""Return text in which invalid UTF-8 and invisible characters are escaped as in Python: \xff, \n, \u202e."""
+    text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
+    kept = "\n\t" if multiline else ""
+    return "".join(char if char.isprintable() or char in kept else _escape(char) for char in text)
+
+
+def _escape(char: str) -> str:
+    if ord(char) in ESCAPED_BYTES:
+        return f"\\x{ord(char) & 0xFF:02x}"
+    return char.encode("unicode_escape").decode()
+
+
+def code(data: bytes | str, *, link: Query | None = None) -> Cell:
+    """Return a cell with the beginning of a user's name or value."""
+    start = data[: 4 * PREVIEW_CHARACTERS + 4]  # A character has up to four bytes.
+    text = printable(start)
+    if len(text) > PREVIEW_CHARACTERS:
+        text = text[:PREVIEW_CHARACTERS] + "…"
+    return Cell(text, "code", link=link)
+
+
+def entry_link(name: str) -> Cell:
+    """Return a cell that opens the entry with this name."""
+    return code(name, link=Query(name=name))
+
+
+def size(size_bytes: int) -> Cell:
+    return Cell(format_size(size_bytes), "number")
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration in its largest sensible unit, such as `4.5 s` or `12 min`."""
+    if seconds < 10:
+        return f"{round(seconds, 1):g} s"
+    for unit, unit_s in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * unit_s:
+            return f"{seconds / unit_s:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+def duration(seconds: float) -> Cell:
+    return Cell(format_duration(seconds), "number")

@@ -1,0 +1,71 @@
+"""Keys and their values. The `name` of a key in a query is hexadecimal, because a key can be any bytes."""
+
+from __future__ import annotations
+
+from tenfold.client.cli.cluster.status_view import format_size
+from tenfold.client.client import Client
+from tenfold.client.kv.reads import Consistency
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import code, printable, size
+from tenfold.client.ui.services.page import PAGE_ROWS, Hint, Page, Query, Table, number
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.ring.ring import shard_of
+
+VALUE_BYTES_SHOWN = 64 * 1024
+CONSISTENCY: Consistency = "stale"
+"""Any replica can answer, so keys stay visible while their shard has no majority."""
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    if query.name:
+        return await _show_key(connection, client, query.name)
+    scan = client.kv.scan(
+        prefix=query.prefix, cursor=query.cursor or None, limit=PAGE_ROWS + 1, keys_only=True, consistency=CONSISTENCY
+    )
+    page = await scan.page(PAGE_ROWS)
+    keys = [item.key for item in page.items]
+    shards = connection.cluster.cluster.shards
+    rows = [
+        [
+            code(key, link=Query(name=key.hex())),
+            code(entry.value),
+            size(len(entry.value)),
+            number(entry.version),
+            number(shard_of(key, shards)),
+        ]
+        for key, entry in zip(keys, await client.kv.get_many(keys, consistency=CONSISTENCY), strict=True)
+        if entry is not None  # It was deleted after the scan.
+    ]
+    return Page(
+        command=connection.command_line("kv", "scan", *(("--prefix", query.prefix) if query.prefix else ())),
+        filter="Key prefix",
+        tables=[Table(("Key", "Value", "Size", "Version", "Shard"), rows)],
+        empty=Hint("There are no keys yet.", connection.command_line("kv", "put", "greeting", "hello")),
+        cursor=page.cursor,
+    )
+
+
+async def _show_key(connection: Connection, client: Client, key_hex: str) -> Page:
+    try:
+        key = bytes.fromhex(key_hex)
+    except ValueError:
+        raise invalid("name", "must be a key in hexadecimal") from None
+    title = printable(key)
+    is_plain_text = title.encode() == key
+    command = connection.command_line("kv", "get", title) if is_plain_text else ""
+    entry = await client.kv.get(key, consistency=CONSISTENCY)
+    if entry is None:
+        return Page(command=command, title=title, empty=Hint("This key does not exist. It was deleted or has expired."))
+    is_cut = len(entry.value) > VALUE_BYTES_SHOWN
+    return Page(
+        command=command,
+        title=title,
+        notice=f"Only the first {format_size(VALUE_BYTES_SHOWN)} of the value are shown." if is_cut else "",
+        facts={
+            "Size": format_size(len(entry.value)),
+            "Version": f"{entry.version:,}",
+            "Shard": str(shard_of(key, connection.cluster.cluster.shards)),
+        },
+        body=printable(entry.value[:VALUE_BYTES_SHOWN], multiline=True),
+    )

@@ -1,0 +1,63 @@
+"""Locks with their holders and waiters."""
+
+from __future__ import annotations
+
+from tenfold.client.lock import LockInfo
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, entry_link, format_duration, printable
+from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, number
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    if query.name:
+        return _show_lock(connection, await client.lock.check(query.name))
+    locks = await client.lock.list(query.prefix, start=query.cursor, limit=PAGE_ROWS + 1)
+    columns = "Lock", "Mode", "Held by", "Fencing token", "Lease left", "Waiters"
+    return Page(
+        command=connection.command_line("lock", "list"),
+        filter="Name prefix",
+        tables=[Table(columns, [_lock_row(lock) for lock in locks[:PAGE_ROWS]])],
+        empty=Hint(
+            "No lock is held. A lock is listed while it has a holder or a waiter.",
+            f"{connection.command_line('lock', 'run', 'backup')} -- sleep 60",
+        ),
+        cursor=locks[PAGE_ROWS].name if len(locks) > PAGE_ROWS else None,
+    )
+
+
+def _lock_row(lock: LockInfo) -> list[Cell]:
+    holder_cells = [Cell("nobody"), NO_VALUE, NO_VALUE]
+    if lock.holders:
+        first, *others = lock.holders
+        owner = Cell(printable(first.owner), "code", note=f"and {len(others)} more" if others else "")
+        holder_cells = [owner, number(first.token), duration(first.remaining_ms / 1000)]
+    return [entry_link(lock.name), Cell(lock.mode), *holder_cells, number(lock.waiters_count)]
+
+
+def _show_lock(connection: Connection, lock: LockInfo) -> Page:
+    holders = [
+        [code(holder.owner), number(holder.token), number(holder.permits), duration(holder.remaining_ms / 1000)]
+        for holder in lock.holders[:PAGE_ROWS]
+    ]
+    waiters = [
+        [code(waiter.owner), Cell(waiter.mode), number(waiter.permits), duration(waiter.waited_ms / 1000)]
+        for waiter in lock.waiters[:PAGE_ROWS]
+    ]
+    notice = ""
+    if lock.delay_remaining_ms:
+        delay = format_duration(lock.delay_remaining_ms / 1000)
+        notice = f"The last holder lost its lease, so nobody gets this lock for another {delay}."
+    elif max(len(lock.holders), lock.waiters_count) > PAGE_ROWS:
+        notice = f"Only the first {PAGE_ROWS} holders and waiters are shown."
+    return Page(
+        command=connection.command_line("lock", "watch", lock.name),
+        title=printable(lock.name),
+        notice=notice,
+        facts={"Mode": lock.mode, "Holders": f"{len(lock.holders):,}", "Waiters": f"{lock.waiters_count:,}"},
+        tables=[
+            Table(("Owner", "Fencing token", "Permits", "Lease left"), holders, "Holders"),
+            Table(("Owner", "Mode", "Permits", "Waited"), waiters, "Waiters, in the order of service"),
+        ],
+        empty=Hint("This lock is free."),
+    )

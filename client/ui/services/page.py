@@ -1,0 +1,91 @@
+"""What a service's view consists of. All of it is text, numbers and buttons; the page never receives markup."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Literal, TypeVar
+
+import msgspec
+
+from tenfold.client.ui.actions import Button
+
+T = TypeVar("T")
+
+PAGE_ROWS = 25
+
+Tone = Literal["good", "warning", "bad", "muted"]
+
+
+class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Selects a page: the list of a service, or with `name` one of its entries. `cursor` is from the previous page."""
+
+    name: str = ""
+    prefix: str = ""
+    cursor: str = ""
+
+
+class Cell(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A cell of a table.
+
+    `tone` colours a badge or a meter. `meter` draws a bar with a length from 0 to 1. `note` follows the text in grey.
+    """
+
+    text: str
+    style: Literal["text", "code", "number", "badge"] = "text"
+    tone: Tone | None = None
+    link: Query | None = None
+    meter: float | None = None
+    note: str = ""
+
+
+class Table(msgspec.Struct, frozen=True):
+    """Rows under column headings. The first cell of a row identifies it, so that it keeps the focus when it moves."""
+
+    columns: Sequence[str]
+    rows: Sequence[Sequence[Cell]]
+    title: str = ""
+
+
+class Hint(msgspec.Struct, frozen=True):
+    """What to show instead of an empty table: an explanation, and a command that would fill it."""
+
+    text: str
+    command: str = ""
+
+
+class Page(msgspec.Struct, frozen=True, kw_only=True):
+    """One screen of a service.
+
+    `title` names the entry that is shown, and is empty for the service's list. `filter` is the label of the prefix
+    field, if there is one. `body` is a value to show in full. `command` shows the same in a terminal. `cursor` leads to
+    the next page.
+    """
+
+    command: str
+    title: str = ""
+    notice: str = ""
+    facts: dict[str, str] = {}
+    buttons: Sequence[Button] = ()
+    filter: str = ""
+    tables: Sequence[Table] = ()
+    body: str | None = None
+    empty: Hint | None = None
+    cursor: str | None = None
+
+
+def number(value: int, *, of: int | None = None) -> Cell:
+    """Return a count. With `of`, the cell also has a bar that compares the count with that total."""
+    return Cell(f"{value:,}", "number", meter=None if of is None else value / max(1, of))
+
+
+def badge(text: str, tone: Tone) -> Cell:
+    return Cell(text, "badge", tone)
+
+
+def page_by_name(entries: Iterable[T], name_of: Callable[[T], str], query: Query) -> tuple[list[T], str | None]:
+    """Return one page of the entries that have the query's prefix, and the name at which the next page starts."""
+    matching = (
+        entry for entry in entries if name_of(entry).startswith(query.prefix) and name_of(entry) >= query.cursor
+    )
+    ordered = sorted(matching, key=name_of)
+    return ordered[:PAGE_ROWS], name_of(ordered[PAGE_ROWS]) if len(ordered) > PAGE_ROWS else None

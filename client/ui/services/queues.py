@@ -1,0 +1,81 @@
+"""Queues with their depth, and a peek at their messages."""
+
+from __future__ import annotations
+
+from tenfold.client.client import Client
+from tenfold.client.queue import PeekedMessage, State
+from tenfold.client.ui.actions import Redrive, create_button
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, entry_link, format_duration, printable, size
+from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, Tone, number, page_by_name
+
+STATUS_TONES: dict[str, Tone] = {"ready": "good", "in flight": "warning", "delayed": "muted"}
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    if query.name:
+        return await _show_queue(connection, client, query)
+    queues, cursor = page_by_name(await client.queue.list(query.prefix), lambda queue: queue.name, query)
+    deepest = max((queue.ready for queue in queues), default=0)
+    columns = "Queue", "Ready", "In flight", "Delayed", "Oldest", "Type", "Dead letters go to"
+    return Page(
+        command=connection.command_line("queue", "top"),
+        filter="Name prefix",
+        tables=[Table(columns, [_queue_row(queue, deepest) for queue in queues])],
+        empty=Hint("There are no queues yet.", connection.command_line("queue", "send", "jobs", "resize photo 1")),
+        cursor=cursor,
+    )
+
+
+def _queue_row(queue: State, deepest: int) -> list[Cell]:
+    return [
+        entry_link(queue.name),
+        number(queue.ready, of=deepest),
+        number(queue.in_flight),
+        number(queue.delayed),
+        duration(queue.oldest) if queue.ready else NO_VALUE,
+        Cell(
+            "FIFO" if queue.fifo else "standard", note=f"{queue.partitions} partitions" if queue.partitions > 1 else ""
+        ),
+        entry_link(queue.dead_letters) if queue.dead_letters else Cell("–"),
+    ]
+
+
+async def _show_queue(connection: Connection, client: Client, query: Query) -> Page:
+    queue = await client.queue.state(query.name)
+    page = await client.queue.peek(query.name, count=PAGE_ROWS, cursor=query.cursor or None)
+    facts = {
+        "Ready": f"{queue.ready:,}",
+        "In flight": f"{queue.in_flight:,}",
+        "Delayed": f"{queue.delayed:,}",
+        "Visibility timeout": format_duration(queue.visibility),
+    }
+    columns = ["ID", "Body", "Status", "Receives", "Size", "Age"]
+    rows = [_message_row(message) for message in page.messages]
+    has_dead_letters = any(message.source for message in page.messages)
+    if has_dead_letters:
+        columns.append("Failed in")
+        for row, message in zip(rows, page.messages, strict=True):
+            row.append(entry_link(message.source) if message.source else Cell("–"))
+    return Page(
+        command=connection.command_line("queue", "peek", query.name),
+        title=printable(query.name),
+        facts=facts,
+        buttons=[create_button(connection, "Redrive dead letters", Redrive(query.name))] if has_dead_letters else [],
+        tables=[Table(columns, rows, "Messages. Looking at them does not receive them.")],
+        empty=Hint("This queue is empty."),
+        cursor=page.cursor,
+    )
+
+
+def _message_row(message: PeekedMessage) -> list[Cell]:
+    hidden_for = f"for {format_duration(message.hidden_for)}" if message.hidden_for else ""
+    return [
+        code(str(message.id)),
+        code(message.body),
+        Cell(message.status, "badge", STATUS_TONES[message.status], note=hidden_for),
+        number(message.receives),
+        size(message.size),
+        duration(message.age),
+    ]

@@ -1,0 +1,70 @@
+"""Search indexes. They are read from the shards, because a request to the Elasticsearch endpoint would start it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.client.client import Client
+from tenfold.client.search import ATTACHMENT_PREFIX, Follows
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, printable
+from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
+from tenfold.proto.gen.search_pb2 import SearchQuery
+
+COUNT_QUERY = b'{"size":0}'
+
+
+class Index(NamedTuple):
+    """The part of an index's definition that is shown. See node/engines/search/definitions.py."""
+
+    name: str
+    number: int
+    shard_count: int
+    field_count: int
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    indexes, cursor = page_by_name(await _list_indexes(client), lambda index: index.name, query)
+    rows = await asyncio.gather(*(_index_row(client, index) for index in indexes))
+    example = connection.command_line("search", "attach", "kv/notes/")
+    return Page(
+        command=connection.command_line("search", "list"),
+        filter="Name prefix",
+        tables=[Table(("Index", "Documents", "Fields", "Shards", "Behind by", "Follows"), rows)],
+        empty=Hint("There are no search indexes yet. This one would follow the keys under notes/.", example),
+        cursor=cursor,
+    )
+
+
+async def _list_indexes(client: Client) -> list[Index]:
+    shards = range(1, client.search.shards + 1)
+    catalogs = await asyncio.gather(*(client.search.ask(shard, kind=SearchQuery.INDEXES) for shard in shards))
+    return [
+        Index(name, definition["number"], definition["shards"], len(definition["fields"]))
+        for catalog in catalogs
+        for name, definition in catalog or ()
+        if "alias" not in definition
+    ]
+
+
+async def _count_documents(client: Client, index: Index) -> int:
+    """Add up the searchable documents in the index's home shard and in the shards that follow it."""
+    search = client.search
+    shards = [1 + (search.home(index.name) - 1 + offset) % search.shards for offset in range(index.shard_count)]
+    counts = (search.ask(shard, kind=SearchQuery.SEARCH, index=index.number, body=COUNT_QUERY) for shard in shards)
+    return sum(result["total"] for result in await asyncio.gather(*counts) if result)
+
+
+async def _index_row(client: Client, index: Index) -> list[Cell]:
+    documents = await _count_documents(client, index)
+    behind, source = NO_VALUE, Cell("–")
+    if stored := await client.kv.get(ATTACHMENT_PREFIX + index.name):
+        attachment = msgspec.json.decode(stored.value, type=Follows)
+        source = Cell(printable(attachment.source), "code", note=printable(attachment.problem))
+        behind = duration(max(0.0, time.time() - attachment.seen_s)) if attachment.seen_s else badge("loading", "muted")
+    return [code(index.name), number(documents), number(index.field_count), number(index.shard_count), behind, source]

@@ -1,0 +1,82 @@
+"""The Postgres primary and its standbys."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+
+import msgspec
+
+from tenfold.client.cli.commands.sql.replication import STANDBY_LAG_QUERY, STATE_KEY, ElectionState, Lag
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size
+from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge
+
+LAG_LIFETIME_S = 5.0
+"""The lag takes a query, which counts as traffic, so it is read less often than the rest of the page."""
+QUERY_TIMEOUT_S = 2.0
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    command = connection.command_line("sql", "status")
+    client = await connection.client()
+    stored = await client.kv.get(STATE_KEY, consistency="stale")
+    if stored is None:  # A connection would start Postgres.
+        return Page(command=command, empty=_explain_absence(connection))
+    state = msgspec.json.decode(stored.value, type=ElectionState)
+    lags = None
+    if state["open"]:
+        fetch = partial(_query_standby_lags, connection)
+        lags = await connection.cached(f"standby lags of {state['primary']}", LAG_LIFETIME_S, fetch)
+    facts = {"Primary": state["primary"], "Term": str(state["term"])}
+    if since_ms := state.get("since_ms"):
+        facts["Elected"] = f"{format_duration(max(0.0, time.time() - since_ms / 1000))} ago"
+    nodes = sorted({state["primary"], *state["voters"], *(lags or ())})
+    rows = [_server_row(node, state, lags) for node in nodes]
+    return Page(
+        command=command,
+        notice=f"Reason for the last election: {state['why']}" if state.get("why") else "",
+        facts=facts,
+        tables=[Table(("Node", "Role", "Votes", "Bytes behind", "Time behind"), rows)],
+    )
+
+
+def _explain_absence(connection: Connection) -> Hint:
+    served, failures = connection.cluster.endpoints()
+    if "postgres" in served:
+        example = f"{connection.command_line('sql')} -c 'select 1'"
+        return Hint("Postgres has not started. It starts on the first connection.", example)
+    return Hint(f"SQL is unavailable: {failures.get('postgres', 'this cluster does not serve the protocol')}.")
+
+
+async def _query_standby_lags(connection: Connection) -> dict[str, Lag] | None:
+    """Ask the primary for the lag of each streaming standby. Return None if it does not answer."""
+    import psycopg  # Imported late because it is slow to import, and many clusters never start Postgres.
+
+    url = connection.cluster.env().get("DATABASE_URL")
+    if url is None:
+        return None
+    try:
+        async with asyncio.timeout(QUERY_TIMEOUT_S), await psycopg.AsyncConnection.connect(url, autocommit=True) as db:
+            cursor = await db.execute(STANDBY_LAG_QUERY)
+            return {node: Lag(size_bytes, int(lag_ms)) for node, size_bytes, lag_ms in await cursor.fetchall()}
+    except (TimeoutError, psycopg.Error):
+        return None
+
+
+def _server_row(node: str, state: ElectionState, lags: dict[str, Lag] | None) -> list[Cell]:
+    lag_cells = [NO_VALUE, NO_VALUE]
+    if node == state["primary"] and not state["open"]:
+        role = badge("primary, starting", "warning")
+    elif node == state["primary"]:
+        role = badge("primary", "good") if lags is not None else badge("primary, not answering", "bad")
+    elif lags is None:
+        role = badge("unknown", "muted")
+    elif node in lags:
+        role = badge("standby", "muted")
+        lag = lags[node]
+        lag_cells = [size(lag.bytes_behind or 0), Cell(f"{lag.ms_behind} ms", "number")]
+    else:
+        role = badge("not streaming", "bad")
+    return [Cell(node), role, Cell("yes" if node in state["voters"] else "no"), *lag_cells]

@@ -1,0 +1,49 @@
+"""Tables and their items."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tenfold.client.cli.commands.items.documents import format_item
+from tenfold.client.client import Client
+from tenfold.client.items.documents import Item
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import code, entry_link, printable
+from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    if query.name:
+        return await _show_table(connection, client, query)
+    names, cursor = page_by_name(await client.items.names(), str, query)
+    rows = [
+        [entry_link(table.name), code(table.partition), code(table.sort or "–"), code(", ".join(table.indexes) or "–")]
+        for table in await asyncio.gather(*map(client.items.describe, names))
+    ]
+    example = connection.command_line("items", "create", "orders", "--partition", "customer")
+    return Page(
+        command=connection.command_line("items", "tables"),
+        filter="Name prefix",
+        tables=[Table(("Table", "Partition key", "Sort key", "Indexes"), rows)],
+        empty=Hint("There are no tables yet.", example),
+        cursor=cursor,
+    )
+
+
+async def _show_table(connection: Connection, client: Client, query: Query) -> Page:
+    key_names = (await client.items.schema(query.name)).keys
+    page = await client.items.table(query.name).page(PAGE_ROWS, cursor=query.cursor or None)
+    return Page(
+        command=connection.command_line("items", "dump", query.name),
+        title=printable(query.name),
+        tables=[Table([*map(printable, key_names), "Attributes"], [_item_row(item, key_names) for item in page.items])],
+        empty=Hint("This table is empty."),
+        cursor=page.cursor,
+    )
+
+
+def _item_row(item: Item, key_names: list[str]) -> list[Cell]:
+    keys = [item[name] for name in key_names]
+    attributes = {name: value for name, value in item.items() if name not in key_names}
+    return [*(code(key if isinstance(key, bytes) else str(key)) for key in keys), code(format_item(attributes))]

@@ -1,0 +1,101 @@
+"""Topics with their partitions and the lag of their consumer groups."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+
+from tenfold.client.cli.cluster.status_view import format_size
+from tenfold.client.stream.topics import Partition
+from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.services.formatting import NO_VALUE, code, entry_link, printable, size
+from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, number, page_by_name
+
+PARTITION_DIGITS = 10
+"""A cursor is a partition number, padded so that it sorts as text."""
+
+
+async def browse(connection: Connection, query: Query) -> Page:
+    client = await connection.client()
+    if query.name:
+        return _show_topic(connection, query, await client.stream.describe(query.name))
+    names, cursor = page_by_name((topic.topic for topic in await client.stream.list(query.prefix)), str, query)
+    descriptions = await asyncio.gather(*map(client.stream.describe, names))
+    produce = connection.command_line("stream", "produce", "clicks")
+    return Page(
+        command=connection.command_line("stream", "top"),
+        filter="Name prefix",
+        tables=[
+            Table(
+                ("Topic", "Partitions", "Records", "Size", "Consumer groups", "Largest lag"),
+                [_topic_row(name, partitions) for name, partitions in zip(names, descriptions, strict=True)],
+            )
+        ],
+        empty=Hint("There are no topics yet.", f"echo home | {produce}"),
+        cursor=cursor,
+    )
+
+
+def _count_records(partitions: Sequence[Partition]) -> int:
+    """Return the number of retained offsets. A compacted topic has fewer records."""
+    return sum(partition.end - partition.start for partition in partitions)
+
+
+def _lag_by_group(partitions: Sequence[Partition]) -> Counter[str]:
+    """Return each group's total lag. A partition in which the group has no committed offset counts in full."""
+    lags = Counter[str]()
+    for group in {group for partition in partitions for group in partition.lag}:
+        lags[group] = sum(partition.lag.get(group, partition.end - partition.start) for partition in partitions)
+    return lags
+
+
+def _topic_row(name: str, partitions: Sequence[Partition]) -> list[Cell]:
+    records = _count_records(partitions)
+    lags = _lag_by_group(partitions)
+    return [
+        entry_link(name),
+        number(len(partitions)),
+        number(records),
+        size(sum(partition.bytes for partition in partitions)),
+        number(len(lags)),
+        number(max(lags.values()), of=records) if lags else NO_VALUE,
+    ]
+
+
+def _show_topic(connection: Connection, query: Query, partitions: Sequence[Partition]) -> Page:
+    records = _count_records(partitions)
+    lags = _lag_by_group(partitions)
+    slowest = sorted(lags, key=lambda group: (-lags[group], group))[:PAGE_ROWS]
+    shown, cursor = page_by_name(partitions, lambda entry: str(entry.partition).zfill(PARTITION_DIGITS), query)
+    return Page(
+        command=connection.command_line("stream", "groups", query.name),
+        title=printable(query.name),
+        notice=f"Only the {PAGE_ROWS} groups with the largest lag are shown." if len(lags) > PAGE_ROWS else "",
+        facts={
+            "Records": f"{records:,}",
+            "Size": format_size(sum(partition.bytes for partition in partitions)),
+            "Partitions": f"{len(partitions):,}",
+            "Consumer groups": f"{len(lags):,}",
+        },
+        tables=[
+            Table(("Group", "Lag"), [[code(group), number(lags[group], of=records)] for group in slowest], "Consumers"),
+            Table(
+                ("Partition", "Leader", "First offset", "Next offset", "Size", "Largest lag"),
+                [_partition_row(partition) for partition in shown],
+                "Partitions",
+            ),
+        ],
+        cursor=cursor,
+    )
+
+
+def _partition_row(partition: Partition) -> list[Cell]:
+    return [
+        Cell(str(partition.partition)),
+        Cell(partition.leader),
+        number(partition.start),
+        number(partition.end),
+        size(partition.bytes),
+        number(max(partition.lag.values())) if partition.lag else NO_VALUE,
+    ]

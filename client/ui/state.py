@@ -1,0 +1,162 @@
+"""The document that the page polls: the cluster now, and the history since the page's last poll."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from enum import StrEnum
+
+import msgspec
+
+from tenfold.client.ui.actions import Button, Kill, Pause, RemoveFault, Restart, Resume, create_button
+from tenfold.client.ui.connection import Connection
+from tenfold.cluster.faults.handles import ActiveFault
+from tenfold.cluster.local.launcher import Condition
+from tenfold.cluster.telemetry.events import Event
+from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample, ShardSample, Traffic
+
+
+class NodeStatus(StrEnum):
+    """The state of a node, from its reply to the poll and from its process."""
+
+    UP = "up"
+    STARTING = "starting"
+    UNRESPONSIVE = "unresponsive"
+    PAUSED = "paused"
+    DOWN = "down"
+
+
+STATUS_WITHOUT_REPLY = {
+    Condition.RUNNING: NodeStatus.UNRESPONSIVE,
+    Condition.STARTING: NodeStatus.STARTING,
+    Condition.PAUSED: NodeStatus.PAUSED,
+    Condition.DOWN: NodeStatus.DOWN,
+}
+
+
+class NodeView(msgspec.Struct, frozen=True):
+    """A node and what can be done to it. `trouble` explains why it exited or cannot start."""
+
+    name: str
+    status: NodeStatus
+    trouble: str
+    sample: NodeSample
+    buttons: list[Button]
+
+
+class FaultView(msgspec.Struct, frozen=True):
+    """A fault rule that is in force. `nodes` are those that it names."""
+
+    id: str
+    kind: str
+    target: str
+    settings: str
+    nodes: tuple[str, ...]
+    hits: int
+    expires_in_s: float
+    remove: Button
+
+
+class Point(msgspec.Struct, frozen=True):
+    """One sample on the charts' time axis. `leaders` has the leader of each shard, or "" where there is none."""
+
+    time_s: float
+    protocols: tuple[Traffic, ...]
+    leaders: list[str]
+    faults: list[str]
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """The cluster at one sample. `problem` says why its directory cannot be read, in which case the rest is empty."""
+
+    problem: str = ""
+    replication_factor: int = 0
+    nodes: Sequence[NodeView] = ()
+    shards: Sequence[ShardSample] = ()
+    faults: Sequence[FaultView] = ()
+    operations: Sequence[Traffic] = ()
+
+
+class Update(msgspec.Struct, frozen=True):
+    """The reply to a poll. The page passes `sequence` to the next poll, which then has only newer points and events."""
+
+    sequence: int
+    cluster: Snapshot
+    points: list[Point]
+    events: list[Event]
+
+
+def describe_nodes(connection: Connection, samples: Sequence[NodeSample]) -> list[NodeView]:
+    """Return the view of each node. Only the processes of nodes that did not reply are examined, which is slow."""
+    launcher = connection.cluster.launcher
+    local_nodes = connection.cluster.nodes
+    silent = [sample.node for sample in samples if sample.state is not NodeState.UP and sample.node in local_nodes]
+    conditions = launcher.conditions(silent)
+    views = []
+    for sample in samples:
+        status = NodeStatus(sample.state)
+        trouble = ""
+        if sample.node in conditions:
+            condition, _ = conditions[sample.node]
+            status = STATUS_WITHOUT_REPLY[condition]
+            trouble = launcher.trouble(sample.node) if condition is Condition.DOWN else ""
+        buttons = _node_buttons(connection, sample.node, status) if sample.node in local_nodes else []
+        views.append(NodeView(sample.node, status, trouble, sample, buttons))
+    return views
+
+
+def _node_buttons(connection: Connection, node: str, status: NodeStatus) -> list[Button]:
+    if status is NodeStatus.DOWN:
+        return [create_button(connection, "Start", Restart(node))]
+    kill = create_button(connection, "Kill", Kill(node))
+    if status is NodeStatus.PAUSED:
+        return [kill, create_button(connection, "Resume", Resume(node))]
+    return [kill, create_button(connection, "Pause", Pause(node))]
+
+
+def describe_fault(connection: Connection, fault: ActiveFault) -> FaultView:
+    return FaultView(
+        id=fault.id,
+        kind=fault.kind,
+        target=fault.target,
+        settings=fault.rule.settings,
+        nodes=fault.rule.nodes,
+        hits=fault.hits,
+        expires_in_s=fault.expires_in_s,
+        remove=create_button(connection, "Remove", RemoveFault(fault.id)),
+    )
+
+
+def create_point(sample: Sample, snapshot: Snapshot) -> Point:
+    """Return a sample's point. A node that is down or paused counts as a fault, whoever caused that."""
+    stopped = [node for node in snapshot.nodes if node.status in (NodeStatus.DOWN, NodeStatus.PAUSED)]
+    faults = [f"{node.name} {node.status}" for node in stopped]
+    faults += [f"{fault.kind} {fault.target}" for fault in snapshot.faults]
+    return Point(sample.time_s, sample.protocols, [shard.leader for shard in sample.shards], faults)
+
+
+def summarize_operations(samples: Sequence[Sample]) -> list[Traffic]:
+    """Combine several samples, busiest operation first.
+
+    Quantiles cannot be added, so `p50_s` is the mean of the samples' medians, weighted by their requests, and `p99_s`
+    is that of the worst sample.
+    """
+    by_operation: defaultdict[tuple[str, str], list[Traffic]] = defaultdict(list)
+    for sample in samples:
+        for traffic in sample.operations:
+            by_operation[traffic.protocol, traffic.operation].append(traffic)
+    summaries = []
+    for (protocol, operation), parts in by_operation.items():
+        requests = sum(part.requests for part in parts)
+        summary = Traffic(
+            protocol=protocol,
+            operation=operation,
+            requests=requests,
+            errors=sum(part.errors for part in parts),
+            requests_per_s=sum(part.requests_per_s for part in parts) / len(samples),
+            errors_per_s=sum(part.errors_per_s for part in parts) / len(samples),
+            p50_s=sum(part.p50_s * part.requests for part in parts) / max(1, requests),
+            p99_s=max(part.p99_s for part in parts),
+        )
+        summaries.append(summary)
+    return sorted(summaries, key=lambda summary: summary.requests, reverse=True)

@@ -1,0 +1,75 @@
+// The page's frame: the tabs, the cluster's health, and the result of the latest action. Start reading here.
+
+import { badge, commandLine, emptyState } from "./components.js";
+import { clusterHealth } from "./health.js";
+import { h, render } from "./render.js";
+import { currentRoute } from "./route.js";
+import { follow, redraw, store } from "./store.js";
+import { clusterView } from "./views/cluster.js";
+import { faultsView } from "./views/faults.js";
+import { servicesView } from "./views/services.js";
+import { trafficView } from "./views/traffic.js";
+
+const VIEWS = [
+  { name: "cluster", title: "Cluster", draw: clusterView },
+  { name: "traffic", title: "Traffic", draw: trafficView },
+  { name: "faults", title: "Faults", draw: faultsView },
+  { name: "services", title: "Services", draw: servicesView },
+];
+const TOAST_SHOWN_S = { running: Infinity, done: 6, failed: 20 };
+const OUTCOME_TONES = { running: "muted", done: "good", failed: "bad" };
+
+function header(current, health) {
+  const tabs = VIEWS.map((view) =>
+    h("a", { href: `#${view.name}`, "aria-current": view === current ? "page" : null }, view.title),
+  );
+  return h(
+    "header",
+    { class: "top" },
+    h("h1", { class: "brand" }, "Tenfold"),
+    h("nav", { "aria-label": "Views" }, tabs),
+    h("span", { class: "health", role: "status" }, badge(health.text, health.tone)),
+  );
+}
+
+function disconnectedBanner() {
+  const advice = ["Run ", h("code", {}, "tenfold ui"), " again and open the new URL."];
+  return h("p", { class: "banner tone-bad", role: "alert" }, "The dashboard's server has stopped, so this page is out of date. ", advice);
+}
+
+function content(view, route) {
+  if (!store.cluster) return null;
+  if (store.cluster.problem) return h("section", { class: "card" }, emptyState(store.cluster.problem));
+  return view.draw(route);
+}
+
+/** The latest action with its command line. The container stays, so that screen readers announce its changes. */
+function toast() {
+  const [entry] = store.activity;
+  const isShown = entry && Date.now() / 1000 - (entry.endTime ?? entry.time) < TOAST_SHOWN_S[entry.outcome];
+  const parts = isShown && [
+    h("p", {}, badge(entry.outcome, OUTCOME_TONES[entry.outcome]), entry.outcome !== "running" && entry.message),
+    commandLine(entry.command),
+  ];
+  return h("div", { class: "toast", role: "status", "aria-label": "Latest action" }, parts);
+}
+
+function draw() {
+  if (document.hidden) return;
+  const route = currentRoute();
+  const view = VIEWS.find((candidate) => candidate.name === route.view) ?? VIEWS[0];
+  const health = clusterHealth();
+  document.title = `${health.text} · Tenfold`;
+  render(
+    document.getElementById("app"),
+    header(view, health),
+    !store.connected && disconnectedBanner(),
+    h("main", { key: view.name, class: store.connected ? null : "stale" }, content(view, route)),
+    toast(),
+  );
+}
+
+addEventListener("hashchange", redraw);
+document.addEventListener("visibilitychange", redraw);
+draw();
+follow(draw);

@@ -1,0 +1,50 @@
+// Judgements about the cluster that several views share.
+
+import { store } from "./store.js";
+
+export const METADATA_SHARD = 0;
+
+export function plural(count, noun) {
+  return `${count} ${noun}${count === 1 ? "" : "s"}`;
+}
+
+export function shardName(shard) {
+  return shard === METADATA_SHARD ? "Metadata" : `Shard ${shard}`;
+}
+
+/** Return the colour of a node. It follows the number in the name, so it stays when other nodes come and go. */
+export function nodeTone(name) {
+  const number = Number(name.match(/\d+$/)?.[0]);
+  return number > 0 ? number - 1 : Math.max(0, store.cluster.nodes.findIndex((node) => node.name === name));
+}
+
+/** Return whether most voters of a shard are running. An idle leader does not notice at once that they are gone. */
+export function hasMajority(shard) {
+  const voters = shard.replicas.filter((replica) => replica.stage !== "learner");
+  return voters.filter((replica) => replica.role && replica.role !== "quarantined").length > voters.length / 2;
+}
+
+/** Return the leader of a shard that can serve requests, or "". */
+export function workingLeader(shard) {
+  return hasMajority(shard) ? shard.leader : "";
+}
+
+/** Summarise the cluster in a tone and a few words. */
+export function clusterHealth() {
+  if (!store.connected) return { tone: "muted", text: "Disconnected" };
+  if (!store.cluster) return { tone: "muted", text: "Connecting" };
+  const { problem, nodes, shards, faults } = store.cluster;
+  if (problem) return { tone: "bad", text: "No cluster" };
+  const notUp = nodes.filter((node) => node.status !== "up");
+  if (nodes.every((node) => node.status === "down")) return { tone: "bad", text: "Cluster is stopped" };
+  if (notUp.length === nodes.length) return { tone: "bad", text: "No node responds" };
+
+  const withoutMajority = shards.filter((shard) => !hasMajority(shard)).length;
+  const withoutLeader = shards.filter((shard) => !shard.leader).length;
+  if (withoutMajority) return { tone: "bad", text: `${plural(withoutMajority, "shard")} without a majority` };
+  if (withoutLeader) return { tone: "warning", text: `${plural(withoutLeader, "shard")} without a leader` };
+  if (notUp.length === 1) return { tone: "warning", text: `Serving, with ${notUp[0].name} ${notUp[0].status}` };
+  if (notUp.length) return { tone: "warning", text: `Serving, without ${notUp.length} nodes` };
+  if (faults.length) return { tone: "warning", text: `Serving, with ${plural(faults.length, "fault")}` };
+  return { tone: "good", text: "Healthy" };
+}

@@ -1,0 +1,97 @@
+// What the page knows about the cluster, kept up to date by long polling, and the actions that the user has run.
+
+import { get, post, sleep } from "./api.js";
+
+const HISTORY_S = 15 * 60;
+const EVENTS_MAX = 1000;
+const ACTIVITY_MAX = 30;
+const RETRY_MS = 1000;
+const MOVE_SHOWN_S = 12;
+
+export const store = {
+  setup: null, // the reply to /api/setup
+  cluster: null, // the latest Snapshot; see state.py
+  points: [], // oldest first
+  events: [], // oldest first
+  moves: new Map(), // the latest replica move of each shard: {from, to, time}
+  activity: [], // newest first: {id, command, time, outcome, message}
+  connected: true,
+};
+
+let onChange = () => {};
+let sequence = 0;
+let lastId = 0;
+
+/** Draw the page again. Views call this after they have changed their own state. */
+export function redraw() {
+  onChange();
+}
+
+/** Return the server's time at the latest sample, in seconds. */
+export function latestTime() {
+  return store.points.at(-1)?.time_s ?? Date.now() / 1000;
+}
+
+/** Poll the server without end, and call `listener` after every change of the store. */
+export async function follow(listener) {
+  onChange = listener;
+  for (;;) {
+    try {
+      store.setup ??= await get("setup");
+      accept(await get("state", { after: sequence }));
+      store.connected = true;
+    } catch {
+      store.connected = false;
+    }
+    redraw();
+    if (!store.connected) await sleep(RETRY_MS);
+  }
+}
+
+function accept(update) {
+  sequence = update.sequence;
+  store.points.push(...update.points);
+  store.points = store.points.filter((point) => point.time_s > latestTime() - HISTORY_S);
+  store.events.push(...update.events.map((event) => ({ ...event, id: ++lastId })));
+  store.events = store.events.sort((a, b) => a.time_s - b.time_s).slice(-EVENTS_MAX);
+  recordMoves(store.cluster?.shards ?? [], update.cluster.shards);
+  store.cluster = update.cluster;
+}
+
+/** Find moves by comparing two placements, because the move of a small shard can begin and end between two samples. */
+function recordMoves(oldShards, newShards) {
+  const nodesOf = (shard) => shard.replicas.map((replica) => replica.node);
+  for (const shard of newShards) {
+    const old = oldShards.find((candidate) => candidate.shard === shard.shard);
+    if (!old) continue;
+    const added = nodesOf(shard).find((node) => !nodesOf(old).includes(node));
+    const removed = nodesOf(old).find((node) => !nodesOf(shard).includes(node));
+    const leaving = shard.replicas.find((replica) => replica.stage === "leaving")?.node;
+    const earlier = store.moves.get(shard.shard);
+    const from = removed ?? leaving;
+    if (added) store.moves.set(shard.shard, { from, to: added, time: latestTime() });
+    else if (from && earlier) store.moves.set(shard.shard, { ...earlier, from, time: latestTime() });
+    else if (earlier && shard.replicas.every((replica) => replica.stage === "voter")) {
+      if (latestTime() - earlier.time > MOVE_SHOWN_S) store.moves.delete(shard.shard);
+    }
+  }
+}
+
+export function isRunning(command) {
+  return store.activity.some((entry) => entry.command === command && entry.outcome === "running");
+}
+
+/** Run the action of a button, and record it with its command line. A second press while it runs is ignored. */
+export async function runAction({ action, command }) {
+  if (isRunning(command)) return;
+  const entry = { id: ++lastId, command, time: Date.now() / 1000, outcome: "running", message: "Running…" };
+  store.activity = [entry, ...store.activity].slice(0, ACTIVITY_MAX);
+  redraw();
+  try {
+    Object.assign(entry, { message: (await post("actions", action)).result, outcome: "done" });
+  } catch (error) {
+    Object.assign(entry, { message: error.message, outcome: "failed" });
+  }
+  entry.endTime = Date.now() / 1000;
+  redraw();
+}

@@ -1,0 +1,74 @@
+// Turns the history in the store into the series, bands, marks and lanes of charts.
+
+import { nodeTone, shardName } from "./health.js";
+import { latestTime, store } from "./store.js";
+
+/** Every protocol has its own colour, whichever others are in use. */
+const PROTOCOL_ORDER = ["native", "redis", "kafka", "s3", "sqs", "dynamodb", "postgres", "elasticsearch", "edge"];
+
+export function protocolTone(protocol) {
+  return PROTOCOL_ORDER.includes(protocol) ? PROTOCOL_ORDER.indexOf(protocol) : "muted";
+}
+
+function pointsSince(start) {
+  return store.points.filter((point) => point.time_s >= start);
+}
+
+/** Return a span for each run of points in which `labelsOf` returns the same label. The current ones have no end. */
+function spansOf(points, labelsOf) {
+  const spans = [];
+  const open = new Map();
+  for (const point of points) {
+    const labels = labelsOf(point);
+    for (const [label, span] of open) {
+      if (labels.includes(label)) continue;
+      span.end = point.time_s;
+      open.delete(label);
+    }
+    for (const label of labels) {
+      if (open.has(label)) continue;
+      open.set(label, { start: point.time_s, end: null, label });
+      spans.push(open.get(label));
+    }
+  }
+  return spans;
+}
+
+/** Return what all charts of the last `windowS` seconds share: the time range, the faults and the elections. */
+export function timeAxis(windowS) {
+  const end = latestTime();
+  const start = end - windowS;
+  const elections = store.events.filter((event) => event.name === "leader elected" && event.time_s >= start);
+  return {
+    start,
+    end,
+    bands: spansOf(pointsSince(start), (point) => point.faults),
+    marks: elections.map((event) => ({ time: event.time_s, label: event.text })),
+  };
+}
+
+/** Return a series of one field of `Traffic` for each protocol in use. `idleValue` stands in while it has no requests. */
+export function protocolSeries(start, field, idleValue) {
+  const points = pointsSince(start);
+  const protocols = new Set(points.flatMap((point) => point.protocols.map((traffic) => traffic.protocol)));
+  return [...protocols].sort().map((protocol) => ({
+    label: protocol,
+    tone: protocolTone(protocol),
+    dash: Math.max(0, PROTOCOL_ORDER.indexOf(protocol)),
+    points: points.map((point) => {
+      const traffic = point.protocols.find((candidate) => candidate.protocol === protocol);
+      return [point.time_s, traffic ? traffic[field] : idleValue];
+    }),
+  }));
+}
+
+/** Return a lane for each shard, with a span for each leader and for each time without one. */
+export function leaderLanes(start) {
+  const points = pointsSince(start);
+  return store.cluster.shards.map(({ shard }, index) => ({
+    label: shardName(shard),
+    spans: spansOf(points, (point) => point.leaders.slice(index, index + 1)).map((span) =>
+      span.label ? { ...span, tone: nodeTone(span.label) } : { ...span, label: "no leader", tone: "bad", dashed: true },
+    ),
+  }));
+}

@@ -1,0 +1,107 @@
+// The Cluster view: the nodes, the hash ring with the key lookup, the grid of replicas, and the latest events.
+
+import { get } from "../api.js";
+import { actionButton, card, emptyState, eventList, nodeName, statusBadge } from "../components.js";
+import { plural, shardName, workingLeader } from "../health.js";
+import { h } from "../render.js";
+import { redraw, store } from "../store.js";
+import { replicaGrid } from "./grid.js";
+import { hashRing } from "./ring.js";
+
+const EVENTS_SHOWN = 6;
+const KEY_LENGTH_MAX = 500;
+
+const lookup = { key: "", location: null }; // `location` is the reply to /api/locate
+
+async function lookUp(key) {
+  lookup.key = key;
+  const location = key ? await get("locate", { key }).catch(() => null) : null;
+  if (key !== lookup.key) return; // The user has typed on.
+  lookup.location = location;
+  redraw();
+}
+
+function nodeFacts(node) {
+  const { shards } = store.cluster;
+  const replicas = shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.name)).length;
+  if (node.status !== "up") return [plural(replicas, "replica"), node.trouble || "no reply"];
+  const led = shards.filter((shard) => workingLeader(shard) === node.name).length;
+  const { resident_bytes: memoryBytes, cpu_cores: cores } = node.sample;
+  return [`leads ${led} of ${plural(replicas, "replica")}`, `${Math.round(memoryBytes / 2 ** 20)} MiB · ${Math.round(cores * 100)}% CPU`];
+}
+
+/** Return short labels for what is unusual about a node, such as the faults that name it. */
+function nodeRemarks(node) {
+  const remarks = store.cluster.faults.filter((fault) => fault.nodes.includes(node.name)).map((fault) => fault.kind);
+  if (node.sample.disk_full && !remarks.includes("disk-full")) remarks.push("disk full");
+  if (["joining", "leaving"].includes(node.sample.membership)) remarks.push(node.sample.membership);
+  return [...new Set(remarks)];
+}
+
+function nodeCard(node) {
+  const remarks = nodeRemarks(node).join(", ");
+  const [placement, resources] = nodeFacts(node);
+  return h(
+    "li",
+    { key: node.name, class: `card node ${node.status}`, "aria-label": `Node ${node.name}` },
+    h("div", { class: "node-title" }, h("h2", {}, nodeName(node.name)), h("span", { class: "muted" }, node.sample.zone), statusBadge(node)),
+    h("p", {}, placement),
+    remarks ? h("p", { class: "remark", title: remarks }, `▲ ${remarks}`) : h("p", { class: "muted", title: resources }, resources),
+    h("div", { class: "buttons" }, node.buttons.map((button) => actionButton(button, { subject: node.name }))),
+  );
+}
+
+function stoppedBanner() {
+  const start = actionButton({ ...store.setup.heal, label: "Start all nodes" }, { className: "primary" });
+  return h("p", { class: "banner tone-warning" }, "The cluster is stopped. Its data is kept, and this page follows when it starts again.", start);
+}
+
+function lookupResult() {
+  const { location } = lookup;
+  const shard = location && store.cluster.shards.find((candidate) => candidate.shard === location.shard);
+  if (!shard) return h("span", { class: "muted" }, "A key's hash is a point on the ring. The shard at that point stores the key.");
+  const leader = workingLeader(shard);
+  const followers = shard.replicas.map((replica) => replica.node).filter((node) => node !== leader);
+  return [
+    h("b", {}, shardName(shard.shard)),
+    leader ? `, led by ${leader}` : ", which has no leader",
+    followers.length > 0 && `, with replicas on ${followers.join(", ")}`,
+    ". ",
+    h("span", { class: "muted" }, location.tag ? `Only the tag {${location.tag}} is hashed.` : `The hash is ${location.hash.slice(0, 8)}….`),
+  ];
+}
+
+function ringCard() {
+  const input = h("input", {
+    type: "search",
+    placeholder: "Type a key to see where it lives",
+    "aria-label": "Find a key",
+    maxlength: KEY_LENGTH_MAX,
+    spellcheck: "false",
+    value: lookup.key,
+    oninput: (event) => lookUp(event.target.value),
+  });
+  return card(
+    { title: "Hash ring", className: "ring-card" },
+    input,
+    h("p", { class: "lookup", role: "status", "aria-label": "Location of the key" }, lookupResult()),
+    hashRing(lookup.location),
+  );
+}
+
+export function clusterView() {
+  const { nodes, shards } = store.cluster;
+  const addNode = h("li", { class: "add-node" }, actionButton(store.setup.add_node));
+  const events = store.events.slice(-EVENTS_SHOWN);
+  return [
+    nodes.every((node) => node.status === "down") && stoppedBanner(),
+    h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
+    shards.length
+      ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))
+      : card({ title: "Shards" }, emptyState("The shards appear as soon as a node responds.")),
+    card(
+      { title: "Latest events", aside: h("a", { href: "#traffic" }, "All events") },
+      events.length ? eventList(events) : emptyState("Nothing has happened yet. Kill a node to see its shards elect new leaders."),
+    ),
+  ];
+}

@@ -1,0 +1,83 @@
+// Draws the grid of shards by nodes, with the role and the lag of every replica.
+
+import { formatNumber, toneClass } from "../charts.js";
+import { badge, card, nodeName } from "../components.js";
+import { hasMajority, nodeTone, shardName } from "../health.js";
+import { h } from "../render.js";
+import { latestTime, store } from "../store.js";
+
+const SLIDE_MS = 900;
+const FRESH_MOVE_S = 0.5;
+
+/** Return the CSS class and the text of a replica's chip. */
+function describeReplica(replica) {
+  if (!replica.role) return replica.stage === "learner" ? ["moving", "joining"] : ["absent", "no reply"];
+  if (replica.role === "quarantined") return ["absent", "quarantined"];
+  if (replica.role === "leader") return ["leader", "leader"];
+  if (replica.stage === "learner") return ["moving", "copying"];
+  if (replica.stage === "leaving") return ["moving", "leaving"];
+  return replica.role === "follower" ? ["follower", "follower"] : ["candidate", "candidate"];
+}
+
+/** Slide the chip of a new replica into place, from the node that it replaces or else from the leader that feeds it. */
+function slideIn(element, shard, node) {
+  const move = store.moves.get(shard.shard);
+  if (move?.to !== node || latestTime() - move.time > FRESH_MOVE_S) return;
+  const source = [...element.closest("tr").cells].find((cell) => cell.dataset.node === (move.from ?? shard.leader));
+  if (!source || matchMedia("(prefers-reduced-motion: reduce)").matches) return;
+  const distance = source.offsetLeft - element.parentElement.offsetLeft;
+  element.animate({ transform: [`translateX(${distance}px)`, "none"] }, { duration: SLIDE_MS, easing: "ease-in-out" });
+}
+
+function replicaChip(shard, replica) {
+  const [className, text] = describeReplica(replica);
+  const lag = replica.lag ? `${replica.lag} log entries behind` : "";
+  return h(
+    "span",
+    {
+      class: `chip ${className} ${toneClass(nodeTone(replica.node))}`,
+      title: lag || null,
+      created: (element) => slideIn(element, shard, replica.node),
+    },
+    text,
+    lag && h("span", { class: "lag" }, ` −${formatNumber(replica.lag)}`),
+  );
+}
+
+function shardState(shard) {
+  const move = store.moves.get(shard.shard);
+  if (!hasMajority(shard)) return badge("no majority", "bad");
+  if (!shard.leader) return badge("no leader", "warning");
+  if (move) return h("span", { class: "move" }, `${move.from ?? "copy"} → ${move.to}`);
+  return h("span", { class: "muted" }, `term ${shard.term}`);
+}
+
+function shardRow(shard, isSelected) {
+  const cells = store.cluster.nodes.map(({ name }) => {
+    const replica = shard.replicas.find((candidate) => candidate.node === name);
+    return h("td", { key: name, "data-node": name }, replica && replicaChip(shard, replica));
+  });
+  return h(
+    "tr",
+    { key: shard.shard, class: isSelected ? "selected" : null },
+    h("th", { scope: "row" }, shardName(shard.shard)),
+    cells,
+    h("td", { class: "shard-state" }, shardState(shard)),
+  );
+}
+
+/** Draw the grid, and highlight the shard with the number `selectedShard`. */
+export function replicaGrid(selectedShard) {
+  const { nodes, shards } = store.cluster;
+  const headings = nodes.map((node) => h("th", { key: node.name, scope: "col" }, nodeName(node.name)));
+  const grid = h(
+    "table",
+    { class: "grid", css: { "--nodes": nodes.length } },
+    h("thead", {}, h("tr", {}, h("td", {}), headings, h("td", {}))),
+    h("tbody", {}, shards.map((shard) => shardRow(shard, shard.shard === selectedShard))),
+  );
+  return card(
+    { title: "Replicas", aside: h("span", { class: "muted" }, "−12 means 12 log entries behind the leader") },
+    h("div", { class: "scroll", tabindex: 0 }, grid),
+  );
+}

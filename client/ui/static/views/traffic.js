@@ -1,0 +1,91 @@
+// The Traffic view: requests, errors and latency by protocol, the leaders over time, and all events.
+
+import { LaneChart, TimeChart, formatDuration, formatNumber, toneClass } from "../charts.js";
+import { card, chart, emptyState, eventList, segmented, table } from "../components.js";
+import { h } from "../render.js";
+import { redraw, store } from "../store.js";
+import { leaderLanes, protocolSeries, protocolTone, timeAxis } from "../timeline.js";
+
+const WINDOWS = [[60, "1 min"], [300, "5 min"], [900, "15 min"]];
+const QUANTILES = [["p50_s", "median"], ["p99_s", "p99"]];
+const CATEGORIES = [["", "All"], ["election", "Elections"], ["node", "Nodes"], ["fault", "Faults"], ["membership", "Membership"]];
+const EVENTS_SHOWN = 200;
+const NO_REQUESTS = "No requests in this period";
+
+const choices = { windowS: 60, quantile: "p99_s", category: "" };
+
+function chooser(label, name, options) {
+  return segmented(label, options, choices[name], (value) => {
+    choices[name] = value;
+    redraw();
+  });
+}
+
+/** The chart of requests per second, which the Faults view shows too. */
+export function requestsChart(axis, height) {
+  const options = { label: "Requests per second", height, empty: `${NO_REQUESTS}. Run any client against the cluster.` };
+  return chart(TimeChart, options, { ...axis, series: protocolSeries(axis.start, "requests_per_s", 0) });
+}
+
+function errorsCard(axis) {
+  const series = protocolSeries(axis.start, "errors_per_s", 0).filter(({ points }) => points.some(([, value]) => value));
+  const options = { label: "Errors per second", height: 170, empty: "No errors in this period" };
+  return card({ title: options.label }, chart(TimeChart, options, { ...axis, series }));
+}
+
+function latencyCard(axis) {
+  const options = { label: "Latency", height: 170, logarithmic: true, formatValue: formatDuration, empty: NO_REQUESTS };
+  return card(
+    { title: options.label, aside: chooser("Quantile", "quantile", QUANTILES) },
+    chart(TimeChart, options, { ...axis, series: protocolSeries(axis.start, choices.quantile, null) }),
+  );
+}
+
+function operationRow(traffic) {
+  const protocol = h("span", { class: `node-name ${toneClass(protocolTone(traffic.protocol))}` }, traffic.protocol);
+  const figures = [
+    formatNumber(traffic.requests_per_s),
+    formatNumber(traffic.errors_per_s),
+    formatDuration(traffic.p50_s),
+    formatDuration(traffic.p99_s),
+  ];
+  return h(
+    "tr",
+    { key: `${traffic.protocol} ${traffic.operation}` },
+    h("td", {}, protocol),
+    h("td", { class: "mono" }, traffic.operation),
+    figures.map((text) => h("td", { class: "number" }, text)),
+  );
+}
+
+function operationsCard() {
+  const { operations } = store.cluster;
+  const columns = ["Protocol", "Operation", ...["Per second", "Errors", "Median", "Worst p99"].map((number) => ({ number }))];
+  return card(
+    { title: "Operations", aside: h("span", { class: "muted" }, "last 10 seconds") },
+    operations.length
+      ? h("div", { class: "scroll short", tabindex: 0 }, table(columns, operations.map(operationRow)))
+      : emptyState("No client has sent a request in the last 10 seconds."),
+  );
+}
+
+function eventsCard() {
+  const events = store.events.filter((event) => !choices.category || event.category === choices.category);
+  return card(
+    { title: "Events", aside: chooser("Kind of event", "category", CATEGORIES) },
+    events.length
+      ? h("div", { class: "scroll short", tabindex: 0 }, eventList(events.slice(-EVENTS_SHOWN)))
+      : emptyState("No such event has happened yet."),
+  );
+}
+
+export function trafficView() {
+  const axis = timeAxis(choices.windowS);
+  const leaderOptions = { label: "Leader of each shard", laneHeight: 20, empty: "No node has responded yet" };
+  return [
+    card({ title: "Requests per second", aside: chooser("Period", "windowS", WINDOWS) }, requestsChart(axis, 200)),
+    h("div", { class: "halves" }, errorsCard(axis), latencyCard(axis)),
+    h("div", { class: "halves" }, operationsCard(), eventsCard()),
+    card({ title: "Leaders" }, chart(LaneChart, leaderOptions, { ...axis, lanes: leaderLanes(axis.start) })),
+  ];
+}
