@@ -35,6 +35,7 @@ from tenfold.chaos.faults.schedule import busiest_leader
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import Recorder, make_header, read_history
 from tenfold.chaos.report import summary
+from tenfold.chaos.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.workloads.generic.register import RegisterOptions
@@ -71,12 +72,13 @@ async def demo(directory: Path) -> int:
     print_heading(f"Starting {options.nodes} nodes, {options.shards} shards, {options.replicas} replicas per shard")
     start = loop.time()
     healed = True
+    timeline = ClusterTimeline()
     try:
         async with LocalCluster(options.nodes, options.replicas, options.shards, directory / "cluster") as cluster:
             print_line(f"  Every shard elected a leader within {loop.time() - start:.1f} s.")
             await _print_shards(cluster)
             try:
-                await _run_with_kills(cluster, options, directory / HISTORY)
+                await _run_with_kills(cluster, options, directory / HISTORY, timeline)
             except RecoveryError as error:
                 note(f"error: the cluster never healed: {error}")
                 healed = False
@@ -84,14 +86,15 @@ async def demo(directory: Path) -> int:
         print_line("  All nodes have shut down.")
     finally:
         keep_logs(directory / "cluster", directory / "logs")
-    return _report_verdict(check_run(directory, lambda line: None), directory, healed)
+    return _report_verdict(check_run(directory, lambda line: None, timeline), directory, healed)
 
 
-async def _run_with_kills(cluster: LocalCluster, options: Options, path: Path) -> None:
+async def _run_with_kills(cluster: LocalCluster, options: Options, path: Path, timeline: ClusterTimeline) -> None:
     """Run the workload, kill the nodes, and read the data back. Raises RecoveryError."""
     header = make_header(options.seed, msgspec.to_builtins(options), await describe_cluster(cluster))
     async with AsyncExitStack() as stack:
         recorder = stack.enter_context(Recorder(path, header))
+        await stack.enter_async_context(timeline.watching(lambda: cluster.addresses, recorder.now_ns()))
         slots = await open_client_slots(stack, cluster)
         workload = load_modules("workload")[DEFAULT_WORKLOAD].WORKLOAD.create(
             WorkloadContext(recorder, slots, options.shards, options.seed, RATE_PER_S)

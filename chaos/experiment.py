@@ -4,7 +4,8 @@ However the faults end, healing brings back every node. The results go to one di
 
 OUT/options.json    the options, including the seed
 OUT/history.jsonl   every operation and every fault
-OUT/report.md       the verdict for people, with its plots beside it
+OUT/report.html     the verdict for people, with charts
+OUT/report.md       the verdict as text, with its plots beside it
 OUT/logs/           the nodes' logs
 OUT/cluster/        the nodes' directories; deleted if the verdict is ok
 """
@@ -35,6 +36,9 @@ from tenfold.chaos.faults.schedule import FAULTS_BY_KIND, plan_faults
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import Header, Recorder, make_header, merge_worker_histories, read_history
 from tenfold.chaos.report import summary
+from tenfold.chaos.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.report.experiment_page import write_experiment_report
+from tenfold.chaos.report.page import HTML_REPORT
 from tenfold.chaos.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules
@@ -116,6 +120,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
     size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
     progress(f"starting {size}; seed {options.seed}")
     recovery_error = ""
+    timeline = ClusterTimeline()
     cluster_directory = directory / "cluster"
     cluster = LocalCluster(
         options.nodes, options.replicas, options.shards, cluster_directory, repair_after_s=_repair_after_s(options)
@@ -125,13 +130,13 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
             for kind, reason in environment.skipped.items():
                 progress(f"skipped: {standard_fault_name(kind)}: {reason}")
             try:
-                await _Experiment(cluster, environment, options, directory, progress).record_history()
+                await _Experiment(cluster, environment, options, directory, progress).record_history(timeline)
             except RecoveryError as error:
                 recovery_error = str(error)
             progress("stopping the nodes")
     finally:
         keep_logs(cluster_directory, directory / "logs")
-    check = check_run(directory, progress)
+    check = check_run(directory, progress, timeline)
     if check.result.verdict is Verdict.OK and not recovery_error:
         shutil.rmtree(cluster_directory)
     return Outcome(check, recovery_error)
@@ -165,7 +170,7 @@ class _Experiment:
         self._start_ns = time.monotonic_ns()
         self._possible_faults = [kind for kind in options.faults if kind not in environment.skipped]
 
-    async def record_history(self) -> None:
+    async def record_history(self, timeline: ClusterTimeline) -> None:
         """Run the workloads under faults and leave one merged history file. Raises RecoveryError."""
         header = await self._make_header()
         fault_names = ", ".join(map(standard_fault_name, self._possible_faults)) or "none"
@@ -173,6 +178,7 @@ class _Experiment:
         try:
             async with AsyncExitStack() as stack:
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
+                await stack.enter_async_context(timeline.watching(lambda: self._cluster.addresses, recorder.now_ns()))
                 slots = await open_client_slots(stack, self._cluster)
                 workloads = [
                     await self._open_workload(name, stack, recorder, slots) for name in self._options.workloads
@@ -315,13 +321,14 @@ async def describe_cluster(cluster: LocalCluster) -> dict[str, object]:
     return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas}
 
 
-def check_run(directory: Path, progress: Progress) -> CheckResult:
-    """Check the history in `directory`, and write the report beside it."""
+def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:
+    """Check the history in `directory`, and write the reports beside it."""
     path = directory / HISTORY
     progress("checking the history")
     history = read_history(path)
     check = check_history(history, path)
     summary.write_report(directory / REPORT, history, check, progress)
+    write_experiment_report(directory / HTML_REPORT, history, check, timeline)
     return check
 
 

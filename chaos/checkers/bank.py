@@ -18,7 +18,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.chaos.checkers.result import CheckResult, build_result
+from tenfold.chaos.checkers.result import CheckResult, Witness, build_result
 from tenfold.chaos.history import History, HistoryError, Operation, line_of_event
 from tenfold.cluster.errors import Code
 
@@ -37,6 +37,8 @@ Ledgers = Mapping[str, Sequence[str]]
 """The names of the transfers in each ledger, by the ledger's name."""
 
 DIFFERENCES_SHOWN_MAX = 5
+TRANSFERS_SHOWN_MAX = 2
+"""The witness of a bad read shows this many of the transfers that were acknowledged before it."""
 
 
 class AccountState(NamedTuple):
@@ -67,10 +69,14 @@ def check_bank(history: History, path: Path) -> CheckResult:
     final_reads = [read for read in reads if read.final and read.value]
     final_transfers = [op for op in operations["transfer"] if op.final and op.done_ns <= history.end_ns]
 
-    lost = list(_find_lost_transfers(acknowledged, ledgers))
+    lost = list(_find_lost_transfers(attempts, acknowledged, operations["ledger"]))
     violations = [
         *lost,
-        *(f"{op.f} ended with {op.error}" for op in history.operations if op.error == Code.INTERNAL.name),
+        *(
+            Witness(f"{op.f} ended with {op.error}", [op])
+            for op in history.operations
+            if op.error == Code.INTERNAL.name
+        ),
         *_find_refused_retries(attempts),
         *find_long_waits(final_transfers),
         *_find_bad_reads(attempts, reads),
@@ -126,25 +132,30 @@ def _acknowledged_ns(attempts: Sequence[Operation]) -> int | None:
     return min((attempt.done_ns for attempt in attempts if attempt.type == "ok"), default=None)
 
 
-def _find_lost_transfers(acknowledged: Sequence[str], ledgers: Ledgers) -> Iterator[str]:
+def _find_lost_transfers(
+    attempts: Attempts, acknowledged: Sequence[str], ledger_reads: Sequence[Operation]
+) -> Iterator[Witness]:
     """Report acknowledged transfers that a ledger does not list."""
-    for ledger_name, names in ledgers.items():
+    for ledger_name, read in {read.key: read for read in ledger_reads}.items():
+        names = (read.value or "").split()
         for transfer in acknowledged:
             if _transfer_name(transfer) not in names:
-                yield f"{transfer} was acknowledged but is missing from {ledger_name}"
+                yield Witness(
+                    f"{transfer} was acknowledged but is missing from {ledger_name}", [*attempts[transfer], read]
+                )
 
 
-def _find_refused_retries(attempts: Attempts) -> Iterator[str]:
+def _find_refused_retries(attempts: Attempts) -> Iterator[Witness]:
     """Report transfers that succeeded and were then refused when repeated with the same idempotency token."""
     for transfer, calls in attempts.items():
         acknowledged_ns = _acknowledged_ns(calls)
         if acknowledged_ns is None:
             continue
         if any(call.invoked_ns > acknowledged_ns and call.error == Code.CONDITION_FAILED.name for call in calls):
-            yield f"{transfer} was acknowledged, but its retry was refused"
+            yield Witness(f"{transfer} was acknowledged, but its retry was refused", calls)
 
 
-def find_long_waits(transfers: Sequence[Operation]) -> Iterator[str]:
+def find_long_waits(transfers: Sequence[Operation]) -> Iterator[Witness]:
     """Report deadlock and starvation among the contending transfers after healing.
 
     A long wait is a violation if all transfers stalled for more than half of it, or if it did not end in success.
@@ -158,19 +169,21 @@ def find_long_waits(transfers: Sequence[Operation]) -> Iterator[str]:
         stalled_s = sum(gap_s for gap_s in gaps_s if gap_s >= STALL_S)
         mostly_stalled = 2 * stalled_s > waited_s
         if waited_s > WAIT_S_MAX and (mostly_stalled or transfer.type != "ok"):
-            yield f"{transfer.value} waited {waited_s:.1f} s although no fault was active"
+            yield Witness(f"{transfer.value} waited {waited_s:.1f} s although no fault was active", [transfer])
 
 
-def _find_bad_reads(attempts: Attempts, reads: Sequence[Operation]) -> Iterator[str]:
+def _find_bad_reads(attempts: Attempts, reads: Sequence[Operation]) -> Iterator[Witness]:
     """Report reads that miss an earlier acknowledged transfer, include a later one, or show the wrong total."""
     starts_ns: dict[str, list[int]] = defaultdict(list)
     acknowledgements_ns: dict[str, list[int]] = defaultdict(list)
+    transfer_acknowledged_at: dict[int, str] = {}
     for transfer, calls in attempts.items():
         acknowledged_ns = _acknowledged_ns(calls)
         for account in _parse_amounts(transfer):
             starts_ns[account].append(calls[0].invoked_ns)
             if acknowledged_ns is not None:
                 acknowledgements_ns[account].append(acknowledged_ns)
+                transfer_acknowledged_at[acknowledged_ns] = transfer
     for times_ns in (*starts_ns.values(), *acknowledgements_ns.values()):
         times_ns.sort()
     for read in reads:
@@ -180,13 +193,15 @@ def _find_bad_reads(attempts: Attempts, reads: Sequence[Operation]) -> Iterator[
             count_max = bisect_left(starts_ns[account], read.done_ns)
             if not count_min <= count <= count_max:
                 bounds = f"{count_min} were acknowledged and {count_max} were started"
-                yield f"{account} shows {count} transfers, but {bounds}"
+                last_acknowledged_ns = acknowledgements_ns[account][:count_min][-TRANSFERS_SHOWN_MAX:]
+                calls_shown = [attempts[transfer_acknowledged_at[time_ns]][-1] for time_ns in last_acknowledged_ns]
+                yield Witness(f"{account} shows {count} transfers, but {bounds}", [*calls_shown, read])
         total = sum(state.balance for state in accounts.values())
         if len(accounts) == len(ACCOUNTS) and total != TOTAL_BALANCE:
-            yield f"the total of all accounts is {total}, not {TOTAL_BALANCE}: {read.value}"
+            yield Witness(f"the total of all accounts is {total}, not {TOTAL_BALANCE}: {read.value}", [read])
 
 
-def _find_ledger_mismatches(attempts: Attempts, ledgers: Ledgers, final_read: Operation) -> Iterator[str]:
+def _find_ledger_mismatches(attempts: Attempts, ledgers: Ledgers, final_read: Operation) -> Iterator[Witness]:
     """Check that all ledgers list the same transfers, none of them refused, and that they add up to the balances."""
     first_ledger, *other_ledgers = ledgers
     names = ledgers[first_ledger]
@@ -194,14 +209,14 @@ def _find_ledger_mismatches(attempts: Attempts, ledgers: Ledgers, final_read: Op
         extra = Counter(ledgers[ledger_name]) - Counter(names)
         missing = Counter(names) - Counter(ledgers[ledger_name])
         if difference := extra + missing:
-            yield f"{first_ledger} and {ledger_name} differ: {sorted(difference)[:DIFFERENCES_SHOWN_MAX]}"
+            yield Witness(f"{first_ledger} and {ledger_name} differ: {sorted(difference)[:DIFFERENCES_SHOWN_MAX]}")
     listed_names = set(names)
     applied = [transfer for transfer in attempts if _transfer_name(transfer) in listed_names]
     for transfer in applied:
         if all(attempt.type == "fail" for attempt in attempts[transfer]):
-            yield f"{transfer} was refused but appears in {first_ledger}"
+            yield Witness(f"{transfer} was refused but appears in {first_ledger}", attempts[transfer])
     replayed = apply_transfers([dict.fromkeys(ACCOUNTS, INITIAL_BALANCE), *map(_parse_amounts, applied)])
     expected = {account: state.balance for account, state in replayed.items()}
     actual = {account: state.balance for account, state in _parse_accounts(final_read).items()}
     if actual != expected:
-        yield f"the balances are {actual}, but the ledger implies {expected}"
+        yield Witness(f"the balances are {actual}, but the ledger implies {expected}", [final_read])

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.checkers.result import CheckResult, Result, build_result
+from tenfold.chaos.checkers.result import CheckResult, Result, Witness, build_result
 from tenfold.chaos.history import NEVER_NS, History, HistoryError, Operation, line_of_event
 from tenfold.cluster.limits import DEFAULT
 
@@ -48,12 +48,12 @@ class DeliveryResult(Result):
 
 
 class _LaneFindings(NamedTuple):
-    """The result for one lane: counts of the items accepted and certainly acknowledged, and a line per finding."""
+    """The result for one lane: counts of the items accepted and certainly acknowledged, and the findings."""
 
     accepted: int
     acknowledged: int
-    violations: list[str]
-    losses: list[str]
+    violations: list[Witness]
+    losses: list[Witness]
     is_drained: bool
 
 
@@ -61,8 +61,8 @@ def check_delivery(history: History, path: Path) -> CheckResult:
     """Check every lane of a history. Raises HistoryError if it is not a delivery history."""
     lanes = {lane: _check_lane(operations) for lane, operations in _group_by_lane(history.operations).items()}
     messages = sum(findings.accepted for findings in lanes.values())
-    losses = [f"{lane}: {line}" for lane, findings in lanes.items() for line in findings.losses]
-    violations = [f"{lane}: {line}" for lane, findings in lanes.items() for line in findings.violations]
+    losses = [loss.with_prefix(lane) for lane, findings in lanes.items() for loss in findings.losses]
+    violations = [witness.with_prefix(lane) for lane, findings in lanes.items() for witness in findings.violations]
     check = build_result(
         history,
         path,
@@ -104,8 +104,12 @@ def _check_lane(all_operations: Sequence[Operation]) -> _LaneFindings:
         *_find_dead_letter_errors(operations, receives),
     ]
     is_drained = _is_drained(operations)
+    empty_receive = [operation for operation in operations if _is_final_and_empty(operation)][-1:]
     losses = [
-        f"{item} was accepted but {'never redelivered' if item in receives else 'never delivered'}"
+        Witness(
+            f"{item} was accepted but {'never redelivered' if item in receives else 'never delivered'}",
+            [*sends[item], *receives.get(item, ()), *empty_receive],
+        )
         for item in accepted
         if is_drained and item not in acks
     ]
@@ -160,22 +164,24 @@ def _is_certain_ack(ack: Operation, item: str) -> bool:
 def _is_drained(operations: Sequence[Operation]) -> bool:
     """Return whether a final receive found the lane empty, and also its dead-letter queue if that was used."""
     used = {operation.f for operation in operations if operation.f in _RECEIVES}
-    empty = {
-        operation.f for operation in operations if operation.final and operation.type == "ok" and not operation.value
-    }
+    empty = {operation.f for operation in operations if _is_final_and_empty(operation)}
     return bool(used) and used <= empty
 
 
-def _find_phantoms(sends: ByItem, receives: ByItem) -> Iterator[str]:
+def _is_final_and_empty(operation: Operation) -> bool:
+    return operation.final and operation.type == "ok" and not operation.value
+
+
+def _find_phantoms(sends: ByItem, receives: ByItem) -> Iterator[Witness]:
     """Report items that were delivered without a send that could have taken effect."""
     for item, deliveries in receives.items():
         if item not in sends or deliveries[0].done_ns < sends[item][0].invoked_ns:
-            yield f"{item} was delivered but never sent"
+            yield Witness(f"{item} was delivered but never sent", [*sends.get(item, ()), deliveries[0]])
         elif all(send.type == "fail" for send in sends[item]):
-            yield f"{item} was delivered although its send had failed"
+            yield Witness(f"{item} was delivered although its send had failed", [*sends[item], deliveries[0]])
 
 
-def _find_ineffective_acks(operations: Sequence[Operation], receives: ByItem) -> Iterator[str]:
+def _find_ineffective_acks(operations: Sequence[Operation], receives: ByItem) -> Iterator[Witness]:
     """Report acknowledgements that succeeded although the item came again later or had gone to another consumer."""
     last_receives: dict[int, Operation] = {}  # by process
     for operation in operations:
@@ -189,23 +195,29 @@ def _find_ineffective_acks(operations: Sequence[Operation], receives: ByItem) ->
 
 def _check_ack(
     item: str, ack: Operation, last_receives: Mapping[int, Operation], deliveries: Sequence[Operation]
-) -> Iterator[str]:
+) -> Iterator[Witness]:
     """Check one certain acknowledgement against all deliveries of its item. `last_receives` is by process."""
     for delivery in deliveries:
         if delivery.invoked > (ack.completed or 0):
-            yield f"{item} was redelivered after it was acknowledged"
+            yield Witness(
+                f"{item} was redelivered after it was acknowledged",
+                [last_receives.get(ack.process, ack), ack, delivery],
+            )
         elif last_receives[ack.process].done_ns < delivery.invoked_ns and delivery.done_ns < ack.invoked_ns:
-            yield f"{item} was acknowledged by a consumer that no longer held it"
+            yield Witness(
+                f"{item} was acknowledged by a consumer that no longer held it",
+                [last_receives[ack.process], delivery, ack],
+            )
 
 
-def _find_concurrent_deliveries(receives: ByItem) -> Iterator[str]:
+def _find_concurrent_deliveries(receives: ByItem) -> Iterator[Witness]:
     """Report items that were delivered again within their visibility timeout."""
     for item, deliveries in receives.items():
         for first, second in pairwise(deliveries):
             if second is first:
-                yield f"{item} was delivered twice in one response"
+                yield Witness(f"{item} was delivered twice in one response", [first])
             elif second.done_ns < _hidden_until_ns(first) and first.done_ns < _hidden_until_ns(second):
-                yield f"{item} was held by two consumers at once"
+                yield Witness(f"{item} was held by two consumers at once", [first, second])
 
 
 def _hidden_until_ns(receive: Operation) -> int:
@@ -215,7 +227,7 @@ def _hidden_until_ns(receive: Operation) -> int:
     return receive.invoked_ns + round(timeout_ns * (1 - drift_ratio))
 
 
-def _find_double_commits(receives: ByItem, acks: ByItem) -> Iterator[str]:
+def _find_double_commits(receives: ByItem, acks: ByItem) -> Iterator[Witness]:
     """Report items of a consumer group that a second member received and committed while the first was committing.
 
     `_find_ineffective_acks` reports an item that was received after its commit had completed.
@@ -225,10 +237,10 @@ def _find_double_commits(receives: ByItem, acks: ByItem) -> Iterator[str]:
         if len(commits) > 1 and deliveries and all(delivery.hidden_ms is None for delivery in deliveries):
             certain = [commit for commit in commits if _is_certain_ack(commit, item)]
             if len(certain) > 1 and deliveries[-1].invoked_ns < certain[0].done_ns:
-                yield f"{item} was committed by two members"
+                yield Witness(f"{item} was committed by two members", [*deliveries, *certain])
 
 
-def _find_reorderings(accepted: Sequence[str], receives: ByItem, acks: ByItem) -> Iterator[str]:
+def _find_reorderings(accepted: Sequence[str], receives: ByItem, acks: ByItem) -> Iterator[Witness]:
     """Report the first violation of FIFO order in each group."""
     groups: dict[str, list[str]] = defaultdict(list)
     for item in accepted:
@@ -240,7 +252,7 @@ def _find_reorderings(accepted: Sequence[str], receives: ByItem, acks: ByItem) -
             yield from islice(_find_reorderings_in_group(items, receives, acks), 1)
 
 
-def _find_reorderings_in_group(items: Sequence[str], receives: ByItem, acks: ByItem) -> Iterator[str]:
+def _find_reorderings_in_group(items: Sequence[str], receives: ByItem, acks: ByItem) -> Iterator[Witness]:
     """Report items that overtook an earlier one. `items` are those of one group, in the order of sending.
 
     An item may be delivered only if every earlier item is acknowledged or precedes it in the same response.
@@ -253,14 +265,18 @@ def _find_reorderings_in_group(items: Sequence[str], receives: ByItem, acks: ByI
         delivered = [positions[item] for item in _items(receive) if item in positions]
         for previous, position in pairwise([-1, *delivered]):  # -1 precedes the first item of the response
             if position < previous:
-                yield f"{items[previous]} was delivered before {items[position]}"
+                yield Witness(f"{items[previous]} was delivered before {items[position]}", [receive])
             skipped: Sequence[int] = range(previous + 1, position)
             is_first_in_response = previous == -1
             if is_first_in_response and position > 0:
                 skipped = [acked_last[position - 1]]  # stands for all earlier items, which keeps the check linear
             for earlier in skipped:
                 if acked_ns[earlier] > receive.done_ns:
-                    yield f"{items[position]} was delivered before {items[earlier]} was acknowledged"
+                    earlier_operations = [*receives[items[earlier]], *acks.get(items[earlier], ())]
+                    yield Witness(
+                        f"{items[position]} was delivered before {items[earlier]} was acknowledged",
+                        [*earlier_operations, receive],
+                    )
 
 
 def _positions_of_running_maximum(values: Sequence[int]) -> list[int]:
@@ -280,7 +296,7 @@ def _earliest_ack_ns(item: str, acks: ByItem) -> int:
     return min((ack.invoked_ns for ack in possible), default=NEVER_NS)
 
 
-def _find_dead_letter_errors(operations: Sequence[Operation], receives: ByItem) -> Iterator[str]:
+def _find_dead_letter_errors(operations: Sequence[Operation], receives: ByItem) -> Iterator[Witness]:
     """Report items that became dead letters after more or fewer than `DELIVERIES_MAX` deliveries."""
     if not any(operation.f == RECEIVE_DEAD_LETTERS for operation in operations):
         return
@@ -290,6 +306,11 @@ def _find_dead_letter_errors(operations: Sequence[Operation], receives: ByItem) 
         count = sum(delivery.f == RECEIVE for delivery in deliveries)
         dead_letters_ns = [delivery.done_ns for delivery in deliveries if delivery.f == RECEIVE_DEAD_LETTERS]
         if count > DELIVERIES_MAX:
-            yield f"{item} was delivered {count} times, but should have become a dead letter after {DELIVERIES_MAX}"
+            yield Witness(
+                f"{item} was delivered {count} times, but should have become a dead letter after {DELIVERIES_MAX}",
+                deliveries,
+            )
         elif dead_letters_ns and count + bisect_left(unknown_receives_ns, dead_letters_ns[0]) < DELIVERIES_MAX:
-            yield f"{item} became a dead letter after {count} deliveries instead of {DELIVERIES_MAX}"
+            yield Witness(
+                f"{item} became a dead letter after {count} deliveries instead of {DELIVERIES_MAX}", deliveries
+            )

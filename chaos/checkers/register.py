@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import cache
 from itertools import chain
 from pathlib import Path
 
 from tenfold.chaos.checkers import register_model as model
 from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.checkers.result import CheckResult, build_result, markdown_table
-from tenfold.chaos.history import History, HistoryError, Operation, line_of_event
+from tenfold.chaos.checkers.result import CheckResult, Witness, build_result, markdown_table, markdown_text, one_line
+from tenfold.chaos.history import History, HistoryError, line_of_event
 
 COUNTEREXAMPLES_MAX = 10
 """The report has a counterexample for at most this many keys, because shrinking one is slow."""
@@ -27,7 +29,13 @@ def check_registers(history: History, path: Path) -> CheckResult:
     undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
     durability = model.check_durability(by_key)
     is_decided = bool(violations) or (bool(by_key) and not undecided)
-    return build_result(
+    losses = [Witness(f"lost: {model.describe(lost.write)}", lost) for lost in durability.lost]
+
+    @cache
+    def counterexamples() -> list[model.KeyFinding]:
+        return [model.shrink_violation(by_key[finding.key], finding) for finding in violations[:COUNTEREXAMPLES_MAX]]
+
+    check = build_result(
         history,
         path,
         "every key is linearizable, and no acknowledged write was lost",
@@ -35,27 +43,31 @@ def check_registers(history: History, path: Path) -> CheckResult:
         lost=len(durability.lost),
         keys=len(by_key),
         linearizable=(not violations) if is_decided else None,
-        violations=[
-            *(f"key {finding.key}: {finding.reason}" for finding in violations),
-            *(f"lost: {model.describe(lost.write)}" for lost in durability.lost),
-        ],
+        violations=[*(Witness(f"key {finding.key}: {finding.reason}") for finding in violations), *losses],
         undecided=[*undecided, *(f"{key}: no final read was answered" for key in durability.unread)],
         proofs=chain(
-            _counterexample_sections(by_key, violations[:COUNTEREXAMPLES_MAX]),
+            _counterexample_sections(counterexamples),
             _lost_writes_section(durability.lost[:LOST_WRITES_SHOWN_MAX]),
         ),
     )
+    return replace(check, witnesses=lambda: [*map(_to_witness, counterexamples()), *losses])
 
 
-def _counterexample_sections(
-    by_key: Mapping[str, list[Operation]], violations: list[model.KeyFinding]
-) -> Iterator[str]:
+def _to_witness(counterexample: model.KeyFinding) -> Witness:
+    """Return a counterexample with the operation that no order explains at its end."""
+    proof = counterexample.operations
+    culprits = model.check_key(proof).operations
+    others = [operation for operation in proof if operation not in culprits]
+    return Witness(f"Key {counterexample.key} is not linearizable: {counterexample.reason}", [*others, *culprits])
+
+
+def _counterexample_sections(counterexamples: Callable[[], list[model.KeyFinding]]) -> Iterator[str]:
     """Yield a section of the report for each violation, with a minimal set of operations that proves it."""
-    for violation in violations:
-        finding = model.shrink_violation(by_key[violation.key], violation)
-        yield from ["", f"## Key {violation.key} is not linearizable", "", f"{finding.reason}.", ""]
+    for finding in counterexamples():
+        yield from ["", f"## Key {markdown_text(finding.key)} is not linearizable", ""]
+        yield from [f"{markdown_text(finding.reason)}.", ""]
         yield "These operations prove the violation. Times count from the start of the run."
-        yield from ["", "```text", *model.timeline(finding), "```"]
+        yield from ["", "```text", *map(one_line, model.timeline(finding)), "```"]
 
 
 def _lost_writes_section(lost: list[model.LostWrite]) -> Iterator[str]:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -23,10 +25,23 @@ OPERATIONS_PER_KEY_MIN = 50
 LONG_OUTAGE_MS = 500
 """The report lists the shards that were unavailable for at least this long."""
 
+MARKDOWN_SYNTAX = re.compile(r"[\\`*~|]|(?<=\])[(\[:]|(?<!\w)_|^[#>+-]")
+"""The characters that start markup. A bracket is harmless unless a link's target follows it."""
+
 Progress = Callable[[str], None]
 """Reports one line of progress to the user."""
 Sections = Callable[[Path, Progress], Iterable[str]]
 """Returns further lines of the report, as Markdown. It may write plots into the directory that it is given."""
+
+
+class Witness(NamedTuple):
+    """A violation in one line, and the few operations that show it. The last of them contradicts the others."""
+
+    text: str
+    operations: Sequence[Operation] = ()
+
+    def with_prefix(self, prefix: str) -> Witness:
+        return Witness(f"{prefix}: {self.text}", self.operations)
 
 
 class Result(msgspec.Struct):
@@ -71,6 +86,8 @@ class CheckResult:
     sections: Sections = lambda directory, progress: ()
     faults_not_run: Sequence[str] = ()
     """Kinds of faults that were requested and never injected."""
+    witnesses: Callable[[], Iterable[Witness]] = tuple
+    """Returns the violations with their operations. Only a report calls it, because it may be slow."""
 
 
 def verdict_for(violations: Sequence[str], undecided: Sequence[str]) -> Verdict:
@@ -88,7 +105,7 @@ def build_result(
     acknowledged: int,
     lost: int,
     keys: int,
-    violations: Sequence[str],
+    violations: Sequence[Witness],
     undecided: Sequence[str],
     linearizable: bool | None = None,
     proofs: Iterable[str] = (),
@@ -106,12 +123,13 @@ def build_result(
     if not keys or not acknowledged:
         undecided = [*undecided, "no write was acknowledged, so there was nothing to check"]
     low_confidence_reasons = list(_low_confidence_reasons(len(operations), unknown, faults, keys))
+    texts = [violation.text for violation in violations]
     result = Result(
-        verdict=verdict_for(violations, undecided),
+        verdict=verdict_for(texts, undecided),
         operations=len(operations),
         acknowledged=acknowledged,
         unknown=unknown,
-        failed=sum(map(_counts_as_failed, operations)),
+        failed=sum(map(counts_as_failed, operations)),
         acknowledged_lost=lost,
         linearizable=linearizable,
         keys_checked=keys,
@@ -127,10 +145,12 @@ def build_result(
         return [*proofs, *_outage_section(outages)]
 
     figures = summary_figures(result)
-    return CheckResult(result, promise, figures, violations, undecided, low_confidence_reasons, sections)
+    return CheckResult(
+        result, promise, figures, texts, undecided, low_confidence_reasons, sections, witnesses=lambda: violations
+    )
 
 
-def _counts_as_failed(operation: Operation) -> bool:
+def counts_as_failed(operation: Operation) -> bool:
     """Return whether an operation definitely failed, for another reason than an unmet condition."""
     return operation.type == "fail" and operation.error not in (MISMATCH, Code.CONDITION_FAILED.name)
 
@@ -160,12 +180,31 @@ def summary_figures(result: Result) -> list[tuple[str, object]]:
     ]
 
 
+def one_line(text: str) -> str:
+    """Return `text` with its line breaks and other unprintable characters written as Python escapes."""
+    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+
+
+def markdown_text(text: str) -> str:
+    """Return Markdown that shows `text` as it is, on one line: never as HTML, a link, code or a new table cell."""
+    escaped = MARKDOWN_SYNTAX.sub(r"\\\g<0>", one_line(text))
+    return escaped.replace("&", "&amp;").replace("<", "&lt;")
+
+
+def markdown_code(text: str) -> str:
+    """Return an inline code span, delimited by more backticks than `text` has in a row."""
+    if "`" not in text:
+        return f"`{one_line(text)}`"
+    delimiter = "`" * (1 + max(map(len, re.findall("`+", text))))
+    return f"{delimiter} {one_line(text)} {delimiter}"
+
+
 def markdown_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Iterable[str]:
     """Yield the lines of a Markdown table."""
     yield f"| {' | '.join(columns)} |"
     yield "|" + "---|" * len(columns)
     for row in rows:
-        cells = [str(cell).replace("|", "\\|") for cell in row]
+        cells = [markdown_text(str(cell)) for cell in row]
         yield f"| {' | '.join(cells)} |"
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from tenfold.chaos.checkers.coverage import faults_not_run, healing_problems
 from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.checkers.result import CheckResult, Progress, Result, summary_figures, verdict_for
+from tenfold.chaos.checkers.result import CheckResult, Progress, Result, Witness, summary_figures, verdict_for
 from tenfold.chaos.history import Header, History, HistoryError
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.cluster.renamed import standard_fault_name
@@ -103,10 +103,16 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
             yield from ["", f"# {name}: {check.result.verdict}", "", f"{check.promise.capitalize()}."]
             yield from check.sections(directory, progress)
 
+    def witnesses() -> Iterator[Witness]:
+        for name, check in checks.items():
+            yield from (witness.with_prefix(name) for witness in check.witnesses())
+
     result = _combine_results({name: check.result for name, check in checks.items()})
     figures = [*verdict_rows, *summary_figures(result)]
     promise = "no workload found a violation"
-    return CheckResult(result, promise, figures, violations, undecided, low_confidence_reasons, sections)
+    return CheckResult(
+        result, promise, figures, violations, undecided, low_confidence_reasons, sections, witnesses=witnesses
+    )
 
 
 def _combine_results(results_by_name: dict[str, Result]) -> CombinedResult:

@@ -8,8 +8,9 @@ from pathlib import Path
 import msgspec
 
 from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.checkers.result import CheckResult, Progress, markdown_table
+from tenfold.chaos.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
 from tenfold.chaos.history import Event, History
+from tenfold.chaos.report.page import HTML_REPORT
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
@@ -22,6 +23,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
     files = [("history", check.result.history)]
     if report_path is not None:
         files.append(("report", str(report_path)))
+        files.append(("report with charts", str(report_path.with_name(HTML_REPORT))))
     return "\n".join(
         [
             f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
@@ -59,12 +61,12 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     """Yield the report: the verdict, its figures, the options, the findings, the sections and all faults."""
     yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
     yield from markdown_table(["figure", "value"], check.figures)
-    yield from ["", f"* check again: `tenfold chaos check {check.result.history}`"]
+    yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]
     for kind, reason in history.header.options.get("skipped", {}).items():
-        yield f"* skipped: {standard_fault_name(kind)}: {reason}"
-    yield f"* options: `{msgspec.json.encode(history.header.options).decode()}`"
+        yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
+    yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
     yield from ["", "## Findings", ""]
-    yield from [f"* {line}" for line in _finding_lines(check, REPORT_FINDINGS_MAX)] or ["None."]
+    yield from [f"* {markdown_text(line)}" for line in _finding_lines(check, REPORT_FINDINGS_MAX)] or ["None."]
     yield from check.sections(path.parent, progress)
     yield from ["", "## Faults", ""]
     yield from markdown_table(["time (s)", "fault", "event", "node", "note"], map(_fault_row, history.faults))

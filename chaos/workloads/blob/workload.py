@@ -18,7 +18,7 @@ from msgspec import structs
 
 from tenfold.chaos.checkers.linearizability import Verdict
 from tenfold.chaos.checkers.register import check_registers
-from tenfold.chaos.checkers.result import CheckResult
+from tenfold.chaos.checkers.result import CheckResult, Witness
 from tenfold.chaos.history import History
 from tenfold.chaos.workloads.generic import register
 from tenfold.client.blob.file_objects import Reader
@@ -120,9 +120,11 @@ def check_blobs(history: History, path: Path) -> CheckResult:
     lost_keys = sorted(unavailable_keys - readable_keys)
     if not lost_keys:
         return outcome
-    violations = [*outcome.violations, *(f"lost: no node has the data of {key}" for key in lost_keys)]
+    last_reads = {read.key: read for read in final_reads}
+    losses = [Witness(f"lost: no node has the data of {key}", [last_reads[key]]) for key in lost_keys]
+    violations = [*outcome.violations, *(loss.text for loss in losses)]
     result = structs.replace(outcome.result, verdict=Verdict.VIOLATION)
-    return replace(outcome, result=result, violations=violations)
+    return replace(outcome, result=result, violations=violations, witnesses=lambda: [*outcome.witnesses(), *losses])
 
 
 WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(check=check_blobs)

@@ -19,14 +19,14 @@ beside     a change of a second route, which must not disturb the main one
 from __future__ import annotations
 
 from bisect import bisect
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 from tenfold.chaos.checkers.availability import ROLL
 from tenfold.chaos.checkers.leaders import Interval
-from tenfold.chaos.checkers.result import CheckResult, build_result
+from tenfold.chaos.checkers.result import CheckResult, Witness, build_result
 from tenfold.chaos.history import NEVER_NS, History, Operation
 
 SECOND_NS = 1_000_000_000
@@ -80,16 +80,16 @@ def check_history(history: History, path: Path) -> CheckResult:
             continue
         is_acceptable = _is_acceptable(operation, faults)
         if not is_acceptable:
-            violations.append(_describe_failure(operation, by_kind["route"]))
+            violations.append(Witness(_describe_failure(operation, by_kind["route"]), [operation]))
         # An unknown outcome that a fault explains says nothing about the edge, so it must not lower the confidence.
         if operation.type != "info" or not is_acceptable:
             counted_operations.append(operation)
 
-    times_served = Counter(serve.key for serve in by_kind["serve"])
+    served = {serve.key for serve in by_kind["serve"]}
     acknowledged = [post for post in by_kind["post"] if post.type == "ok"]
-    lost = [post for post in acknowledged if not times_served[post.key]]
-    violations += [f"POST {post.key} succeeded, but no service received it" for post in lost]
-    violations += [f"POST {key} was served {times} times" for key, times in times_served.items() if times > 1]
+    lost = [post for post in acknowledged if post.key not in served]
+    violations += [Witness(f"POST {post.key} succeeded, but no service received it", [post]) for post in lost]
+    violations += _find_repeated_posts(by_kind["post"], by_kind["serve"])
     violations += _find_stale_routing(by_kind["get"], by_kind["route"], faults)
 
     result = build_result(
@@ -152,7 +152,20 @@ def _describe_failure(operation: Operation, route_changes: list[Operation]) -> s
     return f"{operation.done_ns / 1e9:.2f} s: {operation.f} {operation.key}{service} {outcome}; {timing}{remark}"
 
 
-def _find_stale_routing(gets: list[Operation], route_changes: list[Operation], faults: FaultPeriods) -> Iterator[str]:
+def _find_repeated_posts(posts: list[Operation], serves: list[Operation]) -> Iterator[Witness]:
+    """Report each POST that reached services more than once."""
+    posts_by_key = {post.key: [post] for post in posts}
+    serves_by_key: dict[str, list[Operation]] = defaultdict(list)
+    for serve in serves:
+        serves_by_key[serve.key].append(serve)
+    for key, repeated in serves_by_key.items():
+        if len(repeated) > 1:
+            yield Witness(f"POST {key} was served {len(repeated)} times", [*posts_by_key.get(key, ()), *repeated])
+
+
+def _find_stale_routing(
+    gets: list[Operation], route_changes: list[Operation], faults: FaultPeriods
+) -> Iterator[Witness]:
     """Report each GET that was answered by a service which no recent version of the route lists.
 
     A version is recent if it was current at any time from PROPAGATION_NS before the GET until its end. A fault on any
@@ -169,4 +182,7 @@ def _find_stale_routing(gets: list[Operation], route_changes: list[Operation], f
             if change.invoked_ns < get.done_ns:
                 listed.update(str(change.value).split())
         if get.value not in listed and not faults.affected(ANY_NODE, propagated_ns, get.done_ns):
-            yield f"{get.done_ns / 1e9:.2f} s: get {get.key} was answered by {get.value}, which had left the route"
+            yield Witness(
+                f"{get.done_ns / 1e9:.2f} s: get {get.key} was answered by {get.value}, which had left the route",
+                [*route_changes[oldest_allowed : oldest_allowed + 1], get],
+            )

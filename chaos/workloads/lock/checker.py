@@ -25,7 +25,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.checkers.register import check_registers
-from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, summary_figures, verdict_for
+from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, Witness, summary_figures, verdict_for
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.history import Event, History, Operation
 from tenfold.chaos.workloads.lock import invariants
@@ -115,8 +115,8 @@ def check_history(history: History, path: Path) -> CheckResult:
     register_operations = [operation for operation in operations if operation.f in ("put", "get")]
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
 
-    violations = [f"{invariant}: {name}: {text}" for invariant, name, text in findings.violations]
-    violations += registers.violations
+    witnesses = [Witness(f"{invariant}: {name}: {text}", proof) for invariant, name, text, proof in findings.violations]
+    violations = [*(witness.text for witness in witnesses), *registers.violations]
     undecided = [*registers.undecided, *_undecided_reasons(findings)]
     low_confidence = _low_confidence_reasons(operations, faults, findings.acquisitions)
 
@@ -132,7 +132,16 @@ def check_history(history: History, path: Path) -> CheckResult:
     result = _build_result(common, findings, faults, history)
     summary = [*summary_figures(result), *_summary_rows(result)]
     report_section = partial(expiry_section, findings.expiry_delays_ms, findings.orphaned_locks)
-    return CheckResult(result, GUARANTEE, summary, violations, undecided, low_confidence, report_section)
+    return CheckResult(
+        result,
+        GUARANTEE,
+        summary,
+        violations,
+        undecided,
+        low_confidence,
+        report_section,
+        witnesses=lambda: [*witnesses, *registers.witnesses()],
+    )
 
 
 def _undecided_reasons(findings: Findings) -> list[str]:

@@ -67,6 +67,8 @@ class Violation(NamedTuple):
     """
     name: str
     text: str
+    operations: Sequence[Operation] = ()
+    """The operations that the text refers to. The last of them contradicts the others."""
 
 
 class HolderChange(NamedTuple):
@@ -90,6 +92,8 @@ class Observation(NamedTuple):
     log_index: int
     ns: int
     text: str
+    operations: Sequence[Operation] = ()
+    """The operations that show it. An observation from the change feed has none."""
 
     def contradicts(self, upper_bound: Observation) -> bool:
         """Return whether this lower bound lies after `upper_bound`, in the log or in time."""
@@ -176,9 +180,9 @@ class Evidence:
         self.holds = {name: self._reconstruct_holds(name) for name in self.acquires}
         """By lock name, in token order."""
 
-    def report(self, invariant: str, name: str, text: str) -> None:
+    def report(self, invariant: str, name: str, text: str, *operations: Operation) -> None:
         """Record a violation."""
-        self.violations.append(Violation(invariant, name, text))
+        self.violations.append(Violation(invariant, name, text, operations))
 
     def shortest_real_ns(self, shard_ms: int) -> int:
         """Return the least real time that passes while a shard counts `shard_ms` milliseconds."""
@@ -273,7 +277,9 @@ class Evidence:
                 grants[lease, call.lock_reply.token].append(call)
             tokens = list(dict.fromkeys(call.lock_reply.token for call in successes))
             if len(tokens) > 1 and self.first_forced_ns(name, 0) == NEVER_NS:
-                self.report("token", name, f"attempt {attempt} of lease {lease:x} received several tokens: {tokens}")
+                self.report(
+                    "token", name, f"attempt {attempt} of lease {lease:x} received several tokens: {tokens}", *successes
+                )
         holds = [self._build_hold(name, token, calls) for (_, token), calls in grants.items()]
         holds.sort(key=lambda hold: hold.token)
         self._check_token_order(holds)
@@ -291,9 +297,11 @@ class Evidence:
         """
         for hold, later in reversed(list(pairwise(holds))):
             if later.token == hold.token:
-                self.report("token", hold.name, f"{hold} and {later} have the same token")
+                self.report("token", hold.name, f"{hold} and {later} have the same token", hold.call, later.call)
             if later.granted_by_ns < hold.call.invoked_ns:
-                self.report("token", hold.name, f"{hold} was requested after {later} had been granted")
+                self.report(
+                    "token", hold.name, f"{hold} was requested after {later} had been granted", later.call, hold.call
+                )
             hold.granted_by_ns = min(hold.granted_by_ns, later.granted_by_ns)
 
     def _build_hold(self, name: str, token: int, grants: Sequence[Operation]) -> Hold:
@@ -333,28 +341,30 @@ class Evidence:
                 if may_be_reentrant and not ends_lease:
                     continue  # another attempt may still hold the lock
                 hold.upper_bounds.append(
-                    Observation("log", index, give_up.done_ns, f"it was released at index {index}")
+                    Observation("log", index, give_up.done_ns, f"it was released at index {index}", [give_up])
                 )
                 if not ends_lease:  # an expiry may have removed some of a lease's holds before the lease was ended
                     text = f"it was still held when it was released at index {index}"
-                    hold.lower_bounds.append(Observation("log", index, 0, text))
+                    hold.lower_bounds.append(Observation("log", index, 0, text, [give_up]))
         hold.given_up_ns = min(forced_ns, last_given_up_ns)
 
     def _observe_lease(self, hold: Hold) -> None:
         """Note that the hold lasted for as long as its holder could rely on the lease."""
         renewals = self.renewals[hold.request.lease, hold.shard]
         until_ns = min(hold.given_up_ns, max(renewal.trusted_until_ns for renewal in renewals))
-        hold.lower_bounds.append(Observation("", 0, until_ns, f"its holder relied on it until {until_ns / 1e6:.1f} ms"))
+        renewal = next(renewal for renewal in renewals if renewal.trusted_until_ns >= until_ns)
+        text = f"its holder relied on it until {until_ns / 1e6:.1f} ms"
+        hold.lower_bounds.append(Observation("", 0, until_ns, text, [renewal.call]))
 
     def _observe_writes(self, hold: Hold, first_reply_ns: int) -> None:
         """Use the fenced writes in the lock's shard. A write's version there is an index of the same log."""
         for write in self.same_shard_writes[hold.name, hold.token]:
             if write.type == "ok":
                 text = f"{write.key} accepted {write.value!r} under it at version {write.version}"
-                hold.lower_bounds.append(Observation("fence", write.version or 0, 0, text))
+                hold.lower_bounds.append(Observation("fence", write.version or 0, 0, text, [write]))
             elif write.error == "STALE_TOKEN" and first_reply_ns < write.invoked_ns:
                 text = f"{write.key} refused {write.value!r} under it at {write.done_ns / 1e6:.1f} ms"
-                hold.upper_bounds.append(Observation("fence", NEVER_NS, write.done_ns, text))
+                hold.upper_bounds.append(Observation("fence", NEVER_NS, write.done_ns, text, [write]))
 
     def _observe_feed(self, hold: Hold) -> None:
         """Follow the change feed from the grant to the first event with no holder or with a conflicting one."""
@@ -365,7 +375,7 @@ class Evidence:
             hold.granted_by_ns = min(hold.granted_by_ns, grant.ns)
         elif hold.is_exclusive:
             if hold.grant_index < self.last_feed_index[hold.shard]:
-                self.report("log", hold.name, f"the change feed does not report {hold}")
+                self.report("log", hold.name, f"the change feed does not report {hold}", hold.call)
             return
         end = next((change for change in changes if self._ends_hold(change, hold)), None)
         if end is None:
@@ -389,11 +399,15 @@ class Evidence:
     def _observe_successor(self, hold: Hold, successor: Hold) -> None:
         """Note that the hold was over by the next conflicting grant, and a lock-delay before that if it was lost."""
         text = f"{successor} had been granted by {successor.granted_by_ns / 1e6:.1f} ms"
-        hold.upper_bounds.append(Observation("overlap", successor.grant_index, successor.granted_by_ns, text))
+        hold.upper_bounds.append(
+            Observation("overlap", successor.grant_index, successor.granted_by_ns, text, [successor.call])
+        )
         delay_ns = self.shortest_real_ns(hold.request.delay_ms)
         if delay_ns and successor.granted_by_ns < hold.given_up_ns:
             text = f"{text}, within a delay of {hold.request.delay_ms} ms"
-            hold.upper_bounds.append(Observation("delay", NEVER_NS, successor.granted_by_ns - delay_ns, text))
+            hold.upper_bounds.append(
+                Observation("delay", NEVER_NS, successor.granted_by_ns - delay_ns, text, [successor.call])
+            )
 
 
 def _reports_hold(change: HolderChange, hold: Hold) -> bool:

@@ -48,7 +48,9 @@ def check_hold_bounds(evidence: Evidence) -> int:
                 contradicted = contradicted[:1]
             for upper in contradicted:
                 text = f"{hold}: {lower.text}, but {upper.text}"
-                evidence.report(lower.invariant or upper.invariant, hold.name, text)
+                innocent, guilty = (upper, lower) if lower.invariant else (lower, upper)
+                operations = [hold.call, *innocent.operations, *guilty.operations]
+                evidence.report(lower.invariant or upper.invariant, hold.name, text, *operations)
     return stale_writes
 
 
@@ -63,7 +65,7 @@ def check_semaphores(evidence: Evidence) -> None:
             holders = [*others, hold]
             if sum(max(1, holder.request.permits) for holder in holders) > hold.request.capacity:
                 text = f"{hold} exceeded the semaphore's capacity together with {', '.join(map(str, others))}"
-                evidence.report("overlap", name, text)
+                evidence.report("overlap", name, text, *(holder.call for holder in holders))
 
 
 def _outlasts_grant(earlier: Hold, later: Hold) -> bool:
@@ -82,7 +84,7 @@ def check_leases(evidence: Evidence) -> None:
         was_requested = (request.lease, request.attempt) in evidence.acquires.get(operation.key, ())
         if operation.f == "release" and operation.type == "ok" and operation.found and not was_requested:
             text = f"attempt {request.attempt} of lease {request.lease:x} released a lock that it never requested"
-            evidence.report("log", operation.key, text)
+            evidence.report("log", operation.key, text, operation)
 
 
 def _check_expiry_report(evidence: Evidence, failure: Operation) -> None:
@@ -97,7 +99,8 @@ def _check_expiry_report(evidence: Evidence, failure: Operation) -> None:
     may_be_forced = evidence.first_forced_ns(failure.key, failure.invoked_ns) < failure.done_ns
     if remaining_ms > 0 and not may_have_ended and not may_be_forced:
         text = f"lease {lease:x} expired {remaining_ms:.1f} ms too early in shard {shard}"
-        evidence.report("early", failure.key, text)
+        last_renewal = max(renewals, key=lambda renewal: renewal.trusted_until_ns)
+        evidence.report("early", failure.key, text, last_renewal.call, failure)
 
 
 def expiry_delays_ms(evidence: Evidence) -> Iterator[float]:
@@ -146,7 +149,7 @@ def _check_accepted_writes(evidence: Evidence, name: str, writes: Sequence[Opera
             f"{write.key} accepted {write.value!r} with token {write.lock_request.token} after "
             f"{highest.value!r} with {highest.lock_request.token}"
         )
-        evidence.report("fence", name, text)
+        evidence.report("fence", name, text, highest, write)
     return stale_writes
 
 
@@ -158,7 +161,7 @@ def _check_refused_writes(evidence: Evidence, name: str, writes: Sequence[Operat
         token = write.lock_request.token
         if not any(other.lock_request.token > token and other.invoked < (write.completed or 0) for other in writes):
             text = f"{write.key} refused {write.value!r} with token {token}, although it had seen no higher token"
-            evidence.report("fence", name, text)
+            evidence.report("fence", name, text, write)
 
 
 # Wait queues
@@ -201,7 +204,9 @@ def _check_wait_ended_by(evidence: Evidence, waiter: Waiter, upper_bounds: Itera
     """Report the first of `upper_bounds` at which the waiter was certainly still waiting."""
     missed = next(filter(waiter.still_waiting.contradicts, upper_bounds), None)
     if missed is not None:
-        evidence.report("queue", waiter.call.key, f"{waiter}, was still waiting when {missed.text}")
+        evidence.report(
+            "queue", waiter.call.key, f"{waiter}, was still waiting when {missed.text}", waiter.call, *missed.operations
+        )
 
 
 def _grants_behind(waiter: Waiter, waiters: Sequence[Waiter]) -> Iterator[Observation]:
@@ -221,7 +226,7 @@ def _check_timeouts(evidence: Evidence, calls: Sequence[Operation]) -> None:
         earliest_timeout_ns = call.invoked_ns + evidence.shortest_real_ns(call.lock_request.wait_ms)
         if call.error == "TIMED_OUT" and call.done_ns < earliest_timeout_ns:
             text = f"attempt {call.lock_request.attempt} of lease {call.lock_request.lease:x} timed out too early"
-            evidence.report("queue", call.key, text)
+            evidence.report("queue", call.key, text, call)
 
 
 def _to_waiter(evidence: Evidence, calls: Sequence[Operation]) -> Waiter | None:
@@ -242,7 +247,7 @@ def _to_waiter(evidence: Evidence, calls: Sequence[Operation]) -> Waiter | None:
         index = reply.index if success is first and reply.index else token
         text = f"attempt {request.attempt} of lease {request.lease:x}, queued at {queue_index}, was granted {token}"
         still_waiting = Observation(invariant="", log_index=index, ns=0, text="")
-        return Waiter(first, queue_index, still_waiting, grant=Observation("", index, success.done_ns, text))
+        return Waiter(first, queue_index, still_waiting, grant=Observation("", index, success.done_ns, text, [success]))
     # It was certainly waiting until its wait or its lease could have run out, it gave up, or its call failed.
     waited_until_ns = min(
         evidence.first_forced_ns(first.key, first.invoked_ns),  # it may have been granted unnoticed, then taken away
@@ -287,7 +292,7 @@ def check_deadlocks(evidence: Evidence) -> None:
             if flaw is not None:
                 cycle = victim.lock_reply.cycle
                 text = f"lease {victim.lock_request.lease:x} received the false deadlock report {cycle!r}: {flaw}"
-                evidence.report("deadlock", victim.key, text)
+                evidence.report("deadlock", victim.key, text, victim)
 
 
 def _find_flaw_in_cycle(evidence: Evidence, victim: Operation) -> str | None:

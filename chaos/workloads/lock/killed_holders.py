@@ -154,12 +154,12 @@ class _KilledHolderCheck:
         subject = f"{hold} of killed holder {orphan.holder}"
         if orphan.release_delay_ms < -EARLY_TOLERANCE_MS - drift_ms:
             text = f"{subject} was free {-delay_ms:.1f} ms before its TTL of {ttl_ms} ms ended"
-            self._evidence.report("early", hold.name, text)
+            self._evidence.report("early", hold.name, text, hold.call)
         if orphan.is_late:
             if orphan.had_stable_leader:
                 leaders = "and no leader changed"
             else:
                 leaders = f"{orphan.leaderless_ms:.0f} ms of them without a leader"
             text = f"{subject} was held {delay_ms:.1f} ms after its TTL, {leaders}; {allowed_ms:.1f} ms are allowed"
-            self._evidence.report("late", hold.name, text)
+            self._evidence.report("late", hold.name, text, hold.call)
         return orphan

@@ -10,6 +10,7 @@ from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.telemetry.histogram import BOUNDS_S, Histogram
 from tenfold.node.app import Node
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -37,6 +38,7 @@ class NodeCollector:
         yield from _raft_metrics(node)
         yield from _peer_metrics(node)
         yield from _storage_metrics(node)
+        yield _fault_metric(node)
 
 
 def _request_metrics(node: Node) -> Iterator[Metric]:
@@ -106,6 +108,16 @@ def _storage_metrics(node: Node) -> Iterator[Metric]:
     yield _histogram("wal_fsync_duration_seconds", "Time to make a round of log writes durable.", {(): fsync})
     yield _gauge("wal_size_bytes", "Size of the write-ahead log on disk.", {(): node.log.disk_bytes})
     yield _gauge("disk_full", "1 while the node waits for free disk space.", {(): node.ready_loop.disk_full})
+
+
+def _fault_metric(node: Node) -> Metric:
+    """Count the rules that are aimed at this node, or at all nodes."""
+    active = dict.fromkeys([(kind.value,) for kind in Kind], 0)
+    for entry in node.faults.entries.values():
+        is_aimed_here = not entry.rule.nodes or node.config.node in entry.rule.nodes
+        if is_aimed_here and not entry.is_used_up:
+            active[entry.rule.kind.value,] += 1
+    return _gauge("faults_active", "Fault rules in effect on this node.", active, ["kind"])
 
 
 def _gauge(name: str, text: str, values: Mapping[Labels, float], labels: Sequence[str] = ()) -> Metric:

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.checkers.result import CheckResult, Result, build_result
+from tenfold.chaos.checkers.result import CheckResult, Result, Witness, build_result
 from tenfold.chaos.history import NEVER_NS, History, Operation
 from tenfold.chaos.workloads.cache.jobs.plan import CELERY_QUEUES, LOCKS, RQ_QUEUES
 
@@ -55,12 +55,13 @@ class Hold(NamedTuple):
     token: str | None
     start_ns: int
     end_ns: int
+    acquire: Operation
 
 
 class _MissingJobs(NamedTuple):
     """Findings about the acknowledged jobs that never ran, one line each."""
 
-    lost: list[str]
+    lost: list[Witness]
     undecided: list[str]
 
 
@@ -107,7 +108,7 @@ def check(history: History, path: Path) -> CheckResult:
 
 def _explain_missing(missing: Sequence[Operation], operations: Operations) -> _MissingJobs:
     """Return the losses among the acknowledged jobs that never ran, and what cannot be decided."""
-    drained = {drain.key for drain in operations["drain"] if drain.type == "ok" and not drain.found}
+    drained = {drain.key: drain for drain in operations["drain"] if drain.type == "ok" and not drain.found}
     waiting = Counter(job.key for job in missing)
     undecided = [
         f"{queue} did not drain; {waiting[queue]} of its acknowledged jobs have not run"
@@ -122,21 +123,23 @@ def _explain_missing(missing: Sequence[Operation], operations: Operations) -> _M
         summary = f"job {job.value} was acknowledged at {_format_seconds(job.done_ns)} and never ran"
         receipt = last_receipts.get(job.value)
         if receipt is None:
-            lost.append(f"{summary}; {job.key} is empty")
+            lost.append(Witness(f"{summary}; {job.key} is empty", [job, drained[job.key]]))
         elif (receipt.error or "").startswith(CONNECTION_ERRORS):
             undecided.append(f"{summary}; Celery dropped it after popping it, as with any Redis ({receipt.error})")
         else:
             popped_at = _format_seconds(receipt.invoked_ns)
-            lost.append(f"{summary}; a worker popped it at {popped_at} ({receipt.error or 'ok'})")
+            lost.append(
+                Witness(f"{summary}; a worker popped it at {popped_at} ({receipt.error or 'ok'})", [job, receipt])
+            )
     return _MissingJobs(lost, undecided)
 
 
-def _find_phantom_jobs(operations: Operations) -> Iterator[str]:
+def _find_phantom_jobs(operations: Operations) -> Iterator[Witness]:
     """Report jobs that ran without having been enqueued."""
     enqueued = {enqueue.value for enqueue in operations["enqueue"]}
     for run in operations["run"]:
         if run.value not in enqueued:
-            yield f"job {run.value} ran at {_format_seconds(run.invoked_ns)} and was never enqueued"
+            yield Witness(f"job {run.value} ran at {_format_seconds(run.invoked_ns)} and was never enqueued", [run])
 
 
 def _reconstruct_holds(operations: Operations) -> list[Hold]:
@@ -152,32 +155,36 @@ def _reconstruct_holds(operations: Operations) -> list[Hold]:
             expiry_ns = acquire.invoked_ns + int((acquire.hidden_ms or 0) * 1_000_000 * (1 - CLOCK_DRIFT))
             end_ns = min(expiry_ns, released_ns.get(acquire.value, NEVER_NS))
             if acquire.done_ns < end_ns:
-                holds.append(Hold(acquire.key, acquire.value, acquire.done_ns, end_ns))
+                holds.append(Hold(acquire.key, acquire.value, acquire.done_ns, end_ns, acquire))
     return sorted(holds, key=lambda hold: hold.start_ns)
 
 
-def _find_overlaps(holds: Sequence[Hold]) -> Iterator[str]:
+def _find_overlaps(holds: Sequence[Hold]) -> Iterator[Witness]:
     """Report each hold that starts before an earlier hold of the same lock has ended."""
     last_to_end: dict[str, Hold] = {}  # per lock, the hold so far that ends last
     for hold in holds:
         earlier = last_to_end.get(hold.lock)
         if earlier is not None and hold.start_ns < earlier.end_ns:
-            yield (
+            text = (
                 f"{hold.lock} was granted to {hold.token} at {_format_seconds(hold.start_ns)}"
                 f" while {earlier.token} held it"
                 f" from {_format_seconds(earlier.start_ns)} to {_format_seconds(earlier.end_ns)}"
             )
+            yield Witness(text, [earlier.acquire, hold.acquire])
         if earlier is None or hold.end_ns > earlier.end_ns:
             last_to_end[hold.lock] = hold
 
 
-def _find_vanished_locks(holds: Sequence[Hold], operations: Operations) -> Iterator[str]:
+def _find_vanished_locks(holds: Sequence[Hold], operations: Operations) -> Iterator[Witness]:
     """Report holders that learned during their hold that they did not own the lock."""
-    denied_ns = {query.value: query.done_ns for query in operations["owned"] if query.type == "ok" and not query.found}
+    denials = {query.value: query for query in operations["owned"] if query.type == "ok" and not query.found}
     for hold in holds:
-        if denied_ns.get(hold.token, NEVER_NS) <= hold.end_ns:
-            denied_at = _format_seconds(denied_ns[hold.token])
-            yield f"{hold.token} no longer owned {hold.lock} at {denied_at}, within its timeout"
+        denial = denials.get(hold.token)
+        if denial is not None and denial.done_ns <= hold.end_ns:
+            denied_at = _format_seconds(denial.done_ns)
+            yield Witness(
+                f"{hold.token} no longer owned {hold.lock} at {denied_at}, within its timeout", [hold.acquire, denial]
+            )
 
 
 def _low_confidence_reasons(jobs_per_queue: Counter[str], holds: int) -> Iterator[str]:

@@ -1,0 +1,140 @@
+"""Who led each shard when, and the cluster's events, condensed from samples. Its size grows only with the changes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+
+from tenfold.chaos.report.markup import Html, details, format_count, format_time, omission, section, table
+from tenfold.chaos.report.page import Lane, LaneChart, LegendEntry, Page, Span
+from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category, Event
+from tenfold.cluster.telemetry.sampler import Sampler
+from tenfold.cluster.telemetry.samples import Sample
+from tenfold.cluster.types import META_SHARD
+
+SAMPLE_EVERY_S = 0.25
+SAMPLE_TIMEOUT_S = 1.0
+"""Long enough that a busy leader is rarely mistaken for a paused one."""
+SPANS_MAX = 12_000
+EVENTS_MAX = 500
+
+
+@dataclass(slots=True)
+class Leadership:
+    """A period in which `node` led a shard. If `node` is empty, no leader responded."""
+
+    node: str
+    term: int
+    start_s: float
+    end_s: float
+
+
+class ClusterTimeline:
+    """The leaders and events of a run. Its times are seconds since the Unix time `origin_s`."""
+
+    def __init__(self, origin_s: float = 0.0) -> None:
+        self.origin_s = origin_s
+        self.leaderships: defaultdict[int, list[Leadership]] = defaultdict(list)
+        self.events: list[Event] = []
+        self.nodes: set[str] = set()
+        self._elected_s: dict[tuple[int, int], float] = {}  # by shard and term
+
+    @property
+    def elections(self) -> int:
+        """How many leaders were elected during the run."""
+        return sum(event.name == LEADER_ELECTED for event in self.events)
+
+    def add(self, sample: Sample) -> None:
+        self.nodes.update(node.node for node in sample.nodes)
+        for event in sample.events:
+            if event.time_s >= self.origin_s and event.category != Category.FAULT:
+                self.events.append(event)
+            if event.name == LEADER_ELECTED:
+                self._elected_s[int(event.fields["shard"]), int(event.fields["term"])] = event.time_s - self.origin_s
+        for shard in sample.shards:
+            term = shard.term if shard.leader else 0
+            self._observe(shard.shard, shard.leader, term, sample.time_s - self.origin_s)
+
+    def _observe(self, shard: int, leader: str, term: int, now_s: float) -> None:
+        """Extend the shard's last period, and begin another if the leader has changed."""
+        periods = self.leaderships[shard]
+        if not periods:
+            periods.append(Leadership(leader, term, now_s, now_s))
+            return
+        last = periods[-1]
+        if (last.node, last.term) == (leader, term):
+            last.end_s = max(last.end_s, now_s)
+            return
+        # The leader's own event has the exact time. It is used once, since a paused leader may return in its term.
+        last.end_s = max(last.start_s, self._elected_s.pop((shard, term), now_s))
+        periods.append(Leadership(leader, term, last.end_s, max(last.end_s, now_s)))
+
+    def longest_leaderless_s(self, start_s: float, end_s: float) -> float:
+        """Return the longest period without a leader, of any shard, that overlaps the interval."""
+        lengths_s = (
+            period.end_s - period.start_s
+            for periods in self.leaderships.values()
+            for period in periods
+            if not period.node and period.start_s <= end_s and period.end_s >= start_s
+        )
+        return max(lengths_s, default=0.0)
+
+    @asynccontextmanager
+    async def watching(self, addresses: Callable[[], Mapping[str, str]], now_ns: int) -> AsyncIterator[None]:
+        """Sample the nodes in the background for as long as the block runs. `now_ns` is the history's clock."""
+        self.origin_s = time.time() - now_ns / 1e9
+
+        async def watch() -> None:
+            async for sample in sampler.samples(SAMPLE_EVERY_S):
+                self.add(sample)
+
+        async with Sampler(addresses, timeout_s=SAMPLE_TIMEOUT_S) as sampler:
+            task = asyncio.create_task(watch(), name="cluster timeline")
+            try:
+                yield
+            finally:
+                task.cancel()
+                with suppress(asyncio.CancelledError):
+                    await task
+
+
+def leaders_section(page: Page, timeline: ClusterTimeline) -> Html | None:
+    """Return the chart of leaders and the list of events, or None if no node was sampled."""
+    if not timeline.leaderships:
+        return None
+    leaders = {period.node for periods in timeline.leaderships.values() for period in periods if period.node}
+    tones = {node: tone for tone, node in enumerate(sorted(leaders, key=lambda node: (len(node), node)))}
+    spans_per_shard = SPANS_MAX // len(timeline.leaderships)
+    lanes = [
+        Lane(
+            "metadata" if shard == META_SHARD else f"shard {shard}",
+            [_span(p, tones) for p in periods[:spans_per_shard]],
+        )
+        for shard, periods in sorted(timeline.leaderships.items())
+    ]
+    legend = [LegendEntry(node, tone) for node, tone in tones.items()]
+    legend.append(LegendEntry("no leader responded", "bad", dashed=True))
+    events = sorted(timeline.events, key=lambda event: event.time_s)
+    rows = [(format_time(e.time_s - timeline.origin_s), e.category, e.text) for e in events[:EVENTS_MAX]]
+    event_list = details(
+        format_count(len(events), "event") + " of the cluster",
+        table(["time", "kind", "event"], rows),
+        omission(len(rows), len(events), "events"),
+    )
+    return section(
+        "Leaders",
+        "Each row is a shard, and each bar is the node that led it. A shard without a leader serves no requests.",
+        page.chart(LaneChart("The leader of each shard over time", lanes, legend)),
+        omission(sum(len(lane.spans) for lane in lanes), sum(map(len, timeline.leaderships.values())), "periods"),
+        event_list if events else None,
+    )
+
+
+def _span(period: Leadership, tones: Mapping[str, int]) -> Span:
+    if not period.node:
+        return Span(period.start_s, period.end_s, "", "bad", "no leader", dashed=True)
+    return Span(period.start_s, period.end_s, period.node, tones[period.node], f"{period.node}, term {period.term}")

@@ -1,0 +1,211 @@
+"""The HTML report of `tenfold chaos run`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from pathlib import Path
+
+from tenfold.chaos.checkers.linearizability import Verdict
+from tenfold.chaos.checkers.result import LONG_OUTAGE_MS, CheckResult, Witness
+from tenfold.chaos.checkers.statistics import percentile
+from tenfold.chaos.checkers.verdict import workload_names
+from tenfold.chaos.history import Header, History
+from tenfold.chaos.report.cluster_timeline import ClusterTimeline, leaders_section
+from tenfold.chaos.report.fault_periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.report.markup import (
+    Content,
+    Html,
+    details,
+    element,
+    format_count,
+    format_duration,
+    format_time,
+    omission,
+    section,
+    shorten,
+    table,
+)
+from tenfold.chaos.report.operation_series import (
+    FaultOutage,
+    completed_requests,
+    find_fault_outages,
+    throughput_and_latency,
+)
+from tenfold.chaos.report.page import Heading, LineChart, Page, Span
+from tenfold.chaos.report.witnesses import draw_witness
+from tenfold.cluster.renamed import standard_fault_name
+
+WITNESSES_MAX = 3
+WITNESSES_SEARCHED_MAX = 2000
+FINDINGS_MAX = 100
+NOTES_MAX = 5
+FAULT_ROWS_MAX = 500
+FINDING_CHARACTERS_MAX = 400
+SENTENCE_CHARACTERS_MAX = 220
+
+
+def write_experiment_report(path: Path, history: History, check: CheckResult, timeline: ClusterTimeline) -> None:
+    """Write the report of a checked history to `path`."""
+    faults = find_fault_periods(history)
+    requests = completed_requests(history)
+    outages = find_fault_outages(requests, faults, history.end_ns)
+    throughput, latency = throughput_and_latency(requests, history.end_ns)
+    page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
+    sections = [
+        _violations_section(page, check, faults),
+        section(
+            "Throughput and latency",
+            "As the clients saw them. A shaded band is a fault.",
+            element("h3", "Requests per second"),
+            page.chart(LineChart("Requests per second", throughput)),
+            element("h3", "Latency"),
+            page.chart(LineChart("Latency", latency, is_latency=True)),
+        ),
+        leaders_section(page, timeline),
+        _outages_section(outages),
+        _run_section(history.header, check),
+    ]
+    page.write(path, _heading(history, check, timeline, outages), sections)
+
+
+def _heading(
+    history: History, check: CheckResult, timeline: ClusterTimeline, outages: Sequence[FaultOutage]
+) -> Heading:
+    result = check.result
+    cluster = history.header.cluster
+    subject = (
+        f"Tenfold under faults · workload {', '.join(workload_names(history.header))} · "
+        f"{format_count(len(cluster.get('nodes', ())), 'node')} · {format_duration(history.end_ns / 1e9)} · "
+        f"seed {result.seed}"
+    )
+    figures = [
+        ("Operations", f"{result.operations:,}"),
+        ("Acknowledged writes", f"{result.acknowledged:,}"),
+        ("Lost", f"{result.acknowledged_lost:,}"),
+        ("Unknown outcomes", f"{result.unknown:,}"),
+        ("Faults", f"{len(outages):,}"),
+    ]
+    if timeline.leaderships:
+        figures.append(("Elections", f"{timeline.elections:,}"))
+    if outages:
+        figures.append(("Longest outage", format_duration(max(outage.longest_s for outage in outages))))
+    notes = [f"Low confidence: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]]
+    notes += [f"Undecided: {shorten(reason, FINDING_CHARACTERS_MAX)}." for reason in check.undecided[:NOTES_MAX]]
+    if result.verdict is Verdict.OK:
+        return Heading(subject, "Passed", "good", f"{check.promise[:1].upper()}{check.promise[1:]}.", notes, figures)
+    if result.verdict is Verdict.UNKNOWN:
+        sentence = "No violation was found, but the run does not show that the guarantees held."
+        return Heading(subject, "Inconclusive", "warning", sentence, notes, figures)
+    sentence = f"A guarantee was broken: {shorten(check.violations[0], SENTENCE_CHARACTERS_MAX)}."
+    return Heading(subject, "Violation", "bad", sentence, notes, figures)
+
+
+def _violations_section(page: Page, check: CheckResult, faults: Sequence[FaultPeriod]) -> Html | None:
+    if not check.violations:
+        return None
+    findings = [element("li", shorten(line, FINDING_CHARACTERS_MAX)) for line in check.violations[:FINDINGS_MAX]]
+    witnesses = _one_of_each_kind(check.witnesses())
+    introduction = (
+        "Each bar is an operation, from its request to its response. The axis keeps the order of events, but is not to "
+        "scale."
+    )
+    return section(
+        "The proof",
+        introduction if witnesses else "",
+        [draw_witness(page, witness, faults) for witness in witnesses],
+        details(
+            format_count(len(check.violations), "violation") + " in all",
+            element("ul", findings),
+            omission(len(findings), len(check.violations), "violations"),
+            is_open=not witnesses,
+        ),
+    )
+
+
+def _one_of_each_kind(witnesses: Iterable[Witness]) -> list[Witness]:
+    """Return the first few witnesses that have operations and whose texts differ in more than names and numbers."""
+    by_wording: dict[str, Witness] = {}
+    for witness in islice(witnesses, WITNESSES_SEARCHED_MAX):
+        if witness.operations:
+            wording = " ".join(word for word in witness.text.split() if not re.search(r"\d", word))
+            by_wording.setdefault(wording, witness)
+        if len(by_wording) == WITNESSES_MAX:
+            break
+    return list(by_wording.values())
+
+
+def _outages_section(outages: Sequence[FaultOutage]) -> Html:
+    if not outages:
+        return section("Outages", "No fault was injected.")
+    by_kind: defaultdict[str, list[FaultOutage]] = defaultdict(list)
+    for outage in outages:
+        by_kind[outage.fault.kind].append(outage)
+    scale_s = max(1.0, *(outage.longest_s for outage in outages))
+    kind_rows: list[list[Content]] = []
+    for kind, group in by_kind.items():
+        lengths_s = [outage.longest_s for outage in group]
+        meter = element("span.meter", element("span", style=f"width: {max(lengths_s) / scale_s:.0%}"))
+        median, longest = format_duration(percentile(lengths_s, 0.5)), format_duration(max(lengths_s))
+        meaning = element("span.muted", group[0].fault.meaning)
+        kind_rows.append([element("strong", kind), meaning, len(group), median, longest, meter])
+    longest_first = sorted(outages, key=lambda outage: -outage.longest_s)[:FAULT_ROWS_MAX]
+    shown = sorted(longest_first, key=lambda outage: outage.fault.start_ns)
+    columns = ["time", "fault", "note", "lasted", "outage", f"unavailable for {LONG_OUTAGE_MS} ms or more"]
+    numbers = ("times", "median", "longest", "lasted", "outage")
+    return section(
+        "Outages",
+        "An outage is the longest time around a fault in which a shard had requests and answered none. Faults that "
+        "overlap share their outages.",
+        table(["fault", "meaning", "times", "median", "longest", ""], kind_rows, numbers),
+        details(
+            "Every fault",
+            table(columns, map(_fault_row, shown), numbers),
+            omission(len(shown), len(outages), "faults, those with the longest outages,"),
+        ),
+    )
+
+
+def _fault_row(outage: FaultOutage) -> list[Content]:
+    fault = outage.fault
+    parts = [part for part, seconds in outage.seconds_by_part.items() if seconds * 1000 >= LONG_OUTAGE_MS]
+    return [
+        format_time(fault.start_ns / 1e9),
+        fault.label,
+        shorten(fault.note, FINDING_CHARACTERS_MAX),
+        format_duration((fault.end_ns - fault.start_ns) / 1e9),
+        format_duration(outage.longest_s),
+        ", ".join(sorted(parts, key=lambda part: (len(part), part))) or "none",
+    ]
+
+
+def _run_section(header: Header, check: CheckResult) -> Html:
+    skipped = header.options.get("skipped", {})
+    rows = [(label, str(value)) for label, value in check.figures]
+    rows += [(f"skipped: {standard_fault_name(kind)}", reason) for kind, reason in skipped.items()]
+    return section(
+        "Repeat this run",
+        "The seed fixes the workload and the schedule of faults. How they interleave depends on the machine.",
+        element("pre", _repeat_command(header)),
+        element("p.muted", "To check the recorded history again:"),
+        element("pre", shlex.join(["tenfold", "chaos", "check", check.result.history])),
+        details("All figures of the checker", table(["figure", "value"], rows)),
+    )
+
+
+def _repeat_command(header: Header) -> str:
+    options = header.options
+    words = ["tenfold", "chaos", "run", "--workload", ",".join(workload_names(header))]
+    if options.get("faults"):
+        words += ["--faults", ",".join(map(standard_fault_name, options["faults"]))]
+    for name in ("nodes", "replicas", "shards", "rounds"):
+        if options.get(name):
+            words += [f"--{name}", str(options[name])]
+    if "duration_s" in options:
+        words += ["--duration", f"{options['duration_s']:g}s"]
+    if options.get("fencing") is False:
+        words.append("--no-fencing")
+    return shlex.join([*words, "--seed", str(header.seed)])

@@ -1,0 +1,52 @@
+"""What each fault means, in a sentence, for a reader who has not met it before."""
+
+from __future__ import annotations
+
+NODE_AND_REQUEST_FAULTS = {
+    "kill": "The node was killed with SIGKILL. Its connections broke, and requests in flight may or may not have taken "
+    "effect.",
+    "pause": "The node was frozen with SIGSTOP. Its connections stayed open, and nothing answered until it resumed.",
+    "pause-both": "A leader was frozen with SIGSTOP, together with a lock holder if the workload has any.",
+    "partition": "The node could not exchange messages with other nodes, while clients could still reach it.",
+    "partition-in": "The node received no messages from other nodes, but could still send them.",
+    "partition-out": "The node's messages reached no other node, but it still received theirs.",
+    "partition-both": "The node could not exchange messages with other nodes, while clients could still reach it.",
+    "partition-pair": "The node's messages to one other node were lost.",
+    "latency": "Messages between this node and the others were delayed.",
+    "slow-disk": "Every write to the node's log took longer to become durable.",
+    "disk-full": "The node's disk had no free space, so it could not accept writes.",
+    "full": "The node's disk had no free space, so it could not accept writes.",
+    "clock": "The node's clock showed the wrong time.",
+    "jump": "The node's clock jumped forwards or backwards.",
+    "roll": "The node handed over its shards, stopped and started again.",
+    "add": "New nodes joined the cluster.",
+    "rebalance": "Replicas moved to the new nodes.",
+    "drain": "The node's replicas moved to other nodes.",
+    "remove": "The node was removed from the cluster.",
+    "refill": "A node with an empty disk rebuilt its replicas from the other nodes.",
+    "lose-chunks": "The node's object files were deleted.",
+    "rot-chunks": "Bits were flipped in the node's object files.",
+    "make-whole": "The cluster repaired the damaged object files.",
+    "lag": "A Postgres standby fell behind the primary.",
+    "throttle": "The request was rejected with the service's throttling error and had no effect. It must be retried.",
+    "error": "The request failed with the service's retriable server error. It must be retried.",
+    "slow": "The request was delayed. A timeout, lease or visibility timeout may have expired meanwhile.",
+    "lose-reply": "The request took effect, but the connection closed before the reply. A client that retries applies "
+    "it twice, unless the request is idempotent.",
+    "duplicate": "A message was delivered again, as at-least-once delivery allows. Handling it twice must be harmless.",
+    "stale-reads": "An eventually consistent read returned older data. Only a consistent read sees the latest write.",
+}
+
+PROCESS_FAULTS = {
+    "kill": "The process was killed with SIGKILL and started again. Work that it had begun was left unfinished, and "
+    "messages that it had not acknowledged were delivered again.",
+    "pause": "The process was frozen with SIGSTOP, as in a long garbage collection. Its locks, leases and visibility "
+    "timeouts may have expired before it resumed.",
+    "cut": "The process could not reach the cluster.",
+    "leave": "The process exited cleanly and was replaced.",
+}
+
+
+def explain_fault(kind: str, *, on_process: bool = False) -> str:
+    """Return the sentence for a fault by its standard name, or "" if there is none."""
+    return (PROCESS_FAULTS if on_process else NODE_AND_REQUEST_FAULTS).get(kind, "")

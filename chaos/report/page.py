@@ -1,0 +1,153 @@
+"""The frame of report.html: one file that holds its styles, its script and the data of its charts.
+
+Text and tables are plain HTML. The script draws only the charts, with the dashboard's `charts.js`, whose comments
+describe the fields of the chart types below. Times in charts are seconds since the start of the run.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from collections.abc import Iterable, Sequence
+from importlib.resources import files
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from tenfold.chaos.report.markup import Content, Html, element, render
+
+HTML_REPORT = "report.html"
+BANDS_MAX = 3000
+
+Tone = int | Literal["good", "warning", "bad", "muted"]
+
+
+class Span(msgspec.Struct, omit_defaults=True):
+    """A bar in a lane, or a band behind a chart."""
+
+    start: float
+    end: float
+    label: str
+    tone: Tone | None = None
+    detail: str | None = None
+    dashed: bool = False
+    emphasis: bool = False
+
+    def __post_init__(self) -> None:
+        self.start = round(self.start, 3)
+        self.end = round(self.end, 3)
+
+
+class Lane(msgspec.Struct):
+    label: str
+    spans: list[Span]
+
+
+class LegendEntry(msgspec.Struct):
+    label: str
+    tone: Tone
+    dashed: bool = False
+    emphasis: bool = False
+
+
+class Mark(msgspec.Struct):
+    time: float
+    label: str
+    tone: Tone = "muted"
+
+
+class Series(msgspec.Struct):
+    """A line. A value of None leaves a gap."""
+
+    label: str
+    points: list[tuple[float, float | None]]
+    tone: Tone
+    dash: int = 0
+
+
+class LineChart(msgspec.Struct, tag="lines", rename="camel"):
+    label: str
+    series: list[Series]
+    is_latency: bool = False
+    """Whether the values are seconds, which get a logarithmic axis."""
+
+
+class LaneChart(msgspec.Struct, tag="lanes", rename="camel", omit_defaults=True):
+    label: str
+    lanes: list[Lane]
+    legend: list[LegendEntry]
+    bands: list[Span] | None = None
+    """These replace the bands of the run's faults."""
+    marks: list[Mark] = []
+    mark_legend: str = ""
+    step_times: list[float] = []
+    """If set, the axis counts steps instead of seconds, and this is the time of each step."""
+
+
+class Heading(NamedTuple):
+    """The top of a report. `verdict` is a word, and `sentence` explains it."""
+
+    subject: str
+    verdict: str
+    tone: Literal["good", "warning", "bad"]
+    sentence: str
+    notes: Sequence[str]
+    figures: Sequence[tuple[str, str]]
+
+
+class Page:
+    """Collects the charts of a report and writes the file. All charts share one time axis and the faults' bands."""
+
+    def __init__(self, duration_s: float, bands: Sequence[Span]) -> None:
+        self.duration_s = duration_s
+        self._bands = bands[:BANDS_MAX]
+        self._charts: list[LineChart | LaneChart] = []
+
+    def chart(self, chart: LineChart | LaneChart) -> Html:
+        """Return the element in which the script will draw `chart`."""
+        self._charts.append(chart)
+        return element("div", data_chart=str(len(self._charts) - 1))
+
+    def write(self, path: Path, heading: Heading, sections: Iterable[Content]) -> None:
+        body = render(element("main", _render_heading(heading), sections))  # This adds the charts, so it comes first.
+        data = {"duration": self.duration_s, "bands": self._bands, "charts": self._charts}
+        # Without any `<`, the data can neither close its script element nor open a comment.
+        data_text = json.dumps(msgspec.to_builtins(data), separators=(",", ":")).replace("<", "\\u003c")
+        script = _read_asset("client", "ui/static/charts.js") + _read_asset("chaos", "report/static/report.js")
+        style = _read_asset("client", "ui/static/theme.css") + _read_asset("chaos", "report/static/report.css")
+        script_hash = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
+        policy = f"default-src 'none'; style-src 'unsafe-inline'; img-src data:; script-src 'sha256-{script_hash}'"
+        lines = [
+            '<!doctype html>\n<html lang="en">\n<head>\n<meta charset="utf-8">',
+            render(element("title", f"{heading.verdict}: {heading.subject}")),
+            f'<meta http-equiv="Content-Security-Policy" content="{policy}">',
+            '<meta name="viewport" content="width=device-width, initial-scale=1">',
+            '<link rel="icon" href="data:,">',
+            f"<style>{style}</style>\n</head>\n<body>",
+            body,
+            f'<script type="application/json" id="data">{data_text}</script>',
+            f'<script type="module">{script}</script>\n</body>\n</html>\n',
+        ]
+        path.write_text("\n".join(lines), encoding="utf-8")
+
+
+def _read_asset(package: str, path: str) -> str:
+    return files(f"tenfold.{package}").joinpath(path).read_text(encoding="utf-8")
+
+
+def _render_heading(heading: Heading) -> Html:
+    symbol = {"good": "✓", "warning": "?", "bad": "✕"}[heading.tone]
+    figures = (element("div", element("dt", label), element("dd", value)) for label, value in heading.figures)
+    return element(
+        f"header.card.verdict.tone-{heading.tone}",
+        element("span.verdict-symbol", symbol, aria_hidden="true"),
+        element(
+            "div",
+            element("h1", element("strong", f"{heading.verdict}."), " ", heading.sentence),
+            element("p.muted", heading.subject),
+            element("ul", (element("li", note) for note in heading.notes)) if heading.notes else None,
+        ),
+        element("dl.figures", figures),
+    )

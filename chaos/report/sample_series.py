@@ -1,0 +1,39 @@
+"""Turns the nodes' own counts of requests into series for charts. It serves runs that have no history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from math import ceil
+
+from tenfold.chaos.report.page import Series
+from tenfold.cluster.telemetry.samples import Sample
+
+POINTS_MAX = 400
+
+
+def traffic_series(samples: Sequence[Sample], origin_s: float) -> tuple[list[Series], list[Series]]:
+    """Return each protocol's requests per second followed by all errors, and each protocol's 99th percentile.
+
+    In a long run a point combines several samples. It has their mean rate and their highest percentile.
+    """
+    totals = Counter[str]()
+    for sample in samples:
+        totals.update({traffic.protocol: traffic.requests for traffic in sample.protocols})
+    protocols = [protocol for protocol, _ in totals.most_common()]
+    rates = {name: Series(name, [], tone, dash=tone) for tone, name in enumerate(protocols)}
+    latencies = {name: Series(name, [], tone, dash=tone) for tone, name in enumerate(protocols)}
+    errors = Series("errors", [], "bad", dash=2)
+    samples_per_point = max(1, ceil(len(samples) / POINTS_MAX))
+    for first in range(0, len(samples), samples_per_point):
+        group = samples[first : first + samples_per_point]
+        time_s = round(group[-1].time_s - origin_s, 3)
+        all_traffic = [traffic for sample in group for traffic in sample.protocols]
+        errors.points.append((time_s, round(sum(traffic.errors_per_s for traffic in all_traffic) / len(group), 1)))
+        for protocol in protocols:
+            own = [traffic for traffic in all_traffic if traffic.protocol == protocol]
+            rate = sum(traffic.requests_per_s for traffic in own) / len(group)
+            rates[protocol].points.append((time_s, round(rate, 1)))
+            latencies[protocol].points.append((time_s, max((round(t.p99_s, 6) for t in own), default=None)))
+    has_errors = any(value for _, value in errors.points)
+    return [*rates.values(), errors] if has_errors else list(rates.values()), list(latencies.values())

@@ -1,0 +1,129 @@
+"""The part of the report of `tenfold chaos test` that explains each fault and lists the requests that it hit."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Sequence, Set
+
+from tenfold.chaos.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.report.fault_meanings import explain_fault
+from tenfold.chaos.report.markup import (
+    Content,
+    Html,
+    details,
+    element,
+    format_count,
+    format_duration,
+    format_time,
+    omission,
+    section,
+    shorten,
+    table,
+)
+from tenfold.chaos.report.user_test import InjectedFault, RequestHit, UserTest
+
+FAULT_ROWS_MAX = 200
+HITS_MAX = 200
+HITS_UNFOLDED_MAX = 8
+DETAIL_CHARACTERS_MAX = 300
+WORD = re.compile(r"(\w+(?:[-.]\w+)*)")
+IDENTIFIER_CHARACTERS_MAX = 100
+
+
+def shared_identifiers(test: UserTest, failed_output: str) -> frozenset[str]:
+    """Return the identifiers, such as `order-17`, that appear in the failed step's output and in a hit request."""
+    in_requests = {word for fault in test.faults for hit in fault.hits for word in _words(hit)}
+    return frozenset(filter(_is_identifier, in_requests.intersection(WORD.findall(failed_output))))
+
+
+def _words(hit: RequestHit) -> list[str]:
+    return WORD.findall(f"{hit.resource} {hit.detail}")
+
+
+def _is_identifier(word: str) -> bool:
+    """Return whether a word has both letters and digits. Plain words and numbers match by chance too often."""
+    return len(word) <= IDENTIFIER_CHARACTERS_MAX and any(map(str.isdigit, word)) and any(map(str.isalpha, word))
+
+
+def highlight(text: str, identifiers: Set[str]) -> Content:
+    """Return `text` with each of the identifiers marked."""
+    if not identifiers:
+        return text
+    return [element("mark", part) if part in identifiers else part for part in WORD.split(text)]
+
+
+def faults_section(test: UserTest, timeline: ClusterTimeline, identifiers: Set[str]) -> Html:
+    """Return one entry for each kind of fault. Those that hit a request with one of the identifiers come first."""
+    if not test.faults:
+        return section("Faults", "No fault was injected.")
+    by_kind: defaultdict[tuple[str, bool], list[InjectedFault]] = defaultdict(list)
+    for fault in sorted(test.faults, key=lambda fault: fault.start_s):
+        by_kind[fault.kind, fault.on_process].append(fault)
+
+    def is_unrelated(faults: Sequence[InjectedFault]) -> bool:
+        return all(identifiers.isdisjoint(_words(hit)) for fault in faults for hit in fault.hits)
+
+    introduction = "What each fault did, and what it hit."
+    if identifiers:
+        introduction += f" A marked name also appears in the output of {test.failed_step}."
+    groups = sorted(by_kind.values(), key=is_unrelated)
+    return section("Faults", introduction, [_describe_kind(faults, timeline, identifiers) for faults in groups])
+
+
+def _describe_kind(faults: Sequence[InjectedFault], timeline: ClusterTimeline, identifiers: Set[str]) -> Html:
+    kind, on_process = faults[0].kind, faults[0].on_process
+    targets = ", ".join(sorted({fault.target for fault in faults}))
+    hits = [hit for fault in faults for hit in fault.hits]
+    hit_count = sum(max(fault.hit_count, len(fault.hits)) for fault in faults)
+    periods = _periods_table(faults, timeline)
+    return element(
+        "article",
+        element("h3", f"{kind}: {targets}"),
+        element("p", explain_fault(kind, on_process=on_process)),
+        _hits_table(hits, hit_count, timeline.origin_s, identifiers) if hits else None,
+        details(f"{format_count(len(faults), 'injection')}", periods) if hits else periods,
+    )
+
+
+def _periods_table(faults: Sequence[InjectedFault], timeline: ClusterTimeline) -> Content:
+    rows = []
+    for fault in faults[:FAULT_ROWS_MAX]:
+        start_s = fault.start_s - timeline.origin_s
+        end_s = fault.end_s - timeline.origin_s
+        duration = format_duration(end_s - start_s)
+        rows.append([format_time(start_s), fault.target, fault.options, duration, _effect(fault, timeline)])
+    columns = ["time", "target", "options", "lasted", "effect"]
+    return [table(columns, rows), omission(len(rows), len(faults), "injections")]
+
+
+def _effect(fault: InjectedFault, timeline: ClusterTimeline) -> str:
+    """Say how many requests a fault hit, or which outage a fault of a node caused."""
+    if fault.on_process:
+        return "see the process's output"
+    if fault.target not in timeline.nodes:
+        return f"hit {format_count(max(fault.hit_count, len(fault.hits)), 'request')}"
+    outage_s = timeline.longest_leaderless_s(fault.start_s - timeline.origin_s, fault.end_s - timeline.origin_s)
+    return f"outage: a shard had no leader for {format_duration(outage_s)}" if outage_s else "no shard lost its leader"
+
+
+def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, identifiers: Set[str]) -> Content:
+    """Return the hit requests, with those that have one of the identifiers first. All but a few are folded."""
+    ordered = sorted(hits, key=lambda hit: (identifiers.isdisjoint(_words(hit)), hit.time_s))[:HITS_MAX]
+    rows: list[list[Content]] = [
+        [
+            format_time(hit.time_s - origin_s),
+            f"{hit.protocol} {hit.operation}",
+            element("code", highlight(shorten(hit.resource, DETAIL_CHARACTERS_MAX), identifiers)),
+            element("code", highlight(shorten(hit.detail, DETAIL_CHARACTERS_MAX), identifiers)),
+            hit.node,
+        ]
+        for hit in ordered
+    ]
+    columns = ["time", "request that was hit", "resource", "content", "node"]
+    folded = rows[HITS_UNFOLDED_MAX:]
+    return [
+        table(columns, rows[:HITS_UNFOLDED_MAX]),
+        details(format_count(len(folded), "more request"), table(columns, folded)) if folded else None,
+        omission(len(rows), hit_count, "requests"),
+    ]

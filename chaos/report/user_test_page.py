@@ -1,0 +1,186 @@
+"""The HTML report of `tenfold chaos test`. It is meant to explain a failure without any other file."""
+
+from __future__ import annotations
+
+import signal
+from collections import defaultdict
+from collections.abc import Sequence, Set
+from pathlib import Path
+
+from tenfold.chaos.report.cluster_timeline import ClusterTimeline, leaders_section
+from tenfold.chaos.report.markup import (
+    Content,
+    Html,
+    badge,
+    details,
+    element,
+    format_count,
+    format_duration,
+    format_time,
+    omission,
+    section,
+    shorten,
+    table,
+)
+from tenfold.chaos.report.page import Heading, Lane, LaneChart, LegendEntry, LineChart, Mark, Page, Span
+from tenfold.chaos.report.sample_series import traffic_series
+from tenfold.chaos.report.user_test import ProcessRun, UserTest
+from tenfold.chaos.report.user_test_faults import faults_section, highlight, shared_identifiers
+
+OUTPUT_CHARACTERS_MAX = 40_000
+ALL_OUTPUT_CHARACTERS_MAX = 400_000
+RUNS_MAX = 300
+MARKS_MAX = 1000
+COMMAND_CHARACTERS_MAX = 2000
+
+FINISHED = LegendEntry("ran normally", 0)
+KILLED = LegendEntry("killed by a fault", "muted", dashed=True)
+FAILED = LegendEntry("failed", "bad", emphasis=True)
+FAULT = LegendEntry("fault", "warning")
+
+
+def write_user_test_report(path: Path, test: UserTest) -> None:
+    """Write the report of a test to `path`."""
+    timeline = ClusterTimeline(test.started_s)
+    for sample in test.samples:
+        timeline.add(sample)
+    bands = [
+        Span(fault.start_s - test.started_s, fault.end_s - test.started_s, f"{fault.kind} {fault.target}")
+        for fault in test.faults
+    ]
+    page = Page(test.ended_s - test.started_s, bands)
+    failed_run = next((run for run in reversed(test.processes) if run.name == test.failed_step), None)
+    identifiers = shared_identifiers(test, _shorten_output(failed_run.output) if failed_run else "")
+    throughput, latency = traffic_series(test.samples, test.started_s)
+    sections = [
+        _failure_section(failed_run, identifiers) if failed_run else None,
+        faults_section(test, timeline, identifiers),
+        _processes_section(page, test, identifiers),
+        section(
+            "Throughput and latency",
+            "As the nodes counted them. A shaded band is a fault. The latency includes the waits of long polls.",
+            element("h3", "Requests per second"),
+            page.chart(LineChart("Requests per second", throughput)),
+            element("h3", "Latency, 99th percentile"),
+            page.chart(LineChart("Latency", latency, is_latency=True)),
+        ),
+        leaders_section(page, timeline),
+        _repeat_section(test),
+    ]
+    page.write(path, _heading(test), sections)
+
+
+def _heading(test: UserTest) -> Heading:
+    subject = f"Chaos test of {test.name} · {format_duration(test.ended_s - test.started_s)} · seed {test.seed}"
+    traffic = [traffic for sample in test.samples for traffic in sample.protocols]
+    crashes = sum(_style(run) is FAILED and run.name != test.failed_step for run in test.processes)
+    figures = [
+        ("Requests", f"{sum(item.requests for item in traffic):,}"),
+        ("Error replies", f"{sum(item.errors for item in traffic):,}"),
+        ("Faults", f"{len(test.faults):,}"),
+        ("Requests hit", f"{sum(max(fault.hit_count, len(fault.hits)) for fault in test.faults):,}"),
+        ("Processes killed", f"{sum(run.ending == 'killed' for run in test.processes):,}"),
+        ("Processes crashed", f"{crashes:,}"),
+    ]
+    if test.verdict == "passed":
+        return Heading(subject, "Passed", "good", test.reason, test.notes, figures)
+    if test.verdict == "failed":
+        return Heading(subject, "Failed", "bad", test.reason, test.notes, figures)
+    return Heading(subject, "Inconclusive", "warning", test.reason, test.notes, figures)
+
+
+def _failure_section(run: ProcessRun, identifiers: Set[str]) -> Html:
+    introduction = [element("code", shorten(run.command, COMMAND_CHARACTERS_MAX)), f" {_describe_ending(run)}."]
+    return section(f"Output of {run.name}", introduction, _output(run, identifiers, OUTPUT_CHARACTERS_MAX))
+
+
+def _processes_section(page: Page, test: UserTest, identifiers: Set[str]) -> Html:
+    runs = sorted(test.processes, key=lambda run: run.start_s)
+    # If there are too many, those that failed and the latest ones matter most.
+    kept = sorted(runs, key=lambda run: (_style(run) is not FAILED, -run.start_s))[:RUNS_MAX]
+    kept.sort(key=lambda run: run.start_s)
+    characters_max = min(OUTPUT_CHARACTERS_MAX, ALL_OUTPUT_CHARACTERS_MAX // max(1, len(kept)))
+    rows: list[list[Content]] = []
+    for run in kept:
+        command = element("p", element("code", "$ ", shorten(run.command, COMMAND_CHARACTERS_MAX)))
+        summary = format_count(len(run.output.splitlines()), "line") if run.output else "no output"
+        rows.append(
+            [
+                element("strong", run.name),
+                element("span.time", format_time(run.start_s - test.started_s)),
+                element("span.time", format_duration(run.end_s - run.start_s)),
+                badge(_describe_ending(run), "bad" if _style(run) is FAILED else "muted"),
+                details(summary, command, _output(run, identifiers, characters_max)),
+            ]
+        )
+    return section(
+        "Processes",
+        "When each of your commands ran, beside the faults.",
+        page.chart(_processes_chart(test, kept)),
+        element("div.runs", table(["process", "started", "ran for", "ending", "command and output"], rows)),
+        omission(len(kept), len(runs), "runs"),
+    )
+
+
+def _processes_chart(test: UserTest, runs: Sequence[ProcessRun]) -> LaneChart:
+    origin_s = test.started_s
+    spans: defaultdict[str, list[Span]] = defaultdict(list)
+    legend = {}
+    for run in runs:
+        style = _style(run)
+        legend[style.label] = style
+        ending = _describe_ending(run)
+        start_s, end_s = run.start_s - origin_s, run.end_s - origin_s
+        spans[run.name].append(Span(start_s, end_s, ending, style.tone, dashed=style.dashed, emphasis=style.emphasis))
+    marks = []
+    for fault in test.faults[:MARKS_MAX]:
+        legend[FAULT.label] = FAULT
+        span = Span(fault.start_s - origin_s, fault.end_s - origin_s, fault.options, FAULT.tone)
+        spans[f"{fault.kind} {fault.target}"].append(span)
+        marks += [Mark(hit.time_s - origin_s, f"{fault.kind}: {hit.operation}", "warning") for hit in fault.hits]
+    lanes = [Lane(label, lane_spans) for label, lane_spans in spans.items()]
+    label = "The processes and the faults over time"
+    return LaneChart(label, lanes, list(legend.values()), [], marks[:MARKS_MAX], "a fault hit a request")
+
+
+def _style(run: ProcessRun) -> LegendEntry:
+    if run.ending == "killed":
+        return KILLED
+    return FAILED if run.ending == "timed out" or (run.ending == "exited" and run.exit_code) else FINISHED
+
+
+def _describe_ending(run: ProcessRun) -> str:
+    if run.ending != "exited":
+        return {"killed": "killed by a fault", "stopped": "stopped at the end", "timed out": "timed out"}[run.ending]
+    exit_code = run.exit_code or 0
+    if exit_code < 0 and -exit_code in iter(signal.Signals):
+        return f"died of {signal.Signals(-exit_code).name}"
+    return f"exited with code {exit_code}"
+
+
+def _output(run: ProcessRun, identifiers: Set[str], characters_max: int) -> Content:
+    if not run.output.strip():
+        return element("p.muted", "It printed nothing.")
+    text = _shorten_output(run.output, characters_max)
+    block = element("pre.failed" if _style(run) is FAILED else "pre", highlight(text, identifiers), tabindex="0")
+    is_shortened = len(run.output) > characters_max
+    return [block, element("p.muted", f"The whole output is in {run.log}.") if is_shortened and run.log else None]
+
+
+def _shorten_output(output: str, characters_max: int = OUTPUT_CHARACTERS_MAX) -> str:
+    """Keep the start of long output and, at greater length, its end, where errors usually are."""
+    if len(output) <= characters_max:
+        return output
+    head = characters_max // 4
+    tail = characters_max - head
+    return f"{output[:head]}\n… {len(output) - characters_max:,} characters left out …\n{output[-tail:]}"
+
+
+def _repeat_section(test: UserTest) -> Html:
+    return section(
+        "Repeat this test",
+        "The seed fixes the schedule of faults. How it interleaves with your program depends on the machine.",
+        element("pre", test.repeat_command),
+        details("Settings", table(["setting", "value"], test.settings)) if test.settings else None,
+        details("The schedule as an experiment file", element("pre", test.experiment)) if test.experiment else None,
+    )
