@@ -29,7 +29,13 @@ def test_nodes_killed_under_load_lose_nothing(tmp_path):
     assert (result["linearizable"], result["acknowledged_lost"]) == (True, 0)
     assert result["faults"] >= 1 and result["operations"] > 500 and result["seed"] == 11
     assert 0 < result["unavailable_p99_ms"] <= result["max_unavailable_ms"]
-    assert sorted(path.name for path in out.iterdir()) == ["history.jsonl", "logs", "options.json", "report.md"]
+    assert sorted(path.name for path in out.iterdir()) == [
+        "history.jsonl",
+        "logs",
+        "options.json",
+        "report.html",
+        "report.md",
+    ]
     assert sorted(path.name for path in (out / "logs").iterdir()) == ["n1.log", "n2.log", "n3.log"]
     _make_final_read_stale(out / "history.jsonl", tmp_path / "spoilt.jsonl")
     stale_check = tenfold("chaos", "check", tmp_path / "spoilt.jsonl", "--json")
