@@ -1,0 +1,79 @@
+"""Remembers what a service's recent writes have replaced, so that its state can be read as of a moment ago.
+
+Only a stale-reads fault turns this on. The log is in memory, and begins when the fault does.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+
+from tenfold.cluster.limits import MIB
+from tenfold.cluster.ports import Clock, ReadView
+
+BYTES_MAX = 32 * MIB
+"""Beyond this size the oldest entries are forgotten, and reads lag by less than was asked for."""
+KEY_OVERHEAD_BYTES = 100
+
+OldValues = dict[bytes, bytes | None]
+"""Values from before a write, by key. None means that the key did not exist."""
+
+
+@dataclass(slots=True)
+class _UndoRecord:
+    """What the writes of one log entry have replaced."""
+
+    applied_index: int
+    written_at: float
+    old_values: OldValues = field(default_factory=dict)
+    size: int = 0
+
+
+class UndoLog:
+    """The values that were replaced in `view` during the last `keep_s` seconds.
+
+    `applied_index` returns the shard's applied index. It groups the writes by log entry, so that none is undone in part.
+    """
+
+    def __init__(self, view: ReadView, applied_index: Callable[[], int], clock: Clock, keep_s: float) -> None:
+        self.keep_s = keep_s
+        self._view = view
+        self._applied_index = applied_index
+        self._clock = clock
+        self._records: deque[_UndoRecord] = deque()
+        self._size = 0
+
+    def remember(self, keys: Iterable[bytes]) -> None:
+        """Record the current values of keys that are about to be written."""
+        index = self._applied_index()
+        if not self._records or self._records[-1].applied_index != index:
+            now = self._clock.monotonic()
+            self._forget_before(now - self.keep_s)
+            self._records.append(_UndoRecord(index, now))
+        record = self._records[-1]
+        for key in keys:
+            if key not in record.old_values:
+                value = record.old_values[key] = self._view.get(key)
+                size = KEY_OVERHEAD_BYTES + len(key) + len(value or b"")
+                record.size += size
+                self._size += size
+
+    def _forget_before(self, cutoff: float) -> None:
+        while self._records and (self._records[0].written_at < cutoff or self._size > BYTES_MAX):
+            self._size -= self._records.popleft().size
+
+    def clear(self) -> None:
+        """Forget everything, because the state was replaced as a whole."""
+        self._records.clear()
+        self._size = 0
+
+    def values_before(self, age_s: float) -> OldValues:
+        """Return what the keys that were written in the last `age_s` seconds held before that time."""
+        cutoff = self._clock.monotonic() - age_s
+        old_values: OldValues = {}
+        for record in reversed(self._records):
+            if record.written_at <= cutoff:
+                break
+            old_values |= record.old_values
+        return old_values
