@@ -8,6 +8,7 @@ A shard's state belongs to one replica id. State left by another id is ignored a
 
 from __future__ import annotations
 
+from tenfold.node.storage.undo_log import UndoLog
 import asyncio
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -86,13 +87,15 @@ class StateBatch(dict[bytes, bytes | None]):
 class ServiceView:
     """The `View` of one service in one shard. Reads check the overlay first, then the engine."""
 
-    __slots__ = ("_batch", "_name", "_prefix", "_state")
+    __slots__ = ("_batch", "_name", "_prefix", "_state", "undo_log")
 
     def __init__(self, state: State, batch: StateBatch, name: bytes, prefix: bytes) -> None:
         self._state = state
         self._batch = batch
         self._name = name
         self._prefix = prefix
+        self.undo_log: UndoLog | None = None
+        """Set only while a stale-reads fault is in force."""
 
     def get(self, key: bytes) -> bytes | None:
         full_key = self._prefix + key
@@ -100,12 +103,17 @@ class ServiceView:
         return batch[full_key] if full_key in batch else self._state.get(full_key)
 
     def put(self, key: bytes, value: bytes) -> None:
+        if self.undo_log is not None:
+            self.undo_log.remember((key,))
         batch = self._batch
         batch[self._prefix + key] = value
         batch.bytes += len(value)
 
     def put_all(self, prefix: bytes, keys: Iterable[bytes], values: Collection[bytes]) -> None:
         """Put each value under `prefix` plus its key. This is a hot path, so `map` replaces Python loops."""
+        if self.undo_log is not None:
+            keys = list(keys)
+            self.undo_log.remember(prefix + key for key in keys)
         batch = self._batch
         full_keys = [*map((self._prefix + prefix).__add__, keys)]
         replaced_values = filter(None, map(batch.get, full_keys))
@@ -113,6 +121,8 @@ class ServiceView:
         batch.update(zip(full_keys, values, strict=True))
 
     def delete(self, key: bytes) -> None:
+        if self.undo_log is not None:
+            self.undo_log.remember((key,))
         self._batch[self._prefix + key] = None
 
     def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -126,6 +136,8 @@ class ServiceView:
     def move(self, prefix: bytes) -> None:
         """Point the view at another generation's `prefix`."""
         self._prefix = prefix + self._name
+        if self.undo_log is not None:
+            self.undo_log.clear()
 
 
 def with_overlay(

@@ -50,7 +50,10 @@ def notify(database: Database, op: BlobOp, settings: BlobSettings, event: str, s
         last = database.sql("SELECT seq FROM sqlite_sequence WHERE name='outbox'").fetchone()
         sequencer = last[0] if last is not None else 0  # grows with each entry of the outbox
         record = _event_record(op, region_of(settings.location), rule, event, subject, sequencer)
-        database.enqueue_outbox(_delivery_op(rule, subject.key, {"Records": [record]}, op.ms))
+        delivery = _delivery_op(rule, subject.key, {"Records": [record]}, op.ms)
+        database.enqueue_outbox(delivery)
+        if op.request.duplicate_events:
+            database.enqueue_outbox(delivery)
     return bool(rules)
 
 

@@ -6,6 +6,10 @@ SDKs retry a call under the same invocation id. Operations receive it as `Invoca
 from __future__ import annotations
 
 import asyncio
+from time import perf_counter
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.hook import REJECTIONS, RequestHook
+from tenfold.node.faults.table import Request as HookRequest
 import json
 import uuid
 from collections.abc import Mapping
@@ -25,6 +29,8 @@ INLINE_BODY_BYTES_MAX = 2 * 1024 * 1024
 """A larger body is decoded and checked in a thread, so that the node's other work goes on."""
 VALUES_MAX = 100_000
 """The default limit on the JSON values in a request."""
+INVOCATION_HEADER = "amz-sdk-invocation-id"
+THROTTLING_CODES = "RequestThrottled", "ProvisionedThroughputExceededException", "ThrottlingException"
 log = structlog.get_logger("aws")
 
 
@@ -46,12 +52,15 @@ class JsonService:
     """The code that reports a bug in the server."""
     shapes: Mapping[str, Structure]
     """The parameters of each supported operation."""
+    hook: RequestHook
 
     async def __call__(self, request: Request) -> Response:
         """Run the operation that `X-Amz-Target` names, and encode its result or its error."""
+        started_at = perf_counter()
         operation = request.headers["x-amz-target"].partition(".")[2]
         headers = {"Content-Type": "application/x-amz-json-1.0", "x-amzn-RequestId": str(uuid.uuid4())}
         status = 200
+        failed = False
         try:
             request_body = await request.read_body()
             self.check_size(operation, request_body)
@@ -64,9 +73,11 @@ class JsonService:
                 log.error("request failed", operation=operation, exc_info=exception)
                 error = AwsError(self.internal_error_code, type(exception).__name__, 500)
             status = error.status
+            failed = status >= 500 or error.code in THROTTLING_CODES
             headers |= self.error_headers(error)
             fields = {"__type": f"{self.namespace}#{error.code}", "message": str(error), **error.fields}
             body = json.dumps(fields).encode()
+        self.hook.count(operation, perf_counter() - started_at, failed=failed or request.loses_reply)
         return Response(status, headers | self.response_headers(body), body)
 
     async def dispatch(self, operation: str, parameters: Json, request: Request, check_in_thread: bool = False) -> Json:
@@ -78,6 +89,8 @@ class JsonService:
             await asyncio.to_thread(shape.check, parameters, "")
         else:
             shape.check(parameters, "")
+        if self.hook.has_rules:
+            await self._apply_faults(operation, parameters, request)
         return await getattr(self, f"do_{operation}")(parameters | self.request_context(request)) or {}
 
     def check_size(self, operation: str, body: bytes) -> None:
@@ -85,13 +98,35 @@ class JsonService:
         if has_more_values(body, VALUES_MAX):
             raise ShapeError(Problem.WRONG_VALUE, f"The request has more than {VALUES_MAX} JSON values")
 
+    async def _apply_faults(self, operation: str, parameters: Json, request: Request) -> None:
+        """Delay a request, raise an injected error, or arrange for its reply to be lost."""
+        fault = await self.hook.intercept(self.describe(operation, parameters))
+        if fault in REJECTIONS:
+            raise self.injected_error(fault, operation)
+        if fault is Kind.LOSE_REPLY:
+            request.loses_reply = True
+            if self.applies_retry_again(operation):
+                request.headers.pop(INVOCATION_HEADER, None)
+
+    def describe(self, operation: str, parameters: Json) -> HookRequest:
+        """Return a request as fault rules see it."""
+        raise NotImplementedError
+
+    def injected_error(self, kind: Kind, operation: str) -> AwsError:
+        """Return the service's error for a `throttle` or an `error` fault."""
+        raise NotImplementedError
+
+    def applies_retry_again(self, operation: str) -> bool:
+        """Return whether a retry after a lost reply must take effect again, because AWS ignores the invocation id."""
+        return True
+
     def unsupported_operation(self, operation: str) -> AwsError:
         """Return the error for an operation that has no shape."""
         return AwsError(self.unsupported_operation_code, f"{operation} is not supported")
 
     def request_context(self, request: Request) -> Json:
         """Return what operations need from the HTTP request, in addition to their parameters."""
-        return {"Invocation": request.headers.get("amz-sdk-invocation-id", "")}
+        return {"Invocation": request.headers.get(INVOCATION_HEADER, "")}
 
     def translate_error(self, error: Exception) -> AwsError | None:
         """Return the service's error for an exception, or None if the exception indicates a bug in the server."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tenfold.node.protocols.dynamodb.faults import read_lag_ms
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -239,9 +240,8 @@ class PageOperations(TableOperations):
         """Read a range of sort keys in one partition."""
         partition, low, high = page.key_range()
         reverse = not page.request.get("ScanIndexForward", True)
-        answer = await self._items.ask(
-            items.query(partition=partition, low=low, high=high, reverse=reverse, **page.query)
-        )
+        query = items.query(partition=partition, low=low, high=high, reverse=reverse, **page.query)
+        answer = await self._ask(query, await read_lag_ms(self.hook, "Query", page.request["TableName"], page.request))
         has_more = answer.HasField("last") and not page.is_single_item()
         return page.build_response(answer.items, answer.scanned, answer.item_bytes, answer.last if has_more else None)
 
@@ -253,13 +253,14 @@ class PageOperations(TableOperations):
         start_shard = self._txn.shard_of(page.start.partition) if page.start else 0
         shards = self._shards_to_scan(page, start_shard)
         progress = _ScanProgress(page.query["limit"], page.query["bytes"])
+        lag_ms = await read_lag_ms(self.hook, "Scan", page.request["TableName"], page.request)
         concurrency = 1
         while progress.shards_read < len(shards) and progress.last_item is None:
             query = page.query | {"limit": progress.items_left, "bytes": progress.bytes_left}
             reads = []
             for shard in shards[progress.shards_read : progress.shards_read + concurrency]:
                 partition, low = page.start if page.start and shard == start_shard else (b"", b"")
-                reads.append(self._items.ask(items.query(partition=partition, low=low, all=True, **query), shard=shard))
+                reads.append(self._ask(items.query(partition=partition, low=low, all=True, **query), lag_ms, shard))
             progress.add_answers(await asyncio.gather(*reads))
             concurrency = progress.estimate_shards_that_fit()
         return page.build_response(progress.matches, progress.scanned, progress.item_bytes, progress.last_item)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tenfold.node.protocols.dynamodb.faults import read_lag_ms
 import asyncio
 import json
 from typing import NamedTuple
@@ -71,7 +72,9 @@ class ReadOperations(TableOperations):
         table = await self._schema(request["TableName"])
         projection = _Projection(request)
         meter = CapacityMeter(request)
-        document = _document_in(await self._items.ask(items.get(*_locate(table, request["Key"]))))
+        location = _locate(table, request["Key"])
+        lag_ms = await read_lag_ms(self.hook, "GetItem", request["TableName"], request)
+        document = _document_in(await self._ask(items.get(*location), lag_ms))
         meter.add_item_read(table, document, consistent=request.get("ConsistentRead", False))
         return projection.to_response(document) | meter.report_one_table()
 
@@ -81,7 +84,12 @@ class ReadOperations(TableOperations):
         reads = await self._plan_batch(requests_by_table)
         locations = [_locate(read.table, read.key) for read in reads]
         check_distinct(locations, DUPLICATE_IN_BATCH)
-        answers = await asyncio.gather(*(self._items.ask(items.get(*location)) for location in locations))
+        lags_ms = {
+            name: await read_lag_ms(self.hook, "BatchGetItem", name, table_request)
+            for name, table_request in requests_by_table.items()
+        }
+        gets = zip(locations, reads, strict=True)
+        answers = await asyncio.gather(*(self._ask(items.get(*key), lags_ms[read.table_name]) for key, read in gets))
 
         # The JSON of an item is longer than its size, so sizes need computing only if the JSON exceeds the limit.
         may_overflow = sum(answer.bytes for answer in answers) > BATCH_GET_BYTES_MAX

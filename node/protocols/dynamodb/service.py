@@ -6,6 +6,10 @@ its own in the items engine (node/engines/items), which is updated after the wri
 
 from __future__ import annotations
 
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.table import Request as HookRequest
+from tenfold.node.protocols.dynamodb import faults
+from tenfold.node.protocols.aws.operations import Json
 import zlib
 
 from tenfold.client.client import Client
@@ -34,7 +38,7 @@ VALUES_PER_BYTE_MAX = 2
 
 def open_service(endpoints: Endpoints, client: Client) -> DynamoDbService:
     """Return the handler of DynamoDB requests. The shared AWS endpoint calls this."""
-    return DynamoDbService(client)
+    return DynamoDbService(client, endpoints.hook("dynamodb"))
 
 
 class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOperations):
@@ -64,6 +68,12 @@ class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOpe
             alternatives = "GetItem, Query, PutItem, UpdateItem or TransactWriteItems"
             return validation_error(f"{operation}: PartiQL is not supported; use {alternatives}")
         return super().unsupported_operation(operation)
+
+    def describe(self, operation: str, parameters: Json) -> HookRequest:
+        return self.hook.describe(operation, faults.tables_of(parameters), faults.describe_item(parameters))
+
+    def injected_error(self, kind: Kind, operation: str) -> AwsError:
+        return faults.injected_error(kind, operation)
 
     def translate_error(self, error: Exception) -> DynamoDbError | None:
         """Return the DynamoDB error for a failed engine operation or parameter check, and otherwise None."""

@@ -9,6 +9,10 @@ have yet to apply a change), `Ends` (the TTL attribute), and `Caller` (the invoc
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+from tenfold.proto.gen.items_pb2 import ItemAnswer
+from tenfold.proto.gen.txn_pb2 import TxnOp
+from tenfold.node.faults.hook import RequestHook
 import asyncio
 import json
 from collections.abc import Callable
@@ -33,7 +37,8 @@ CHANGE_WAIT_S = 1.0
 class TableOperations(JsonService):
     """The operations on tables. The other groups of operations inherit the schema lookup from this class."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, hook: RequestHook | None = None) -> None:
+        self.hook = hook or RequestHook("dynamodb")
         self._client = client
         self._items = client.items
         self._txn = client.txn
@@ -50,6 +55,11 @@ class TableOperations(JsonService):
         if table.table_description["TableStatus"] == "CREATING":
             raise not_found("Table", name)
         return table
+
+    def _ask(self, query: TxnOp, lag_ms: int, shard: int = 0) -> Awaitable[ItemAnswer]:
+        """Read items as they were `lag_ms` ago, which is 0 except under a stale-reads fault."""
+        query.lag_ms = lag_ms
+        return self._items.ask(query, shard=shard)
 
     async def fetch_description(self, name: str) -> Json:
         """Return the stored description of a table, bypassing the cache."""

@@ -48,6 +48,10 @@ class Request:
         self.remote = request.remote or ""
         self.arguments = {name: value for name, value in parse_qsl(self.query, keep_blank_values=True) if name}
         self.awaits_continue = self.headers.get("expect", "").lower() == "100-continue"
+        self.operation = ""
+        """The name under which the request is counted. Its handler sets this."""
+        self.loses_reply = False
+        """Set by a lose-reply fault: once the handler has returned, the connection is dropped without a response."""
         self._request = request
         self._body: bytes | None = None
 
@@ -114,6 +118,10 @@ async def serve(
         if is_foreign(checked_headers.get, (host,)):
             return web.Response(status=403, text=FOREIGN_REQUEST)
         response = await handler(request)
+        if request.loses_reply:
+            if raw_request.transport is not None:
+                raw_request.transport.abort()
+            return web.Response()
         # A body that the client is still holding back must not be read as its next request.
         return await _send(raw_request, response, close=request.awaits_continue)
 

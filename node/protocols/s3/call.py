@@ -8,7 +8,7 @@ from xml.etree.ElementTree import Element
 
 from tenfold.client.client import Client
 from tenfold.cluster.protocols import USER
-from tenfold.node.protocols.aws.operations import idempotency_token
+from tenfold.node.protocols.aws.operations import INVOCATION_HEADER, idempotency_token
 from tenfold.node.protocols.http.server import Request
 from tenfold.node.protocols.s3 import checksums
 from tenfold.node.protocols.s3.errors import S3Error
@@ -56,7 +56,7 @@ class Call:
     @property
     def retry_token(self) -> bytes:
         """A token that is the same for an SDK's retries of one call, or b"" if the client does not identify calls."""
-        return idempotency_token(self.headers.get("amz-sdk-invocation-id", ""), self.bucket.encode(), self.key.encode())
+        return idempotency_token(self.headers.get(INVOCATION_HEADER, ""), self.bucket.encode(), self.key.encode())
 
     def encode_key(self, key: str) -> str:
         """Return a key or prefix as a listing must show it."""

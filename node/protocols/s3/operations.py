@@ -33,6 +33,8 @@ class Operation:
     and `headers` are the other parameters that its handler honours.
     """
 
+    name: str
+    """As in the API reference of S3."""
     method: str
     target: str
     selectors: Names
@@ -68,28 +70,54 @@ LISTING_HEADERS = ("x-amz-optional-object-attributes",)
 VERSION = ("versionId",)
 READ = (*VERSION, "partNumber", *(f"response-{name}" for name in CONTENT_HEADERS))
 
+IRREGULAR_NAMES = {
+    "DeleteBucketPublicAccessBlock": "DeletePublicAccessBlock",
+    "GetBucketAccelerate": "GetBucketAccelerateConfiguration",
+    "GetBucketLifecycle": "GetBucketLifecycleConfiguration",
+    "GetBucketNotification": "GetBucketNotificationConfiguration",
+    "GetBucketObjectLock": "GetObjectLockConfiguration",
+    "GetBucketPublicAccessBlock": "GetPublicAccessBlock",
+    "PutBucketLifecycle": "PutBucketLifecycleConfiguration",
+    "PutBucketNotification": "PutBucketNotificationConfiguration",
+}
+"""The operations on subresources that are not simply named after their method, target and subresource."""
+
+
+def _on_subresource(
+    method: str,
+    target: str,
+    subresource: str,
+    handler: Callable[[Call], Awaitable[Response]],
+    query: Names = (),
+    headers: Names = (),
+) -> Operation:
+    """Return the operation that a subresource selects, under a name such as GetBucketVersioning."""
+    words = [method.lower(), target, *subresource.split("-")]
+    name = "".join(word[0].upper() + word[1:] for word in words)
+    return Operation(IRREGULAR_NAMES.get(name, name), method, target, (subresource,), handler, query, headers)
+
 
 def _subresources() -> Iterator[Operation]:
     """Yield the operations on the subresources, such as `?versioning`, that settings.py and buckets.py list."""
     for name, setting in settings.SETTINGS.items():
-        yield Operation("GET", BUCKET, (name,), setting.get)
-        yield Operation("PUT", BUCKET, (name,), setting.put, headers=(*BODY, *setting.headers))
+        yield _on_subresource("GET", BUCKET, name, setting.get)
+        yield _on_subresource("PUT", BUCKET, name, setting.put, headers=(*BODY, *setting.headers))
         if setting.missing:
-            yield Operation("DELETE", BUCKET, (name,), setting.delete)
+            yield _on_subresource("DELETE", BUCKET, name, setting.delete)
     for name in (*buckets.CONSTANT, *buckets.NEVER_SET):
         if name in buckets.OF_OBJECTS:
-            yield Operation("GET", OBJECT, (name,), partial(buckets.get_constant, name), query=VERSION)
+            yield _on_subresource("GET", OBJECT, name, partial(buckets.get_constant, name), query=VERSION)
         if name in buckets.OF_BUCKETS:
-            yield Operation("GET", BUCKET, (name,), partial(buckets.get_constant, name))
+            yield _on_subresource("GET", BUCKET, name, partial(buckets.get_constant, name))
     for name in buckets.DELETABLE:
-        yield Operation("DELETE", BUCKET, (name,), buckets.delete_unset)
+        yield _on_subresource("DELETE", BUCKET, name, buckets.delete_unset)
 
 
 OPERATIONS = (
-    Operation(
+    Operation("ListBuckets", 
         "GET", SERVICE, (), listings.list_buckets, ("bucket-region", "continuation-token", "max-buckets", "prefix")
     ),
-    Operation(
+    Operation("CreateBucket", 
         "PUT",
         BUCKET,
         (),
@@ -102,11 +130,11 @@ OPERATIONS = (
             "x-amz-object-ownership",
         ),
     ),
-    Operation("DELETE", BUCKET, (), buckets.delete_bucket),
-    Operation("HEAD", BUCKET, (), buckets.head_bucket),
-    Operation("GET", BUCKET, ("location",), buckets.get_location),
-    Operation("GET", BUCKET, (), listings.list_objects, (*LISTING, "marker", "max-keys"), LISTING_HEADERS),
-    Operation(
+    Operation("DeleteBucket", "DELETE", BUCKET, (), buckets.delete_bucket),
+    Operation("HeadBucket", "HEAD", BUCKET, (), buckets.head_bucket),
+    Operation("GetBucketLocation", "GET", BUCKET, ("location",), buckets.get_location),
+    Operation("ListObjects", "GET", BUCKET, (), listings.list_objects, (*LISTING, "marker", "max-keys"), LISTING_HEADERS),
+    Operation("ListObjectsV2", 
         "GET",
         BUCKET,
         ("list-type",),
@@ -114,7 +142,7 @@ OPERATIONS = (
         (*LISTING, "continuation-token", "fetch-owner", "max-keys", "start-after"),
         LISTING_HEADERS,
     ),
-    Operation(
+    Operation("ListObjectVersions", 
         "GET",
         BUCKET,
         ("versions",),
@@ -122,20 +150,20 @@ OPERATIONS = (
         (*LISTING, "key-marker", "max-keys", "version-id-marker"),
         LISTING_HEADERS,
     ),
-    Operation(
+    Operation("ListMultipartUploads", 
         "GET", BUCKET, ("uploads",), listings.list_uploads, (*LISTING, "key-marker", "max-uploads", "upload-id-marker")
     ),
-    Operation("POST", BUCKET, ("delete",), deletes.delete_objects, headers=(*BODY, BYPASS_RETENTION)),
-    Operation(
+    Operation("DeleteObjects", "POST", BUCKET, ("delete",), deletes.delete_objects, headers=(*BODY, BYPASS_RETENTION)),
+    Operation("PutObject", 
         "PUT",
         OBJECT,
         (),
         objects.put_object,
         headers=(*BODY, *NEW_OBJECT_HEADERS, *WRITE_CONDITIONS, *CHECKSUM_CHOICE),
     ),
-    Operation("GET", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
-    Operation("HEAD", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
-    Operation(
+    Operation("GetObject", "GET", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
+    Operation("HeadObject", "HEAD", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
+    Operation("GetObjectAttributes", 
         "GET",
         OBJECT,
         ("attributes",),
@@ -143,18 +171,18 @@ OPERATIONS = (
         VERSION,
         ("x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"),
     ),
-    Operation("DELETE", OBJECT, (), deletes.delete_object, VERSION, ("if-match", BYPASS_RETENTION)),
-    Operation(
+    Operation("DeleteObject", "DELETE", OBJECT, (), deletes.delete_object, VERSION, ("if-match", BYPASS_RETENTION)),
+    Operation("CopyObject", 
         "PUT",
         OBJECT,
         ("x-amz-copy-source",),
         copies.copy_object,
         headers=(*SOURCE, *DIRECTIVES, *NEW_OBJECT_HEADERS, *WRITE_CONDITIONS, checksums.ALGORITHM_HEADER),
     ),
-    Operation("GET", OBJECT, ("tagging",), tags.get_object_tags, VERSION),
-    Operation("PUT", OBJECT, ("tagging",), tags.put_object_tags, VERSION, BODY),
-    Operation("DELETE", OBJECT, ("tagging",), tags.delete_object_tags, VERSION),
-    Operation(
+    Operation("GetObjectTagging", "GET", OBJECT, ("tagging",), tags.get_object_tags, VERSION),
+    Operation("PutObjectTagging", "PUT", OBJECT, ("tagging",), tags.put_object_tags, VERSION, BODY),
+    Operation("DeleteObjectTagging", "DELETE", OBJECT, ("tagging",), tags.delete_object_tags, VERSION),
+    Operation("CreateMultipartUpload", 
         "POST",
         OBJECT,
         ("uploads",),
@@ -162,8 +190,8 @@ OPERATIONS = (
         # s3cmd sends the directive with a multipart copy. As on S3, an upload always takes the request's metadata.
         headers=(*NEW_OBJECT_HEADERS, *CHECKSUM_CHOICE, "x-amz-metadata-directive"),
     ),
-    Operation("PUT", OBJECT, ("uploadId",), uploads.upload_part, ("partNumber",), (*BODY, *CHECKSUM_CHOICE)),
-    Operation(
+    Operation("UploadPart", "PUT", OBJECT, ("uploadId",), uploads.upload_part, ("partNumber",), (*BODY, *CHECKSUM_CHOICE)),
+    Operation("UploadPartCopy", 
         "PUT",
         OBJECT,
         ("uploadId", "x-amz-copy-source"),
@@ -171,7 +199,7 @@ OPERATIONS = (
         ("partNumber",),
         (*SOURCE, "x-amz-copy-source-range"),
     ),
-    Operation(
+    Operation("CompleteMultipartUpload", 
         "POST",
         OBJECT,
         ("uploadId",),
@@ -184,8 +212,8 @@ OPERATIONS = (
             "x-amz-mp-object-size",
         ),
     ),
-    Operation("DELETE", OBJECT, ("uploadId",), uploads.abort_upload),
-    Operation("GET", OBJECT, ("uploadId",), uploads.list_parts, ("max-parts", "part-number-marker")),
+    Operation("AbortMultipartUpload", "DELETE", OBJECT, ("uploadId",), uploads.abort_upload),
+    Operation("ListParts", "GET", OBJECT, ("uploadId",), uploads.list_parts, ("max-parts", "part-number-marker")),
     *_subresources(),
 )
 QUERY_PARAMETERS = frozenset(name for operation in OPERATIONS for name in (*operation.selectors, *operation.query))

@@ -6,6 +6,9 @@ every client retries.
 
 from __future__ import annotations
 
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.s3.faults import run_under_faults
+from collections.abc import Awaitable, Callable
 import secrets
 import time
 from collections import Counter
@@ -28,19 +31,21 @@ EMPTY_CRC32 = ("x-amz-checksum-crc32", "AAAAAA==")
 
 def open_service(endpoints: Endpoints, client: Client) -> S3Service:
     """Return the handler that aws/endpoint.py passes S3 requests to."""
-    return S3Service(client, endpoints.settings.secret)
+    return S3Service(client, endpoints.settings.secret, endpoints.hook("s3"))
 
 
 class S3Service:
     """Handles S3 requests. `secret` is what they must be signed with, or "" if authentication is off."""
 
-    def __init__(self, client: Client, secret: str) -> None:
+    def __init__(self, client: Client, secret: str, hook: RequestHook) -> None:
+        self._hook = hook
         self._client = client
         self._secret = secret
         self._request_ids = count(secrets.randbits(63))
 
     async def __call__(self, request: Request) -> Response:
         """Return the response to a request, with any exception turned into an S3 error."""
+        started_at = time.perf_counter()
         request_id = f"{next(self._request_ids):016X}"
         try:
             response = await self._dispatch(request, request_id)
@@ -52,6 +57,8 @@ class S3Service:
             response.headers["Access-Control-Allow-Origin"] = origin
             response.headers |= {"Access-Control-Expose-Headers": "*", "Vary": "Origin"}
         response.headers |= {"x-amz-request-id": request_id, "Server": "Tenfold"}
+        failed = response.status in (500, 503) or request.loses_reply
+        self._hook.count(request.operation, time.perf_counter() - started_at, failed=failed)
         return response
 
     async def _dispatch(self, request: Request, request_id: str) -> Response:
@@ -65,7 +72,7 @@ class S3Service:
             raise S3Error("InvalidURI") from None
         call = Call(request, request_id, bucket, key, self._client, self._secret)
         if bucket and not key and form.is_upload(request):
-            return await form.post_object(call)
+            return await self._run("PostObject", form.post_object, call)
         # Signature Version 2 signs the path with the bucket in front, and Version 4 the path as it was sent.
         is_v2 = "Signature" in request.arguments or request.headers.get("authorization", "").startswith("AWS ")
         signed_path = path if is_v2 else request.path
@@ -77,7 +84,11 @@ class S3Service:
         check_key(key)
         operation = operations.select(call)
         operation.check(call)
-        return await operation.handler(call)
+        return await self._run(operation.name, operation.handler, call)
+
+    def _run(self, operation: str, handler: Callable[[Call], Awaitable[Response]], call: Call) -> Awaitable[Response]:
+        call.request.operation = operation
+        return run_under_faults(self._hook, call, handler) if self._hook.has_rules else handler(call)
 
 
 def _preflight(request: Request) -> Response:

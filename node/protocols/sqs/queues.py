@@ -6,6 +6,7 @@ whether that queue has been created. With `counted`, the state includes message 
 
 from __future__ import annotations
 
+from tenfold.node.faults.hook import RequestHook
 from collections.abc import Iterable, Mapping
 
 from tenfold.client import queue as queues
@@ -38,7 +39,8 @@ PAGE_MAX = 1000
 class QueueOperations(JsonService):
     """The operations on queues. Those that change settings retry until their compare-and-swap succeeds."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, hook: RequestHook | None = None) -> None:
+        self.hook = hook or RequestHook("sqs")
         self._queue = client.queue
         self._txn = client.txn
         self._move_tasks = MoveTasks(client)

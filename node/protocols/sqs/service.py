@@ -9,6 +9,9 @@ the message's metadata. In a result, `found` means that the receipt was valid, a
 
 from __future__ import annotations
 
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.table import Request as HookRequest
+from tenfold.node.protocols.sqs import faults
 import time
 import uuid
 from collections.abc import Sequence
@@ -80,7 +83,7 @@ class _ReceiveOptions(NamedTuple):
 
 def open_service(endpoints: Endpoints, client: Client) -> SqsService:
     """Return the handler of SQS requests. The shared AWS endpoint calls this."""
-    return SqsService(client)
+    return SqsService(client, endpoints.hook("sqs"))
 
 
 class SqsService(QueueOperations):
@@ -99,6 +102,16 @@ class SqsService(QueueOperations):
             "Host": request.headers.get("host", ""),
             "TraceHeader": trace if trace.isascii() and len(trace) <= TRACE_HEADER_MAX else "",
         }
+
+    def describe(self, operation: str, parameters: Json) -> HookRequest:
+        return self.hook.describe(operation, faults.queues_of(parameters), parameters.get("MessageBody", ""))
+
+    def injected_error(self, kind: Kind, operation: str) -> AwsError:
+        return faults.injected_error(kind)
+
+    def applies_retry_again(self, operation: str) -> bool:
+        """Return True for sends. SQS lets a repeated delete succeed, which here needs the invocation id."""
+        return operation.startswith("SendMessage")
 
     def translate_error(self, error: Exception) -> SqsError | None:
         return to_sqs_error(error)
@@ -188,6 +201,8 @@ class SqsService(QueueOperations):
         """Receive messages, with long polling if the request or the queue has a wait time."""
         messages = await self._long_poll(request, await self._receive_options(request))
         queue = queue_name(request)
+        if self.hook.has_rules:
+            await faults.duplicate_messages(self.hook, self._queue, queue, messages)
         system_names = {*request.get("AttributeNames", ()), *request.get("MessageSystemAttributeNames", ())}
         names = request.get("MessageAttributeNames", ())
         formatted = [format_received_message(message, queue, system_names, names) for message in messages]

@@ -17,6 +17,7 @@ from botocore.credentials import Credentials
 
 from tenfold.cluster.formats.sigv4 import presign_url
 from tenfold.cluster.protocols import USER, ProtocolSettings
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.endpoint import open_endpoint
 from tenfold.node.protocols.aws.signature import verify_request
 
@@ -26,7 +27,7 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 @asynccontextmanager
 async def running_endpoint(secret):
     listener = socket.create_server(("127.0.0.1", 0))
-    endpoints = SimpleNamespace(client=AsyncMock(), settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret))
+    endpoints = SimpleNamespace(client=AsyncMock(), settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret), hook=RequestHook)
     close = await open_endpoint(endpoints, [listener])
     yield f"http://127.0.0.1:{listener.getsockname()[1]}"
     await close()

@@ -1,0 +1,101 @@
+"""The request hook: the one place at which every protocol counts its requests and asks about faults.
+
+A protocol describes a request by its operation and its resources. The hook decides whether a fault hits it, and the
+protocol then produces that fault in the way of the real service:
+
+    fault = await hook.intercept(hook.describe("SendMessage", [queue])) if hook.has_rules else None
+    ...
+    hook.counters["SendMessage"].record(seconds)
+
+Only requests of clients pass here, after authentication. What a node sends on their behalf does not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.targets import REQUEST_KINDS, TARGETS
+from tenfold.node.faults.table import FaultTable, Request
+from tenfold.node.metrics.requests import OTHER_OPERATION, ProtocolCounters
+
+REJECTIONS = (Kind.THROTTLE, Kind.ERROR)
+"""The faults with which a request fails without having been executed."""
+FAILURES = (*REJECTIONS, Kind.LOSE_REPLY)
+INJECTED = "injected by `tenfold fault`"
+"""Marks the message of an injected error, so that nobody takes it for a real failure."""
+
+
+class RequestHook:
+    """The hook of one protocol on one node. Without a table and counters it has its own, which nobody else sees."""
+
+    def __init__(self, protocol: str, table: FaultTable | None = None, counters: ProtocolCounters | None = None) -> None:
+        self.protocol = protocol
+        self.operations = TARGETS[protocol].operations
+        self.counters = ProtocolCounters() if counters is None else counters
+        self.has_rules = False
+        """Whether any rule aims at this protocol on this node. Hot paths test this and nothing else."""
+        self._table = FaultTable("") if table is None else table
+        self._rules_changed = asyncio.Event()
+        self._table.on_change.append(self._follow_table)
+        self._follow_table()
+
+    def _follow_table(self) -> None:
+        node = self._table.node
+        rules = [entry.rule for entry in self._table.entries.values()]
+        self.has_rules = any(rule.protocol == self.protocol and node in (rule.nodes or [node]) for rule in rules)
+        self._rules_changed.set()
+        self._rules_changed.clear()
+
+    def describe(
+        self, operation: str, resources: Sequence[str] = (), description: str = "", parts: Sequence[Request] = ()
+    ) -> Request:
+        """Return a request as rules see it. The catalogue says whether its operation writes."""
+        known = self.operations.get(operation)
+        return Request(self.protocol, operation, resources, known is not None and known.is_write, description, parts)
+
+    def may_intercept(self, request: Request) -> bool:
+        """Return whether `intercept` could do anything to a request. Nothing is counted."""
+        return request.operation in self.operations and bool(self._table.matching(request, REQUEST_KINDS))
+
+    async def intercept(self, request: Request, failures: Sequence[Kind] = FAILURES) -> Kind | None:
+        """Return the one of `failures` that hits a request, or None. A request that is to be executed may be delayed.
+
+        An operation that the catalogue lacks, such as a handshake, is never affected.
+        """
+        if request.operation not in self.operations:
+            return None
+        failure = await self._table.choose(request, failures)
+        if failure is None or failure.kind not in REJECTIONS:
+            if slow := await self._table.choose(request, (Kind.SLOW,)):
+                await self.delay(slow, slow.delay_s())
+        return None if failure is None else failure.kind
+
+    async def choose(self, kind: Kind, request: Request) -> Rule | None:
+        """Return the rule of one kind that hits a request, and record the hit. For `duplicate` and `stale-reads`."""
+        return await self._table.choose(request, (kind,))
+
+    def aims_at(self, kind: Kind, request: Request) -> bool:
+        """Return whether `choose` could return a rule. Nothing is counted."""
+        return bool(self._table.matching(request, (kind,)))
+
+    def is_in_force(self, rule: Rule) -> bool:
+        """Return whether a rule has neither expired nor been removed."""
+        return rule.id in self._table.entries
+
+    async def delay(self, rule: Rule, seconds: float) -> None:
+        """Wait for `seconds`, or until the rule ends, so that healing releases the requests that it holds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self.is_in_force(rule):
+                    await self._rules_changed.wait()
+
+    def count(self, operation: str, seconds: float, *, failed: bool) -> None:
+        """Count one request under a name from the catalogue.
+
+        It has `failed` if the server could not serve it or lost its reply. A client's own mistake is no failure.
+        """
+        self.counters[operation if operation in self.operations else OTHER_OPERATION].record(seconds, 1, failed)

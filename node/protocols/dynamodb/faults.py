@@ -1,0 +1,49 @@
+"""What endpoint faults need to know about DynamoDB: the tables of a request, and the errors to inject."""
+
+from __future__ import annotations
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.operations import DYNAMODB
+from tenfold.node.faults.hook import INJECTED, RequestHook
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.dynamodb.errors import DynamoDbError
+
+NAMING_PARAMETERS = "TableName", "ResourceArn", "StreamArn"
+
+
+def tables_of(parameters: Json) -> list[str]:
+    """Return the names of the tables in a request that has the shape of its operation."""
+    names = [parameters[key] for key in NAMING_PARAMETERS if key in parameters]
+    names += parameters.get("RequestItems", ())
+    for action in parameters.get("TransactItems", ()):
+        names += [details["TableName"] for details in action.values()]
+    return [_without_arn(name) for name in names]
+
+
+def _without_arn(name_or_arn: str) -> str:
+    """Return the table in a name or in an ARN such as arn:aws:dynamodb:...:table/NAME/stream/LABEL."""
+    return name_or_arn.rpartition(":table/")[2].partition("/")[0]
+
+
+def injected_error(kind: Kind, operation: str) -> DynamoDbError:
+    """Return DynamoDB's error for `throttle` or `error`. SDKs retry all of them."""
+    if kind is Kind.ERROR:
+        return DynamoDbError("InternalServerError", f"Internal server error ({INJECTED})", 500)
+    if DYNAMODB[operation].is_data and operation != "GetRecords":
+        message = f"The provisioned throughput of the table was exceeded ({INJECTED})"
+        return DynamoDbError("ProvisionedThroughputExceededException", message)
+    return DynamoDbError("ThrottlingException", f"Rate exceeded ({INJECTED})")
+
+
+async def read_lag_ms(hook: RequestHook, operation: str, table: str, read: Json) -> int:
+    """Return by how much a stale-reads fault makes a read lag. `read` has its parameters for one table."""
+    if not hook.has_rules or read.get("ConsistentRead"):
+        return 0
+    rule = await hook.choose(Kind.STALE_READS, hook.describe(operation, [_without_arn(table)], describe_item(read)))
+    return 0 if rule is None else round(rule.amount_s * 1000)
+
+
+def describe_item(parameters: Json) -> str:
+    """Return the key that a request names, such as `id=7`, or "" if it names none."""
+    key = parameters.get("Key", {})
+    return " ".join(f"{name}={text}" for name, value in key.items() if isinstance(value, dict) for text in value.values())

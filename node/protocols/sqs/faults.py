@@ -1,0 +1,58 @@
+"""What endpoint faults need to know about SQS: the queue of a request, the errors to inject, and duplicates."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from tenfold.client import queue as queues
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.hook import INJECTED, RequestHook
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.sqs.errors import SqsError
+from tenfold.node.protocols.sqs.validation import queue_name_in_arn
+from tenfold.proto.gen.queue_pb2 import QueueHistory, QueueMessage, QueueOp
+
+DESCRIBED_BODY_BYTES = 60
+
+
+def queues_of(parameters: Json) -> list[str]:
+    """Return the name of the queue in a request that has the shape of its operation, if it names one."""
+    if "QueueUrl" in parameters:
+        return [parameters["QueueUrl"].rpartition("/")[2]]
+    if "SourceArn" in parameters:
+        return [queue_name_in_arn(parameters["SourceArn"])]
+    return [parameters["QueueName"]] if "QueueName" in parameters else []
+
+
+def injected_error(kind: Kind) -> SqsError:
+    """Return SQS's error for `throttle` or `error`. SDKs retry both."""
+    if kind is Kind.THROTTLE:
+        return SqsError("RequestThrottled", f"Request is throttled ({INJECTED})", 403)
+    return SqsError("InternalError", f"Internal server error ({INJECTED})", 500)
+
+
+async def duplicate_messages(
+    hook: RequestHook, client: queues.Queue, queue: str, messages: Iterable[QueueMessage]
+) -> None:
+    """Leave a copy of each received message that a duplicate fault hits, under the same message id.
+
+    A standard queue of SQS may deliver another server's copy of a message, even after the first was deleted. Only a
+    first delivery is copied, so that a queue still drains. FIFO queues promise that this does not happen.
+    """
+    if queue.endswith(".fifo"):
+        return
+    for message in messages:
+        if message.receives > 1 or message.history.earlier_receives:
+            continue
+        description = message.body[:DESCRIBED_BODY_BYTES].decode(errors="replace")
+        if await hook.choose(Kind.DUPLICATE, hook.describe("ReceiveMessage", [queue], description)) is None:
+            continue
+        history = QueueHistory()
+        history.CopyFrom(message.history)
+        history.original_id = history.original_id or message.id
+        history.earlier_receives = 1
+        copy = queues.op(QueueOp.SEND, queue, body=message.body, about=message.about, history=history, known=True)
+        with suppress(TenfoldError):  # The queue may be full or gone. The receive has succeeded all the same.
+            await client.run(copy)
