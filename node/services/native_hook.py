@@ -1,0 +1,197 @@
+"""Passes the calls of Tenfold's own client through the request hook: counts them, and applies faults to them.
+
+A fault hits one sub-request, which may be a batch of operations for one shard. The client retries every injected error
+with the same session and sequence number, as it does after a real one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from google.protobuf.message import DecodeError
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.node.faults.hook import INJECTED, REJECTIONS, RequestHook
+from tenfold.node.faults.table import Request
+from tenfold.node.metrics.requests import OTHER_OPERATION
+from tenfold.node.placement.local_shards import Shards
+from tenfold.node.replication.tickets import Proposal, Read, Ticket
+from tenfold.node.services.base import ShardService
+from tenfold.node.services.operation_names import QUEUE_NAMES, first_operation, operations_in
+from tenfold.node.services.past_state import PastState
+from tenfold.proto.gen.node_pb2 import COMMAND, QUERY, STALE, CallReply, CallRequest, SubReply, SubRequest
+from tenfold.proto.gen.queue_pb2 import QueueOp
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnQuery
+
+INJECTED_CODES = {Kind.THROTTLE: Code.OVERLOADED, Kind.ERROR: Code.UNAVAILABLE, Kind.LOSE_REPLY: Code.UNKNOWN_OUTCOME}
+REDIRECTIONS = frozenset((Code.NOT_LEADER, Code.WRONG_SHARD, Code.MAP_BEHIND, Code.STALE_MAP))
+"""The client takes such a request to another node, where it is counted."""
+FIRST_FAILURE_CODE = int(Code.OVERLOADED)
+"""The codes from here on report a failure of the cluster, and the lower ones a property of the request."""
+
+
+@dataclass(slots=True)
+class _Plan:
+    """What is to happen to one sub-request."""
+
+    sub: SubRequest
+    parsed: object = None
+    operation: str = ""
+    fault: Kind | None = None
+    lag_s: float = 0.0
+
+
+class NativeHook:
+    """The request hook of the `Node.Call` RPC."""
+
+    def __init__(self, hook: RequestHook, past: PastState, shards: Shards, services: Mapping[str, ShardService]) -> None:
+        self.hook = hook
+        self.past = past
+        self._shards = shards
+        self._services = services
+
+    # -- counting ------------------------------------------------------------------------------------------------------
+
+    def count(self, tickets: Sequence[Ticket], seconds: float) -> None:
+        """Count the operations of a call whose tickets are all resolved. Every call passes here."""
+        counters = self.hook.counters
+        for ticket in tickets:
+            assert ticket.outcome is not None
+            code = ticket.outcome.code
+            if code in REDIRECTIONS:
+                continue
+            try:
+                if type(ticket) is Proposal:
+                    operation, count = first_operation(ticket.command)
+                elif type(ticket) is Read:
+                    operation, count = first_operation(ticket.query)
+                else:  # It was refused before it was parsed.
+                    operation, count = OTHER_OPERATION, 1
+            except DecodeError:
+                operation, count = OTHER_OPERATION, 1
+            if operation:
+                counters[operation].record(seconds, count, count if code >= FIRST_FAILURE_CODE else 0)
+
+    # -- faults --------------------------------------------------------------------------------------------------------
+
+    async def call(self, request: CallRequest, serve: Callable[[CallRequest], Awaitable[CallReply]]) -> CallReply:
+        """Answer a call while faults are in force. `serve` executes the sub-requests that no fault rejects."""
+        plans = [self._parse(sub) for sub in request.requests]
+        if self.hook.has_rules and not request.principal.startswith(INTERNAL_PRINCIPAL_PREFIX):
+            await asyncio.gather(*map(self._choose_faults, plans))
+            _reject_later_commands(plans)
+        accepted = [plan.sub for plan in plans if plan.fault not in REJECTIONS]
+        served = CallReply()
+        if accepted:
+            rest = CallRequest(cluster_id=request.cluster_id, principal=request.principal, requests=accepted)
+            rest.deadline_ms = request.deadline_ms
+            served = await serve(rest)
+        served_replies = iter(served.replies)
+        reply = CallReply(epoch=served.epoch)
+        for plan in plans:
+            sub_reply = SubReply() if plan.fault in REJECTIONS else next(served_replies)
+            if plan.fault is not None:
+                sub_reply = SubReply(code=INJECTED_CODES[plan.fault], message=f"{plan.fault} fault, {INJECTED}")
+                self._count_failure(plan)
+            elif plan.lag_s and not sub_reply.code:
+                self._answer_from_past(plan, sub_reply)
+            reply.replies.append(sub_reply)
+        return reply
+
+    def _parse(self, sub: SubRequest) -> _Plan:
+        """Parse a sub-request that this node can serve. Any other gets no fault, and its error is left to `serve`."""
+        plan = _Plan(sub)
+        service = self._services.get(sub.capability)
+        replica = self._shards.replicas.get(sub.shard)
+        if service is None or replica is None or not (replica.leading or sub.consistency == STALE):
+            return plan
+        with suppress(TenfoldError):
+            if sub.mode == QUERY:
+                plan.parsed = service.query(sub.body, sub.shard, self._shards.data_shards)
+            elif sub.mode == COMMAND and self.hook.has_rules:
+                plan.parsed, _ = service.command(sub.body, sub.shard, self._shards.data_shards)
+        if isinstance(plan.parsed, TxnQuery):
+            plan.lag_s = plan.parsed.op.lag_ms / 1000  # The DynamoDB endpoint has chosen the fault.
+        return plan
+
+    async def _choose_faults(self, plan: _Plan) -> None:
+        """Decide what happens to one sub-request, and delay it if it is to be slow."""
+        request = self._describe(plan.parsed)
+        if request is None:
+            return
+        plan.operation = request.operation
+        plan.fault = await self.hook.intercept(request)
+        if plan.fault in REJECTIONS:
+            return
+        if plan.sub.capability == "kv" and plan.sub.mode == QUERY and plan.sub.consistency == STALE:
+            rule = await self.hook.choose(Kind.STALE_READS, request)
+            plan.lag_s = 0.0 if rule is None else rule.amount_s
+        elif isinstance(plan.parsed, TxnCommand) and self.hook.aims_at(Kind.DUPLICATE, request):
+            await self._mark_duplicates(plan.parsed)
+            plan.sub.body = plan.parsed.SerializeToString()
+
+    def _describe(self, parsed: object) -> Request | None:
+        """Return a sub-request as rules see it: its first operation, with the others as its parts."""
+        try:
+            operations = list(operations_in(parsed))
+        except DecodeError:
+            return None
+        if not operations:
+            return None
+        first, *others = [self.hook.describe(name, list(map(_as_text, resources))) for name, resources in operations]
+        return first._replace(parts=others)
+
+    async def _mark_duplicates(self, command: TxnCommand) -> None:
+        """Make the acknowledgements that a duplicate fault hits come too late, so that their messages return.
+
+        Only a message's first delivery is affected, so that a queue still drains. An acknowledgement on which a
+        transaction depends is left alone.
+        """
+        for txn in command.ops:
+            if txn.step != Txn.RUN or txn.id or any(op.layer != "queue" for op in txn.ops):
+                continue
+            for op in txn.ops:
+                ack = QueueOp.FromString(op.body)
+                if QUEUE_NAMES.get(ack.kind) != "queue.ack" or ack.must or ack.receives != 1:
+                    continue
+                if await self.hook.choose(Kind.DUPLICATE, self.hook.describe("queue.ack", [ack.queue])):
+                    ack.redeliver = True
+                    op.body = ack.SerializeToString()
+
+    def _count_failure(self, plan: _Plan) -> None:
+        """Count an injected error. A request whose reply is lost has been counted when it was served."""
+        if plan.operation:
+            counter = self.hook.counters[plan.operation]
+            counter.record(0.0, count=0 if plan.fault is Kind.LOSE_REPLY else 1, errors=1)
+
+    def _answer_from_past(self, plan: _Plan, reply: SubReply) -> None:
+        """Replace the answer in `reply` with an older one."""
+        replica = self._shards.replicas.get(plan.sub.shard)
+        if replica is None:
+            return
+        with suppress(TenfoldError):  # The query names something newer, such as an index. The current answer stays.
+            body = self.past.answer(replica, plan.sub.capability, plan.parsed, plan.lag_s)
+            if body is not None:
+                reply.body = body
+                reply.stale_ms += round(plan.lag_s * 1000)
+
+
+def _reject_later_commands(plans: Sequence[_Plan]) -> None:
+    """Reject the commands that follow a rejected one in the same shard, which they must not overtake."""
+    rejections: dict[int, Kind] = {}
+    for plan in plans:
+        if plan.sub.mode != COMMAND:
+            continue
+        if plan.sub.shard in rejections:
+            plan.fault = rejections[plan.sub.shard]
+        elif plan.fault in REJECTIONS:
+            rejections[plan.sub.shard] = plan.fault
+
+
+def _as_text(resource: str | bytes) -> str:
+    return resource if isinstance(resource, str) else resource.decode(errors="replace")

@@ -1,0 +1,169 @@
+"""Names the operations in a request of Tenfold's own client, for the request hook.
+
+The names are those of `cluster.faults.operations.NATIVE`. What a client does only to finish earlier work, such as
+resolving a transaction or delivering an outbox, has no name: it is neither counted nor subject to faults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
+from tenfold.proto.gen.items_pb2 import ItemOp, ItemQuery
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp, KvQuery
+from tenfold.proto.gen.lock_pb2 import LockCommand, LockQuery
+from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery
+from tenfold.proto.gen.stream_group_pb2 import GroupOp
+from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamQuery
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp, TxnQuery
+
+NamedOperation = tuple[str, Sequence[str | bytes]]
+"""An operation's name and its resources. A plain tuple, because one is built for every request."""
+
+KV_NAMES = {kind: f"kv.{name.lower()}" for name, kind in KvOp.Kind.items()}
+QUEUE_NAMES = {
+    QueueOp.SEND: "queue.send",
+    QueueOp.SEND_ALL: "queue.send",
+    QueueOp.RECEIVE: "queue.receive",
+    QueueOp.DELETE: "queue.ack",
+    QueueOp.DELETE_ALL: "queue.ack",
+    QueueOp.CHANGE: "queue.change_visibility",
+}
+ITEM_NAMES = {
+    ItemOp.PUT: "items.put",
+    ItemOp.PUT_ALL: "items.put",
+    ItemOp.UPDATE: "items.update",
+    ItemOp.DELETE: "items.delete",
+    ItemOp.CHECK: "items.read",
+}
+BLOB_NAMES = {
+    BlobOp.PUT: "blob.put",
+    BlobOp.BEGIN: "blob.put",
+    BlobOp.PART: "blob.put",
+    BlobOp.COMPLETE: "blob.put",
+    BlobOp.COPY: "blob.copy",
+    BlobOp.DELETE: "blob.delete",
+}
+BLOB_QUERY_NAMES = {BlobQuery.GET: "blob.get", BlobQuery.LIST: "blob.list"}
+STREAM_NAMES = {StreamOp.APPEND: "stream.append", StreamOp.OFFSET: "stream.commit"}
+GROUP_NAMES = {GroupOp.APPEND: "stream.append", GroupOp.COMMIT: "stream.commit"}
+STEPS_OF_PROGRAMS = (Txn.RUN, Txn.PREPARE)
+TABLE_DESCRIPTIONS = "/"
+"""The table in which the client keeps the descriptions of the others."""
+
+
+def first_operation(request: object) -> tuple[str, int]:
+    """Return the name of the first operation in a parsed command or query, or "", and how many operations it has.
+
+    A batch is counted under that one name, because naming each of its operations would slow it down.
+    """
+    if type(request) is dict:  # plain puts
+        return "kv.put", len(request)
+    if type(request) is KvCommand and (ops := request.ops):
+        return KV_NAMES[ops[0].kind], len(ops)
+    if type(request) is KvQuery and (key_count := len(request.get.keys)):
+        return "kv.get", key_count
+    name, _ = next(operations_in(request), ("", ()))
+    return name, len(request.ops) if isinstance(request, TxnCommand | StreamCommand) else 1
+
+
+def operations_in(request: object) -> Iterator[NamedOperation]:
+    """Yield the operations of a command or a query that its service has parsed. Raises DecodeError."""
+    match request:
+        case dict():
+            yield "kv.put", list(request)
+        case KvCommand():
+            yield from _kv_operations(request)
+        case KvQuery():
+            yield ("kv.get", request.get.keys) if request.HasField("get") else ("kv.scan", [request.scan.start])
+        case TxnCommand():
+            for txn in request.ops:
+                if txn.step in STEPS_OF_PROGRAMS:
+                    for op in txn.ops:
+                        yield from _store_operations(op)
+        case TxnQuery() if request.kind == TxnQuery.LAYER and not request.wait_ms:
+            yield from _store_queries(request.op)
+        case LockCommand():
+            yield from _lock_operations(request)
+        case LockQuery():
+            yield "lock.inspect", [request.get or request.check.name]
+        case StreamCommand():
+            for stream_op in request.ops:
+                yield STREAM_NAMES.get(stream_op.kind, "stream.manage"), [stream_op.topic]
+        case StreamQuery():
+            is_read = request.kind in (StreamQuery.READ, StreamQuery.EVENTS)
+            yield "stream.read" if is_read else "stream.inspect", [request.topic]
+
+
+def _kv_operations(command: KvCommand) -> Iterator[NamedOperation]:
+    for op in command.ops:
+        yield KV_NAMES[op.kind], [op.key]
+    if command.HasField("transaction"):
+        transaction = command.transaction
+        keys = [op.key for op in (*transaction.then_ops, *transaction.else_ops)]
+        yield "kv.transaction", keys + [compare.key for compare in transaction.compares]
+
+
+def _lock_operations(command: LockCommand) -> Iterator[NamedOperation]:
+    match command.WhichOneof("command"):
+        case "acquire":
+            yield "lock.acquire", [command.acquire.name]
+        case "release":
+            yield "lock.release", [command.release.name]
+        case "renew":
+            yield "lock.renew", ()
+        case "join":
+            yield from (("lock.acquire", [acquire.name]) for acquire in command.join.acquires)
+            yield from (("lock.release", [release.name]) for release in command.join.releases)
+            yield from (("lock.renew", ()) for _ in command.join.renewals)
+        case _:
+            yield "lock.manage", [command.force_release.name]
+
+
+def _store_operations(op: TxnOp) -> Iterator[NamedOperation]:
+    """Yield what one operation of a transaction does."""
+    match op.layer:
+        case "queue":
+            queue_op = QueueOp.FromString(op.body)
+            yield QUEUE_NAMES.get(queue_op.kind, "queue.manage"), [queue_op.queue]
+        case "items":
+            item_op = ItemOp.FromString(op.body)
+            if item_op.table == TABLE_DESCRIPTIONS:
+                yield "items.manage", [op.key]
+            else:
+                yield ITEM_NAMES.get(item_op.kind, "items.manage"), [_table_name(item_op.table)]
+        case "blob":
+            blob_op = BlobOp.FromString(op.body)
+            keys = [blob_op.key, *(target.key for target in blob_op.targets)]
+            yield BLOB_NAMES.get(blob_op.kind, "blob.manage"), _blob_resources(blob_op.bucket, keys)
+        case "stream":
+            group_op = GroupOp.FromString(op.body)
+            topics = [row.topic for row in group_op.rows]
+            yield GROUP_NAMES.get(group_op.kind, "stream.manage"), [*topics, op.key]
+        case "kv":
+            yield from _kv_operations(KvCommand.FromString(op.body))
+
+
+def _store_queries(query: TxnOp) -> Iterator[NamedOperation]:
+    """Yield what a query of the shard's database reads."""
+    match query.layer:
+        case "queue":
+            yield "queue.inspect", [QueueQuery.FromString(query.body).queue]
+        case "items":
+            table = ItemQuery.FromString(query.body).table
+            yield ("items.inspect", [query.key]) if table == TABLE_DESCRIPTIONS else ("items.read", [_table_name(table)])
+        case "blob":
+            blob_query = BlobQuery.FromString(query.body)
+            name = BLOB_QUERY_NAMES.get(blob_query.kind, "blob.inspect")
+            yield name, _blob_resources(blob_query.bucket, [blob_query.key])
+        case "stream":
+            yield "stream.inspect", [query.key]
+
+
+def _table_name(stored_name: str) -> str:
+    """Return the name under which users know a stored table or one of its indexes."""
+    return stored_name.partition("/")[0].partition("SEP")[0]
+
+
+def _blob_resources(bucket: str, keys: Sequence[str]) -> list[str]:
+    return [bucket, *(f"{bucket}/{key}" for key in keys if key)]

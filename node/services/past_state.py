@@ -1,0 +1,92 @@
+"""Answers queries from the state of a moment ago, for stale-reads faults.
+
+While such a fault is in force, every replica on the node keeps an undo log of the service that it concerns. A lagging
+query runs on the current state with the recent writes undone. It never sees a state from before the fault began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.ports import Clock, ReadView
+from tenfold.node.engines.database.machine import SqlMachine
+from tenfold.node.faults.table import FaultTable
+from tenfold.node.placement.local_shards import Shards
+from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.state_machine.interface import Query
+from tenfold.node.services.base import ShardService
+from tenfold.node.storage.undo_log import OldValues, UndoLog
+from tenfold.node.storage.view import merge_overlay
+from tenfold.proto.gen.txn_pb2 import TxnAnswer
+
+SERVICE_BY_PROTOCOL = {"native": "kv", "dynamodb": "txn"}
+"""The service whose state a protocol's stale reads see."""
+
+
+class PastView:
+    """A `ReadView` in which some keys have their old values."""
+
+    def __init__(self, current: ReadView, old_values: OldValues) -> None:
+        self._current = current
+        self._old_values = old_values
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._old_values[key] if key in self._old_values else self._current.get(key)
+
+    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        keys = sorted(key for key in self._old_values if start <= key and (not end or key < end))
+        overlay = [(key, self._old_values[key]) for key in keys]
+        return merge_overlay(self._current.scan(start, end, reverse=reverse), overlay, reverse)
+
+
+class PastState:
+    """The undo logs of one node's replicas."""
+
+    def __init__(self, faults: FaultTable, shards: Shards, services: Mapping[str, ShardService], clock: Clock) -> None:
+        self.keep_s: dict[str, float] = {}
+        """How far back each service can be read. It is empty unless a stale-reads fault is in force."""
+        self._faults = faults
+        self._shards = shards
+        self._services = services
+        self._clock = clock
+        faults.on_change.append(self._follow_rules)
+        shards.on_opened.append(self._update_undo_logs)
+        self._follow_rules()
+
+    def _follow_rules(self) -> None:
+        """Follow the rules of all nodes, because any endpoint may read from this node's replicas."""
+        self.keep_s = {}
+        for rule in self._faults.rules(Kind.STALE_READS):
+            if service := SERVICE_BY_PROTOCOL.get(rule.protocol):
+                self.keep_s[service] = max(rule.amount_s, self.keep_s.get(service, 0))
+        for replica in self._shards.replicas.values():
+            self._update_undo_logs(replica)
+
+    def _update_undo_logs(self, replica: Replica) -> None:
+        state = replica.state
+        for service in SERVICE_BY_PROTOCOL.values():
+            view = state.view(service)
+            if service not in self.keep_s:
+                view.undo_log = None
+            elif view.undo_log is None:
+                view.undo_log = UndoLog(view, lambda: state.applied_index, self._clock, self.keep_s[service])
+            else:
+                view.undo_log.keep_s = self.keep_s[service]
+
+    def answer(self, replica: Replica, service: str, query: Query, lag_s: float) -> bytes | None:
+        """Return the encoded answer as of `lag_s` ago, or None if nothing has changed since. Raises TenfoldError."""
+        view = replica.state.view(service)
+        old_values = {} if view.undo_log is None else view.undo_log.values_before(lag_s)
+        if not old_values:
+            return None
+        machine = self._services[service].machine()  # The replica's own machine caches parts of the current state.
+        try:
+            answer = machine.query(query, PastView(view, old_values), replica.state.time_ms)
+        finally:
+            if isinstance(machine, SqlMachine):
+                machine.reset()  # closes its connection
+        if isinstance(answer, TxnAnswer):  # The client must not wait for transactions that were in progress then.
+            answer = TxnAnswer(body=answer.body)
+        encoded: bytes = answer.SerializeToString()
+        return encoded
