@@ -22,6 +22,8 @@ USER = "tenfold"
 """The user name with which clients of all protocols log in."""
 USED_PROTOCOLS_DIRECTORY = "opened"
 """The folder in a node's directory that holds an empty file for each protocol that has had a client."""
+INTERNAL_PRINCIPAL_PREFIX = "tenfold-"
+"""Marks the native clients of nodes and tools. Their requests are not counted, and no endpoint fault hits them."""
 
 
 class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):

@@ -122,7 +122,7 @@ class Rule:
         for name, text in (("op", self.op), ("resource", self.resource)):
             if not isinstance(text, str) or len(text) > TEXT_LENGTH_MAX or not text.isprintable():
                 raise invalid(name, f"must be printable text of at most {TEXT_LENGTH_MAX} characters")
-        check_target(self.kind, self.protocol, self.op)
+        check_target(self.kind, self.protocol, self.op, self.resource, writes_only=self.writes_only)
         if not isinstance(self.rate, int | float) or not 0 < self.rate <= 1:
             raise invalid("rate", f"{self.rate!r}, must be above 0 and at most 1; 0.1 means one request in ten")
         _check_integer("skip", self.skip, 0)

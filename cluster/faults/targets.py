@@ -1,15 +1,105 @@
-"""The protocols and operations at which each kind of endpoint fault can aim."""
+"""The catalogue of endpoint faults: the protocols and operations at which each kind can aim.
+
+A protocol has a kind of fault only if the real service may behave that way. See docs/endpoint-faults.md.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from difflib import get_close_matches
+from types import MappingProxyType
+
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults import operations
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.protocols import SERVICE_NAMES
+from tenfold.cluster.faults.operations import Operations
 
-PROTOCOL_NAMES = (*SERVICE_NAMES, "native")
+REQUEST_KINDS = (Kind.THROTTLE, Kind.ERROR, Kind.SLOW, Kind.LOSE_REPLY)
+"""The kinds that every operation of every protocol has."""
+LISTED_OPERATIONS_MAX = 30
+"""An error lists the valid operations only if there are no more than this."""
 
 
-def check_target(kind: Kind, protocol: str, op: str) -> None:
+@dataclass(frozen=True, slots=True)
+class Target:
+    """What faults can do to one protocol."""
+
+    operations: Operations
+    special_kinds: Mapping[Kind, tuple[str, ...]] = field(default_factory=dict)
+    """The operations that `duplicate` and `stale-reads` affect, if the protocol has those faults."""
+
+    @property
+    def kinds(self) -> tuple[Kind, ...]:
+        return (*REQUEST_KINDS, *self.special_kinds)
+
+
+_S3_OPERATIONS_WITH_EVENTS = (
+    "PutObject",
+    "PostObject",
+    "CopyObject",
+    "CompleteMultipartUpload",
+    "DeleteObject",
+    "DeleteObjects",
+)
+
+TARGETS: Mapping[str, Target] = MappingProxyType(
+    {
+        "sqs": Target(operations.SQS, {Kind.DUPLICATE: ("ReceiveMessage",)}),
+        "s3": Target(operations.S3, {Kind.DUPLICATE: _S3_OPERATIONS_WITH_EVENTS}),
+        "dynamodb": Target(operations.DYNAMODB, {Kind.STALE_READS: ("GetItem", "BatchGetItem", "Query", "Scan")}),
+        "kafka": Target(operations.KAFKA),
+        "redis": Target(operations.REDIS),
+        "postgres": Target(operations.POSTGRES),
+        "elasticsearch": Target(operations.ELASTICSEARCH, {Kind.STALE_READS: ("search",)}),
+        "edge": Target(operations.EDGE),
+        "native": Target(operations.NATIVE, {Kind.DUPLICATE: ("queue.ack",), Kind.STALE_READS: ("kv.get", "kv.scan")}),
+    }
+)
+"""By the protocol's name. `native` is the protocol of Tenfold's own client."""
+
+PROTOCOL_NAMES = tuple(TARGETS)
+
+
+def operations_for(kind: Kind, protocol: str) -> tuple[str, ...]:
+    """Return the operations of a protocol that `kind` can affect. There are none if it lacks that kind."""
+    target = TARGETS[protocol]
+    return tuple(target.operations) if kind in REQUEST_KINDS else target.special_kinds.get(kind, ())
+
+
+def check_target(kind: Kind, protocol: str, op: str, resource: str = "", *, writes_only: bool = False) -> None:
     """Raise InvalidArgument unless `kind` can affect the operation `op` of `protocol`. An empty `op` means any."""
-    if protocol not in PROTOCOL_NAMES:
-        raise invalid("protocol", f"{protocol!r} has no {kind} fault; choose from {', '.join(PROTOCOL_NAMES)}")
+    protocols = [name for name, target in TARGETS.items() if kind in target.kinds]
+    if protocol not in protocols:
+        suggestion = "" if protocol in TARGETS else _suggest(str(protocol), protocols)
+        problem = f"{protocol!r} has no {kind} fault" if protocol in TARGETS else f"{protocol!r} is unknown"
+        raise invalid("protocol", f"{problem}; {suggestion}choose from {', '.join(protocols)}")
+    names = _named_operations(kind, protocol, op)
+    if writes_only and not any(TARGETS[protocol].operations[name].is_write for name in names):
+        raise invalid("writes_only", f"{op or kind} affects only reads, so the fault would never happen")
+    if kind is Kind.DUPLICATE and protocol == "sqs" and resource.endswith(".fifo"):
+        raise invalid("resource", f"{resource!r} is a FIFO queue, and only standard queues deliver duplicates")
+    if resource and protocol == "native" and op.lower().startswith("items."):
+        raise invalid("resource", "the native client's requests for items do not name their table; leave it out")
+
+
+def _named_operations(kind: Kind, protocol: str, op: str) -> tuple[str, ...]:
+    """Return the operation that `op` names in any letter case, or all if it is empty. Raises InvalidArgument."""
+    names = operations_for(kind, protocol)
+    if not op:
+        return names
+    if matches := tuple(name for name in names if name.lower() == op.lower()):
+        return matches
+    if any(name.lower() == op.lower() for name in TARGETS[protocol].operations):
+        raise invalid("op", f"{kind} does not affect {protocol} {op}; choose from {', '.join(names)}")
+    is_short = len(names) <= LISTED_OPERATIONS_MAX
+    choices = f"choose from {', '.join(names)}" if is_short else "see docs/endpoint-faults.md"
+    raise invalid("op", f"{op!r} is not a {protocol} operation that can fail; {_suggest(op, list(names))}{choices}")
+
+
+def _suggest(misspelt: str, names: list[str]) -> str:
+    """Return a clause that names the most similar of `names`, or "" if none is similar."""
+    by_lower_case = {name.lower(): name for name in names}
+    text = misspelt.lower()
+    similar = [name for name in by_lower_case if name.endswith(f".{text}")] or get_close_matches(text, by_lower_case, 1)
+    return f"did you mean {by_lower_case[similar[0]]}? Otherwise " if similar else ""

@@ -43,6 +43,8 @@ class Request(NamedTuple):
     is_write: bool = False
     description: str = ""
     """A few words that help a user to recognise the request in the list of hits."""
+    parts: Sequence[Request] = ()
+    """The other operations of a transaction or a batch. A rule that matches one of them hits the whole request."""
 
 
 class Entry:
@@ -65,6 +67,13 @@ class Entry:
 
     def matches(self, request: Request) -> bool:
         """Return whether the request is one that the rule aims at."""
+        return self.matching_part(request) is not None
+
+    def matching_part(self, request: Request) -> Request | None:
+        """Return the request or the first of its parts that the rule aims at, or None."""
+        return next(filter(self._matches_alone, (request, *request.parts)), None)
+
+    def _matches_alone(self, request: Request) -> bool:
         rule = self.rule
         if rule.protocol != request.protocol or (rule.writes_only and not request.is_write):
             return False
@@ -166,6 +175,7 @@ class FaultTable:
     def record_hit(self, entry: Entry, request: Request) -> None:
         """Count a hit, and record it in memory and in the log."""
         entry.hits[self._process_id] += 1
+        request = entry.matching_part(request) or request
         resource = next(filter(entry.matches_resource, request.resources), "")
         hit = Hit(
             time=time.time(),

@@ -10,6 +10,9 @@ resolved. In protobuf messages, the field `capability` holds the name of a servi
 
 from __future__ import annotations
 
+from functools import partial
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.node.services.native_hook import NativeHook
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import aclosing
@@ -59,6 +62,7 @@ class NodeService:
         admin: AdminService,
         status: StatusSource,
         stop: Callable[[], None],
+        requests: NativeHook,
     ) -> None:
         self.draining = False  # The node is stopping and rejects new requests.
         self._shards = shards
@@ -71,6 +75,7 @@ class NodeService:
         self._admin = admin
         self._status = status
         self._stop = stop
+        self._requests = requests
         self._watch_count = 0
         self._watchable = {name: service for name, service in services.items() if isinstance(service, WatchableService)}
         self._default_watched = next(name for name in services if hasattr(services[name], "watched_by_default"))
@@ -79,7 +84,15 @@ class NodeService:
     # -- commands and queries ------------------------------------------------------------------------------------------
 
     async def call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
+        """Answer a call. While endpoint faults are in force, it goes through the request hook first."""
+        if self._requests.hook.has_rules or self._requests.past.keep_s:
+            self._check_call(request, context)
+            return await self._requests.call(request, partial(self._serve_call, context=context))
+        return await self._serve_call(request, context)
+
+    async def _serve_call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
         """Start all sub-requests, wait until they finish or the deadline passes, and return their replies in order."""
+        started_at = self._clock.monotonic()
         timeout_s = self._check_call(request, context)
         latch = Latch()
         latch.remaining = 1  # Keeps the latch closed until all tickets exist.
@@ -106,6 +119,8 @@ class NodeService:
                 message = "the combined responses of this call are too large"
                 sub_reply = node_pb2.SubReply(code=int(code), message=message)
             reply.replies.append(sub_reply)
+        if not request.principal.startswith(INTERNAL_PRINCIPAL_PREFIX):
+            self._requests.count(tickets, self._clock.monotonic() - started_at)
         return reply
 
     def _check_call(self, request: node_pb2.CallRequest, context: CallContext) -> float:

@@ -48,8 +48,8 @@ BLOB_QUERY_NAMES = {BlobQuery.GET: "blob.get", BlobQuery.LIST: "blob.list"}
 STREAM_NAMES = {StreamOp.APPEND: "stream.append", StreamOp.OFFSET: "stream.commit"}
 GROUP_NAMES = {GroupOp.APPEND: "stream.append", GroupOp.COMMIT: "stream.commit"}
 STEPS_OF_PROGRAMS = (Txn.RUN, Txn.PREPARE)
-TABLE_DESCRIPTIONS = "/"
-"""The table in which the client keeps the descriptions of the others."""
+TABLE_DESCRIPTIONS = "#tables"
+"""The table in which the client keeps the descriptions of the others, which requests name only by an id."""
 
 
 def first_operation(request: object) -> tuple[str, int]:
@@ -128,10 +128,8 @@ def _store_operations(op: TxnOp) -> Iterator[NamedOperation]:
             yield QUEUE_NAMES.get(queue_op.kind, "queue.manage"), [queue_op.queue]
         case "items":
             item_op = ItemOp.FromString(op.body)
-            if item_op.table == TABLE_DESCRIPTIONS:
-                yield "items.manage", [op.key]
-            else:
-                yield ITEM_NAMES.get(item_op.kind, "items.manage"), [_table_name(item_op.table)]
+            is_item = item_op.table != TABLE_DESCRIPTIONS and item_op.kind in ITEM_NAMES
+            yield ITEM_NAMES[item_op.kind] if is_item else "items.manage", ()
         case "blob":
             blob_op = BlobOp.FromString(op.body)
             keys = [blob_op.key, *(target.key for target in blob_op.targets)]
@@ -151,18 +149,13 @@ def _store_queries(query: TxnOp) -> Iterator[NamedOperation]:
             yield "queue.inspect", [QueueQuery.FromString(query.body).queue]
         case "items":
             table = ItemQuery.FromString(query.body).table
-            yield ("items.inspect", [query.key]) if table == TABLE_DESCRIPTIONS else ("items.read", [_table_name(table)])
+            yield "items.inspect" if table == TABLE_DESCRIPTIONS else "items.read", ()
         case "blob":
             blob_query = BlobQuery.FromString(query.body)
             name = BLOB_QUERY_NAMES.get(blob_query.kind, "blob.inspect")
             yield name, _blob_resources(blob_query.bucket, [blob_query.key])
         case "stream":
             yield "stream.inspect", [query.key]
-
-
-def _table_name(stored_name: str) -> str:
-    """Return the name under which users know a stored table or one of its indexes."""
-    return stored_name.partition("/")[0].partition("SEP")[0]
 
 
 def _blob_resources(bucket: str, keys: Sequence[str]) -> list[str]:

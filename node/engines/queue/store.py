@@ -245,6 +245,9 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         In a FIFO queue a receipt expires with the visibility timeout. Otherwise it is valid until the next receive.
         """
         is_fifo = self._resolve_settings(op, call).fifo
+        if op.redeliver:
+            self._redeliver(op.ids or [op.id], op, call)
+            return 0
         if is_fifo:
             call.database.changed_keys.add(("queue", call.key))  # The next message of the group may become available.
         self._sql(
@@ -253,6 +256,11 @@ class Store(BaseStore[QueueOp, QueueQuery]):
             (id_parameter, op.queue, op.receives, not is_fifo, call.now_ms or 1),
         )
         return int(self._changed_rows())
+
+    def _redeliver(self, message_ids: Iterable[int], op: QueueOp, call: CallContext) -> None:
+        """Make received messages visible again at once. That receive does not count towards the dead-letter queue."""
+        for message_id in message_ids:
+            self.change(QueueOp(queue=op.queue, id=message_id, receives=op.receives, untried=True), call)
 
     def change(self, op: QueueOp, call: CallContext) -> QueueOpResult:
         """Change when a received message becomes visible again, to release it or to extend its visibility timeout.

@@ -20,6 +20,7 @@ Protocols and engines are discovered by their files:
 
 from __future__ import annotations
 
+from tenfold.node.faults.hook import RequestHook
 import asyncio
 import contextlib
 import importlib
@@ -35,7 +36,7 @@ import structlog
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Spawn
-from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, ProtocolSettings
 from tenfold.node import engines
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from tenfold.client.client import Client  # imported on first use, to keep the node's start fast
 
 PROTOCOLS_PACKAGE = "tenfold.node.protocols"
+PRINCIPAL = f"{INTERNAL_PRINCIPAL_PREFIX}node"
 CLIENT_RETRY_S = 0.2
 CONNECT_TIMEOUT_S = 1.0
 SILENT_AFTER_S = 1.0
@@ -193,6 +195,10 @@ class Endpoints:
         lagging = {name for name, is_lagging in self.lag_checks.items() if is_lagging()}
         return sorted(starting | lagging)
 
+    def hook(self, protocol: str) -> RequestHook:
+        """Create the hook through which a protocol passes every request of its clients."""
+        return self.node.request_hook(protocol)
+
     def port(self, name: str, node: str) -> int:
         """Return the port on which `node` serves the protocol `name`, or 0 if it has not announced one yet."""
         ports = self.ports if node == self.node.config.node else self.node.peers.protocol_ports.get(node, {})
@@ -218,7 +224,7 @@ class Endpoints:
         async with self._client_lock:
             client_module = await asyncio.to_thread(importlib.import_module, "tenfold.client.client")
             while self._client is None:
-                client: Client = client_module.Client([self.node.address])
+                client: Client = client_module.Client([self.node.address], principal=PRINCIPAL)
                 try:
                     await client.start()
                     for background in self._backgrounds.values():
