@@ -16,7 +16,7 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.operations import Operations
 
 REQUEST_KINDS = (Kind.THROTTLE, Kind.ERROR, Kind.SLOW, Kind.LOSE_REPLY)
-"""The kinds that every operation of every protocol has."""
+"""The kinds that every protocol has."""
 LISTED_OPERATIONS_MAX = 30
 """An error lists the valid operations only if there are no more than this."""
 
@@ -28,6 +28,8 @@ class Target:
     operations: Operations
     special_kinds: Mapping[Kind, tuple[str, ...]] = field(default_factory=dict)
     """The operations that `duplicate` and `stale-reads` affect, if the protocol has those faults."""
+    fewer_kinds: Mapping[str, tuple[Kind, ...]] = field(default_factory=dict)
+    """The operations that have only some of the `REQUEST_KINDS`."""
 
     @property
     def kinds(self) -> tuple[Kind, ...]:
@@ -50,7 +52,7 @@ TARGETS: Mapping[str, Target] = MappingProxyType(
         "dynamodb": Target(operations.DYNAMODB, {Kind.STALE_READS: ("GetItem", "BatchGetItem", "Query", "Scan")}),
         "kafka": Target(operations.KAFKA),
         "redis": Target(operations.REDIS),
-        "postgres": Target(operations.POSTGRES),
+        "postgres": Target(operations.POSTGRES, fewer_kinds={"CONNECT": (Kind.THROTTLE, Kind.SLOW)}),
         "elasticsearch": Target(operations.ELASTICSEARCH, {Kind.STALE_READS: ("search",)}),
         "edge": Target(operations.EDGE),
         "native": Target(operations.NATIVE, {Kind.DUPLICATE: ("queue.ack",), Kind.STALE_READS: ("kv.get", "kv.scan")}),
@@ -64,7 +66,9 @@ PROTOCOL_NAMES = tuple(TARGETS)
 def operations_for(kind: Kind, protocol: str) -> tuple[str, ...]:
     """Return the operations of a protocol that `kind` can affect. There are none if it lacks that kind."""
     target = TARGETS[protocol]
-    return tuple(target.operations) if kind in REQUEST_KINDS else target.special_kinds.get(kind, ())
+    if kind not in REQUEST_KINDS:
+        return target.special_kinds.get(kind, ())
+    return tuple(name for name in target.operations if kind in target.fewer_kinds.get(name, REQUEST_KINDS))
 
 
 def check_target(kind: Kind, protocol: str, op: str, resource: str = "", *, writes_only: bool = False) -> None:
@@ -79,6 +83,8 @@ def check_target(kind: Kind, protocol: str, op: str, resource: str = "", *, writ
         raise invalid("writes_only", f"{op or kind} affects only reads, so the fault would never happen")
     if kind is Kind.DUPLICATE and protocol == "sqs" and resource.endswith(".fifo"):
         raise invalid("resource", f"{resource!r} is a FIFO queue, and only standard queues deliver duplicates")
+    if resource and protocol == "elasticsearch" and kind is Kind.STALE_READS:
+        raise invalid("resource", "stale-reads delays the refresh of all indexes together; leave it out")
     if resource and protocol == "native" and op.lower().startswith("items."):
         raise invalid("resource", "the native client's requests for items do not name their table; leave it out")
 

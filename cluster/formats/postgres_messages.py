@@ -21,8 +21,11 @@ BODY_BYTES_MAX = 16_384
 # Types of messages from the client.
 BIND = b"B"
 EXECUTE = b"E"
+FLUSH = b"H"
 PARSE = b"P"
+QUERY = b"Q"
 SYNC = b"S"
+TERMINATE = b"X"
 
 # Types of messages from the server.
 COMMAND_COMPLETE = b"C"
@@ -47,6 +50,19 @@ REPLICATION_WAIT_FUNCTION = "SyncRepWaitForLSN"
 def encode(kind: bytes, body: bytes = b"") -> bytes:
     """Return the message of type `kind` with `body`."""
     return HEADER.pack(kind, LENGTH_BYTES + len(body)) + body
+
+
+def take_message(buffer: bytearray) -> bytes | None:
+    """Remove the first message from `buffer` and return it with its header. Return None if it is incomplete."""
+    if len(buffer) < HEADER.size:
+        return None
+    _, length = HEADER.unpack_from(buffer)
+    end = 1 + max(length, LENGTH_BYTES)
+    if len(buffer) < end:
+        return None
+    message = bytes(buffer[:end])
+    del buffer[:end]
+    return message
 
 
 def parse_startup_message(message: bytes) -> dict[bytes, bytes]:

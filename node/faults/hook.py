@@ -32,7 +32,9 @@ INJECTED = "injected by `tenfold fault`"
 class RequestHook:
     """The hook of one protocol on one node. Without a table and counters it has its own, which nobody else sees."""
 
-    def __init__(self, protocol: str, table: FaultTable | None = None, counters: ProtocolCounters | None = None) -> None:
+    def __init__(
+        self, protocol: str, table: FaultTable | None = None, counters: ProtocolCounters | None = None
+    ) -> None:
         self.protocol = protocol
         self.operations = TARGETS[protocol].operations
         self.counters = ProtocolCounters() if counters is None else counters
@@ -69,9 +71,9 @@ class RequestHook:
         if request.operation not in self.operations:
             return None
         failure = await self._table.choose(request, failures)
-        if failure is None or failure.kind not in REJECTIONS:
-            if slow := await self._table.choose(request, (Kind.SLOW,)):
-                await self.delay(slow, slow.delay_s())
+        is_rejected = failure is not None and failure.kind in REJECTIONS
+        if not is_rejected and (slow := await self._table.choose(request, (Kind.SLOW,))):
+            await self._delay(slow)
         return None if failure is None else failure.kind
 
     async def choose(self, kind: Kind, request: Request) -> Rule | None:
@@ -86,10 +88,10 @@ class RequestHook:
         """Return whether a rule has neither expired nor been removed."""
         return rule.id in self._table.entries
 
-    async def delay(self, rule: Rule, seconds: float) -> None:
-        """Wait for `seconds`, or until the rule ends, so that healing releases the requests that it holds."""
+    async def _delay(self, rule: Rule) -> None:
+        """Wait for a rule's delay, or until it ends, so that healing releases the requests that it holds."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout(rule.delay_s()):
                 while self.is_in_force(rule):
                     await self._rules_changed.wait()
 

@@ -49,7 +49,9 @@ class _Plan:
 class NativeHook:
     """The request hook of the `Node.Call` RPC."""
 
-    def __init__(self, hook: RequestHook, past: PastState, shards: Shards, services: Mapping[str, ShardService]) -> None:
+    def __init__(
+        self, hook: RequestHook, past: PastState, shards: Shards, services: Mapping[str, ShardService]
+    ) -> None:
         self.hook = hook
         self.past = past
         self._shards = shards

@@ -10,17 +10,16 @@ resolved. In protobuf messages, the field `capability` holds the name of a servi
 
 from __future__ import annotations
 
-from functools import partial
-from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
-from tenfold.node.services.native_hook import NativeHook
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import aclosing
+from functools import partial
 from typing import Protocol
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 from tenfold.cluster.validation import require_in_range
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import Shards
@@ -30,6 +29,7 @@ from tenfold.node.replication.tickets import Latch, Proposal, Read, Ticket
 from tenfold.node.replication.watches import PROGRESS_S
 from tenfold.node.services.admin import AdminService
 from tenfold.node.services.base import FencedService, ShardService, WatchableService
+from tenfold.node.services.native_hook import NativeHook
 from tenfold.proto.gen import entry_pb2, meta_pb2, node_pb2
 
 

@@ -33,7 +33,7 @@ class _UndoRecord:
 class UndoLog:
     """The values that were replaced in `view` during the last `keep_s` seconds.
 
-    `applied_index` returns the shard's applied index. It groups the writes by log entry, so that none is undone in part.
+    `applied_index` returns the shard's applied index. It groups writes by log entry, so that none is partly undone.
     """
 
     def __init__(self, view: ReadView, applied_index: Callable[[], int], clock: Clock, keep_s: float) -> None:

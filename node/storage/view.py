@@ -8,7 +8,6 @@ A shard's state belongs to one replica id. State left by another id is ignored a
 
 from __future__ import annotations
 
-from tenfold.node.storage.undo_log import UndoLog
 import asyncio
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -37,6 +36,7 @@ from tenfold.node.storage.layout import (
 )
 from tenfold.node.storage.shard_log import ReplicaPosition
 from tenfold.node.storage.snapshot import PAIR, SnapshotSink, SnapshotSource
+from tenfold.node.storage.undo_log import UndoLog
 
 HEALTH_CHECK_MS = 1000
 

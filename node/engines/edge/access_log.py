@@ -18,6 +18,7 @@ from time import monotonic
 import msgspec
 
 from tenfold.node.engines.edge.exchange import Exchange
+from tenfold.node.faults.hook import RequestHook
 
 DURATION_BUCKETS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 5, 60)
 DURATION_BUCKETS_US = [bound_s * 1e6 for bound_s in DURATION_BUCKETS_S]
@@ -45,6 +46,7 @@ class LogLine(msgspec.Struct, omit_defaults=True, gc=False):
     trace: str = ""
     hit: bool = False  # the response came from the cache
     cut: bool = False  # the response was not sent completely
+    shield: bool = False  # another node sent the request, to use this node's cache
 
 
 class RouteStatistics:
@@ -67,6 +69,8 @@ class AccessLog:
     def __init__(self, path: str | Path = "") -> None:
         self.statistics: defaultdict[str, RouteStatistics] = defaultdict(RouteStatistics)
         self.lost_lines = 0
+        self.hook = RequestHook("edge")
+        """Counts the requests that have a route."""
         self._file: RotatingFileHandler | None = None
         if path:
             self._file = RotatingFileHandler(path, maxBytes=FILE_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True)
@@ -93,6 +97,7 @@ class AccessLog:
             exchange.trace_id.decode(),
             exchange.is_cache_hit,
             not exchange.response_complete,
+            exchange.is_shield_request,
         )
         self._batch.append(line)
         if len(self._batch) >= BATCH_LINES:
@@ -115,6 +120,8 @@ class AccessLog:
             statistics.bytes_sent += line.bytes
             if line.hit:
                 statistics.cache_hits += 1
+            if line.route and not line.shield:
+                self.hook.count(line.method, line.duration_us / 1e6, failed=line.status >= 500 or line.status == 429)
         if self._file is None or not batch:
             return
         if len(self._pending) == PENDING_BATCHES_MAX:

@@ -186,6 +186,7 @@ class Exchange:
     consumer: Identity | None = None  # the authenticated client
     body_bytes_max = sys.maxsize
     trace_id = b""
+    is_shield_request = False  # another node sent it, and has counted it
 
     # Set when it is forwarded.
     service: LiveService | None = None

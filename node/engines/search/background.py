@@ -66,7 +66,13 @@ class Background(background.BackgroundTasks):
         """Run until cancelled. A node without the Elasticsearch endpoint keeps no indexes."""
         if "elastic" in host.ports:
             node = host.node
-            self._indexers = NodeIndexers(Path("search"), node.shards, node.ports.spawn, node.peers.all_support)
+            self._indexers = NodeIndexers(
+                Path("search"),
+                node.shards,
+                node.ports.spawn,
+                node.peers.all_support,
+                node.request_hook("elasticsearch"),
+            )
             await background.repeat(lambda: self._reconcile_tasks(host), POLL_S)
 
     async def drop_caches(self) -> None:

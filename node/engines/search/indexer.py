@@ -37,6 +37,7 @@ from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.search.index_protocol import IndexProtocol
 from tenfold.node.engines.search.leases import LEASE_S_MAX, Leases
 from tenfold.node.engines.search.messages import JsonObject
+from tenfold.node.engines.search.refresh_delay import RefreshDelay
 from tenfold.node.engines.search.store import DocumentRow, Store
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.threads import Threads
@@ -91,6 +92,7 @@ class Indexer:
         self, threads: Threads, spawn: Spawn, leases: Leases, folder: Path, replica: Replica, machine: SqlMachine
     ) -> None:
         self.folder = folder
+        self.refresh_delay = RefreshDelay()
         self.indexes: dict[int, IndexProtocol] = {}  # the open indexes that have all rows up to `_read_seq`
         self.failures: dict[int, Failure] = {}
         self.ready_at: dict[int, int] = {}  # an index may answer once this position is visible
@@ -225,6 +227,9 @@ class Indexer:
         """Read new rows and refresh, as far as the schedule, a waiting search or a full batch calls for it."""
         started_at = self._loop.time()
         due_in_s = self._next_refresh_at() - started_at
+        may_postpone = due_in_s <= 0 and self.refresh_delay.is_possible and self._replica.leading
+        if may_postpone and self.store().last_seq() > self.visible_seq:
+            due_in_s = await self.refresh_delay.wait_s()
         is_due = due_in_s <= 0
         if is_due or self._urgent_seqs or self.store().last_seq() >= self._read_seq + BATCH_ROWS:
             await self._read_rows()
@@ -370,6 +375,7 @@ class Indexer:
                 self.failures.pop(number, None)
         self.visible_seq = self._complete_seq
         self._refreshed_at = started_at
+        self.refresh_delay.note_refresh()
         self._notify_searches()
         self._loop.call_later(IDLE_S, self._work_pending.set)
 

@@ -13,7 +13,9 @@ from tenfold.cluster.ports import Spawn
 from tenfold.node.engines.database.machine import SqlMachine
 from tenfold.node.engines.search.indexer import Indexer
 from tenfold.node.engines.search.leases import Leases
+from tenfold.node.engines.search.refresh_delay import RefreshDelay
 from tenfold.node.engines.search.search_service import SearchService
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.placement.local_shards import FEATURE_READ_LEASES, Shards
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.threads import Threads
@@ -28,7 +30,15 @@ class NodeIndexers:
     `cluster_supports` returns whether every node of the cluster supports a feature.
     """
 
-    def __init__(self, folder: Path, shards: Shards, spawn: Spawn, cluster_supports: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        shards: Shards,
+        spawn: Spawn,
+        cluster_supports: Callable[[str], bool],
+        hook: RequestHook | None = None,
+    ) -> None:
+        self._hook = hook
         self._folder = folder
         self._shards = shards
         self._spawn = spawn
@@ -61,6 +71,7 @@ class NodeIndexers:
         folder = self._folder / f"{replica.shard}.{replica.core.replica}"
         leases = Leases(self._leases_are_supported)
         indexer = Indexer(self._threads, self._spawn, leases, folder, replica, machine)
+        indexer.refresh_delay = RefreshDelay(self._hook)
         service = SearchService(self._threads, indexer, leases, replica)
         machine.query_hook = service.handle_query
         self._services[replica] = service

@@ -82,7 +82,8 @@ class SearchService:
             problem = await self._wait_until_visible(request)
             if request.hands_on and (problem or not request.body):
                 seq = self.indexer.store().last_seq() if problem else self.indexer.visible_seq
-                leased = self._leases.try_grant(request.lease_ms / 1000)
+                # A follower would refresh to catch up, and so show writes that a stale-reads fault hides.
+                leased = not self.indexer.refresh_delay.is_possible and self._leases.try_grant(request.lease_ms / 1000)
                 return msgspec.json.encode({"confirmed": seq, "leased": leased})
             if problem:
                 raise TenfoldError(Code.UNAVAILABLE, problem)
@@ -133,7 +134,8 @@ class SearchService:
         indexer = self.indexer
         number = request.index
         required_seq = self._required_seq(request)
-        forces_refresh = request.kind != SearchQuery.SEEN or indexer.refresh_interval_s() == math.inf
+        is_scheduled = indexer.refresh_interval_s() < math.inf and not indexer.refresh_delay.is_possible
+        forces_refresh = request.kind != SearchQuery.SEEN or not is_scheduled
         can_go_elsewhere = request.hands_on or request.kind == SearchQuery.REACHED
         deadline = asyncio.get_running_loop().time() + (HANDOVER_WAIT_S if can_go_elsewhere else WAIT_S)
         while indexer.visible_seq < required_seq or not indexer.is_ready(number):

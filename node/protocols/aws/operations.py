@@ -6,18 +6,18 @@ SDKs retry a call under the same invocation id. Operations receive it as `Invoca
 from __future__ import annotations
 
 import asyncio
-from time import perf_counter
-from tenfold.cluster.faults.kinds import Kind
-from tenfold.node.faults.hook import REJECTIONS, RequestHook
-from tenfold.node.faults.table import Request as HookRequest
 import json
 import uuid
 from collections.abc import Mapping
 from hashlib import sha256
+from time import perf_counter
 from typing import Any
 
 import structlog
 
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.hook import REJECTIONS, RequestHook
+from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.shapes import Problem, ShapeError, Structure
 from tenfold.node.protocols.http.json_size import has_more_values

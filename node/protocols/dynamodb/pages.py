@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from tenfold.node.protocols.dynamodb.faults import read_lag_ms
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -19,6 +18,7 @@ from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.dynamodb.capacity import CapacityMeter
 from tenfold.node.protocols.dynamodb.errors import invalid_values, validation_error
 from tenfold.node.protocols.dynamodb.expressions import RequestExpressions, key_comparisons
+from tenfold.node.protocols.dynamodb.faults import read_lag_ms
 from tenfold.node.protocols.dynamodb.tables import TableOperations
 from tenfold.proto.gen.items_pb2 import Item, ItemAnswer
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from tenfold.node.protocols.dynamodb.faults import read_lag_ms
 import asyncio
 import json
 from typing import NamedTuple
@@ -14,6 +13,7 @@ from tenfold.node.engines.items.expressions import project
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.dynamodb.capacity import CapacityMeter
 from tenfold.node.protocols.dynamodb.expressions import RequestExpressions
+from tenfold.node.protocols.dynamodb.faults import read_lag_ms
 from tenfold.node.protocols.dynamodb.shapes import GETS_MAX
 from tenfold.node.protocols.dynamodb.tables import TableOperations
 from tenfold.node.protocols.dynamodb.validation import (

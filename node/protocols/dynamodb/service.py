@@ -6,18 +6,17 @@ its own in the items engine (node/engines/items), which is updated after the wri
 
 from __future__ import annotations
 
-from tenfold.cluster.faults.kinds import Kind
-from tenfold.node.faults.table import Request as HookRequest
-from tenfold.node.protocols.dynamodb import faults
-from tenfold.node.protocols.aws.operations import Json
 import zlib
 
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats.dynamodb_values import ITEM_BYTES_MAX
+from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.aws.errors import AwsError
-from tenfold.node.protocols.aws.operations import VALUES_MAX
+from tenfold.node.protocols.aws.operations import VALUES_MAX, Json
 from tenfold.node.protocols.aws.shapes import Problem, ShapeError
+from tenfold.node.protocols.dynamodb import faults
 from tenfold.node.protocols.dynamodb.errors import DynamoDbError, to_dynamodb_error, validation_error
 from tenfold.node.protocols.dynamodb.pages import PageOperations
 from tenfold.node.protocols.dynamodb.reads import ReadOperations

@@ -9,13 +9,9 @@ have yet to apply a change), `Ends` (the TTL attribute), and `Caller` (the invoc
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from tenfold.proto.gen.items_pb2 import ItemAnswer
-from tenfold.proto.gen.txn_pb2 import TxnOp
-from tenfold.node.faults.hook import RequestHook
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from tenfold.client import items
@@ -23,12 +19,14 @@ from tenfold.client.client import Client
 from tenfold.client.items.maintenance import apply_pending_changes, replace_description
 from tenfold.client.items.schema import TABLES, Schema
 from tenfold.cluster.errors import TenfoldError
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.operations import Json, JsonService, idempotency_token
 from tenfold.node.protocols.dynamodb.definitions import apply_table_update, build_table_description, with_tags
 from tenfold.node.protocols.dynamodb.descriptions import Size, TableSizes, deleted_table_description, table_description
 from tenfold.node.protocols.dynamodb.errors import DynamoDbError, not_found, validation_error
 from tenfold.node.protocols.dynamodb.validation import name_in_arn, page_of_names, table_name
-from tenfold.proto.gen.items_pb2 import ItemQuery
+from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemQuery
+from tenfold.proto.gen.txn_pb2 import TxnOp
 
 CHANGE_WAIT_S = 1.0
 """How long a request waits for the shards to apply a change, so that a quick one is reported as complete."""

@@ -70,6 +70,7 @@ class ClientConnection(MessageReader):
     is_write_paused = False  # the client reads more slowly than the response arrives
     is_backend_full = False  # the server reads more slowly than the request arrives
     is_lingering = False  # see `_linger`
+    discards_output = False  # a lose-reply fault has hit the last request that this connection serves
 
     _in_request = False  # the parser has begun a request and not finished it
     _real_method = b""  # of that request, if `translate_request_line` replaced it for the parser
@@ -314,7 +315,8 @@ class ClientConnection(MessageReader):
         output = self.output
         if output:
             self.output = []
-            self.transport.write(output[0] if len(output) == 1 else b"".join(output))
+            if not self.discards_output:
+                self.transport.write(output[0] if len(output) == 1 else b"".join(output))
 
     def finish_exchange(self, exchange: Exchange) -> None:
         """Log a completed exchange, and start the next request or close the connection."""

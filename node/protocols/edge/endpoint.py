@@ -35,6 +35,8 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
     edge.shared_ports = endpoints.shared
     endpoints.reset_hooks["edge"] = ConfigurationFollower(edge)
+    edge.hook = edge.access_log.hook = endpoints.hook("edge")
+    edge.spawn(follow_configuration(edge))
     edge.spawn(keep_registered(edge))
     return edge.stop
 

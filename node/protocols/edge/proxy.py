@@ -15,7 +15,7 @@ from time import monotonic
 from tenfold.client.client import Client
 from tenfold.node.engines.edge.access_log import AccessLog
 from tenfold.node.engines.edge.balance import Server, ServerRegistry
-from tenfold.node.engines.edge.cache import Cache
+from tenfold.node.engines.edge.cache import SHIELD_HEADER, Cache
 from tenfold.node.engines.edge.cache_policy import accept_shield_request
 from tenfold.node.engines.edge.exchange import Exchange
 from tenfold.node.engines.edge.headers import EDGE_HOP, Headers
@@ -25,6 +25,8 @@ from tenfold.node.engines.edge.policies import PolicyCompiler, check_origin
 from tenfold.node.engines.edge.routing import choose_route
 from tenfold.node.engines.edge.table import Table
 from tenfold.node.engines.edge.tracing import ensure_trace
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.edge import faults
 from tenfold.node.protocols.edge.admin import ADMIN_PREFIX, serve_admin_request
 from tenfold.node.protocols.edge.backend_connection import BackendConnection
 from tenfold.node.protocols.edge.background_client import BackgroundClient
@@ -65,6 +67,7 @@ class Proxy:
         self.admin_token = admin_token
 
         self.access_log = AccessLog(log_path)
+        self.hook = RequestHook("edge")  # a node replaces it with one that follows its fault rules
         self.cache = Cache(name, secret)
         self.policies = PolicyCompiler(self, self.cache)
         self.servers: ServerRegistry = {}
@@ -114,8 +117,11 @@ class Proxy:
         exchange.body_bytes_max = route.spec.body_bytes_max or sys.maxsize
         if (exchange.content_length or exchange.body_bytes_received) > exchange.body_bytes_max:
             exchange.reply(413)
-        elif hops:  # another node may have sent it, and run some of the policies already
+        elif hops and exchange.header(SHIELD_HEADER):  # another node has run some of the policies already
+            exchange.is_shield_request = True
             run_policies(exchange, accept_shield_request(exchange, self.cache))
+        elif self.hook.has_rules and self.hook.may_intercept(request := faults.describe(self.hook, exchange)):
+            self.spawn(faults.serve_under_faults(self.hook, request, exchange))
         elif route.policies:
             run_policies(exchange, 0)
         else:

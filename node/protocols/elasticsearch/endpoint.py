@@ -22,10 +22,13 @@ from tenfold.client.core.http import USER_AGENT
 from tenfold.client.kv import Kv
 from tenfold.client.search import Search
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.protocols import USER
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json
+from tenfold.node.faults.hook import REJECTIONS, RequestHook
 from tenfold.node.placement.local_shards import FEATURE_INDEX_OPTIONS
+from tenfold.node.protocols.elasticsearch import faults
 from tenfold.node.protocols.elasticsearch.aliases import Aliases
 from tenfold.node.protocols.elasticsearch.bulk import Bulk
 from tenfold.node.protocols.elasticsearch.by_query import ByQuery
@@ -60,7 +63,9 @@ class ElasticsearchEndpoint:
         nodes: Callable[[], Sequence[str]],
         all_nodes_upgraded: Callable[[], bool],
         secret: str,
+        hook: RequestHook | None = None,
     ) -> None:
+        self._hook = hook or RequestHook("elasticsearch")
         indexes = Indexes(search, all_nodes_upgraded)
         documents = Documents(search, indexes)
         coordinator = Coordinator(search, indexes)
@@ -97,6 +102,8 @@ class ElasticsearchEndpoint:
                     401,
                 )
             route, call = await self._parse_request(request)
+            if self._hook.has_rules:
+                await self._apply_faults(request, call)
             pretty = call.params.get("pretty", False)
             body = await route.handler(call)
             if isinstance(body, StreamedJson):
@@ -113,14 +120,25 @@ class ElasticsearchEndpoint:
             error = translate_error(failure) or request_error(f"{type(failure).__name__}: {failure}", "exception", 500)
             status = error.status
             body = error_response(error)
+        failed = status >= 500 or status == 429 or request.loses_reply
+        self._hook.count(request.operation, perf_counter() - started_at, failed=failed)
         if isinstance(body, str):
             return Response(status, headers | {"Content-Type": "text/plain; charset=UTF-8"}, body.encode())
         return Response(status, headers, b"" if request.method == "HEAD" else _encode_json(body, pretty))
+
+    async def _apply_faults(self, request: Request, call: Call) -> None:
+        """Delay a request, raise an injected error, or arrange for its reply to be lost."""
+        indexes = faults.indexes_of(request.operation, call)
+        fault = await self._hook.intercept(self._hook.describe(request.operation, indexes, request.path))
+        if fault in REJECTIONS:
+            raise faults.injected_error(fault)
+        request.loses_reply = fault is Kind.LOSE_REPLY
 
     async def _parse_request(self, request: Request) -> tuple[Route, Call]:
         """Find the route, read the body and validate the request."""
         segments = [unquote(segment) for segment in request.path.split("/") if segment]
         route, path = self._dispatcher.find(request.method, segments)
+        request.operation = faults.operation_name(route, request.method)
         try:
             raw = await request.read_body(route.body_bytes_max)
         except ValueError as failure:
@@ -146,6 +164,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         lambda: [node_name, *endpoints.responsive_peers()],
         all_nodes_upgraded,
         endpoints.settings.secret,
+        endpoints.hook("elasticsearch"),
     )
     # Exempt the modules just loaded from garbage collection: scanning them pauses the node for longer than a search.
     gc.freeze()

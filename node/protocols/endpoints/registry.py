@@ -20,7 +20,6 @@ Protocols and engines are discovered by their files:
 
 from __future__ import annotations
 
-from tenfold.node.faults.hook import RequestHook
 import asyncio
 import contextlib
 import importlib
@@ -42,6 +41,7 @@ from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.engines.two_phase_commit import recovery
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.table import FaultTable
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket

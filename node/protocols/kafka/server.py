@@ -1,7 +1,7 @@
 """Accept connections from Kafka clients, and dispatch their requests.
 
 Every request gets a response, if only an error, and responses are sent in the order of the requests. A connection is
-closed only for a frame that cannot be parsed, or for a failed request that expects no response.
+closed only for a frame that cannot be parsed, for a failed request that expects no response, or by a fault.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from time import perf_counter
 from typing import Any, cast
 
 import structlog
@@ -19,7 +20,10 @@ from kio.schema.api_versions.v4.response import ApiVersion, ApiVersionsResponse
 from kio.schema.errors import ErrorCode
 from kio.static.primitive import i16
 
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.hook import INJECTED, RequestHook
 from tenfold.node.protocols.endpoints.listeners import listen
+from tenfold.node.protocols.kafka import faults
 from tenfold.node.protocols.kafka.api import Api, Caller, Effect
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import (
@@ -48,7 +52,8 @@ ResponseTask = asyncio.Task[bytes | None]
 class KafkaServer:
     """Serves `apis`, which maps API keys to their handlers, and ApiVersions."""
 
-    def __init__(self, apis: Mapping[int, Api[Any]]) -> None:
+    def __init__(self, apis: Mapping[int, Api[Any]], hook: RequestHook | None = None) -> None:
+        self.hook = hook or RequestHook("kafka")
         api_versions = Api(0, 4, self._api_versions, _api_versions_error, ErrorCode.unknown_server_error)
         self.apis: dict[int, Api[Any]] = {**apis, ApiKey.API_VERSIONS: api_versions}
         self._connections: dict[Connection, asyncio.Task[None]] = {}
@@ -81,7 +86,24 @@ class KafkaServer:
     def effect_of(self, key: int) -> Effect:
         return self.apis[key].effect if key in self.apis else Effect.NONE
 
-    async def respond(self, frame: bytes, caller: Caller) -> bytes | None:
+    async def choose_fault(self, frame: bytes) -> Kind | None:
+        """Return the fault that hits a request, after any delay. `respond` deals with a frame that is invalid."""
+        key, version = struct.unpack_from(">hh", frame)
+        api = self.apis.get(key)
+        if api is None or not api.oldest <= version <= api.newest:
+            return None
+        try:
+            client_id, request = decode_request(key, version, frame)
+        except Exception:  # kio does not limit what it raises for malformed input
+            return None
+        fault = await self.hook.intercept(
+            self.hook.describe(faults.OPERATION_NAMES[key], faults.resources_of(request), client_id)
+        )
+        if fault is Kind.THROTTLE:
+            await asyncio.sleep(faults.THROTTLE_S)
+        return fault
+
+    async def respond(self, frame: bytes, caller: Caller, fault: Kind | None = None) -> bytes | None:
         """Return the bytes to send in response to a frame, or None if the connection must be closed."""
         key, version, correlation_id = struct.unpack_from(">hhi", frame)
         api = self.apis.get(key)
@@ -92,10 +114,17 @@ class KafkaServer:
         except Exception as error:  # kio does not limit what it raises for malformed input
             log.warning("cannot parse request", key=key, version=version, error=repr(error))
             return None
+        started_at = perf_counter()
+        failed = True
         try:
-            response = await api.handle(request, caller)
+            response = _reject(api, request) if fault is Kind.ERROR else await api.handle(request, caller)
+            if fault is Kind.LOSE_REPLY:
+                return None
+            failed = isinstance(response, KafkaError) and response.code == api.retriable_code
             if isinstance(response, KafkaError):
                 response = api.error_response(request, response)
+            if fault is Kind.THROTTLE and response is not None:
+                response = faults.with_throttle_time(response)
             return b"" if response is None else encode_response(key, version, correlation_id, response)
         except Disconnect:
             return None
@@ -103,6 +132,9 @@ class KafkaServer:
             log.error("request failed", key=key, version=version, client=caller.client_id, exc_info=error)
             response = api.error_response(request, KafkaError(ErrorCode.unknown_server_error))
             return encode_response(key, version, correlation_id, response)
+        finally:
+            if key != ApiKey.API_VERSIONS:
+                self.hook.count(faults.OPERATION_NAMES[key], perf_counter() - started_at, failed=failed)
 
     def _unsupported_version(self, key: int, correlation_id: int) -> bytes:
         """Return the response to an unknown API or version. Except for ApiVersions, it is only the error code."""
@@ -121,6 +153,13 @@ class KafkaServer:
             for key, api in self.apis.items()
         )
         return ApiVersionsResponse(error_code=error_code, api_keys=versions, throttle_time=NO_THROTTLE)
+
+
+def _reject(api: Api[Any], request: object) -> KafkaError:
+    """Return an injected error. Raises Disconnect for a Produce that expects no response, as a broker would."""
+    if getattr(request, "acks", None) == 0:
+        raise Disconnect
+    return KafkaError(api.retriable_code, INJECTED)
 
 
 def _api_versions_error(request: ApiVersionsRequest, error: KafkaError) -> ApiVersionsResponse:
@@ -154,7 +193,9 @@ class Connection:
             key = int.from_bytes(frame[:2], "big")
             if running_writes and key != pipelined_key:
                 await asyncio.wait(running_writes)
-            task = asyncio.ensure_future(self._server.respond(frame, self._caller))
+            # A delay holds up the requests behind this one too, so that they keep their order.
+            fault = await self._server.choose_fault(frame) if self._server.hook.has_rules else None
+            task = asyncio.ensure_future(self._server.respond(frame, self._caller, fault))
             effect = self._server.effect_of(key)
             if effect is not Effect.NONE:
                 pipelined_key = key if effect is Effect.PIPELINED_WRITE else None

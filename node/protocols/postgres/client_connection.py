@@ -7,17 +7,21 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable
 
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats import postgres_messages as messages
 from tenfold.cluster.formats.postgres_messages import LENGTH_BYTES, STARTUP_HEADER_BYTES
 from tenfold.node.engines.postgres.errors import CANNOT_CONNECT_NOW
 from tenfold.node.engines.postgres.relay import ForwardingConnection
+from tenfold.node.faults.hook import INJECTED
 from tenfold.node.protocols.postgres.errors import (
     ADMIN_SHUTDOWN,
     PROTOCOL_VIOLATION,
+    TOO_MANY_CONNECTIONS,
     TRANSACTION_RESOLUTION_UNKNOWN,
     PostgresError,
 )
 from tenfold.node.protocols.postgres.handoff import hand_off, hang_up
+from tenfold.node.protocols.postgres.interceptor import Interceptor
 from tenfold.node.protocols.postgres.proxy import POLL_S, SERVER_TIMEOUT_S, Proxy, StartupParameters, asks_for_standby
 from tenfold.node.protocols.postgres.server_connection import ServerConnection
 
@@ -37,7 +41,7 @@ ISOLATION_CHECK_S = 1
 
 
 class ClientConnection(ForwardingConnection):
-    """Finds a server for a client, and then forwards the client's bytes to it unchanged.
+    """Finds a server for a client, and then forwards the client's bytes to it.
 
     If another node has handed off the client, `handoff_data` is what that node had received from it.
     """
@@ -51,6 +55,7 @@ class ClientConnection(ForwardingConnection):
         """What the client has sent before it has a server."""
         self._startup_task: asyncio.Task[None] | None = None
         self._server: ServerConnection | None = None
+        self._interceptor: Interceptor | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -58,8 +63,8 @@ class ClientConnection(ForwardingConnection):
             self.data_received(self._handoff_data)
 
     def data_received(self, data: bytes) -> None:
-        if self._server is not None:
-            self._server.transport.write(data)
+        if self._interceptor is not None:
+            self._interceptor.feed(data)
             return
         self._buffer += data
         if self._startup_task is None:
@@ -72,6 +77,8 @@ class ClientConnection(ForwardingConnection):
         self._proxy.sessions.discard(self)
         if self._startup_task is not None:
             self._startup_task.cancel()
+        if self._interceptor is not None:
+            self._interceptor.close()
         if not self._was_handed_off:
             hang_up(self.transport.get_extra_info("socket").fileno())
         if self.on_close is not None:
@@ -133,15 +140,27 @@ class ClientConnection(ForwardingConnection):
 
     async def _start_session(self, startup_message: bytes) -> None:
         """Get the client a server, here or on the primary's node, or send it an error."""
+        hook = self._proxy.hook
+        if (
+            hook.has_rules
+            and not self._handoff_data
+            and await hook.intercept(hook.describe("CONNECT"), [Kind.THROTTLE])
+        ):
+            hook.count("CONNECT", 0.0, failed=True)
+            self.fail(PostgresError(TOO_MANY_CONNECTIONS, f"sorry, too many clients already ({INJECTED})"))
+            return
+        started_at = time.monotonic()
         try:
             async with asyncio.timeout(WAIT_FOR_SERVER_S) as deadline, self._expire_if_isolated(deadline):
                 server = await self._wait_for_server(startup_message)
         except ValueError as error:
             self.fail(PostgresError(PROTOCOL_VIOLATION, str(error)))
         except TimeoutError:
+            hook.count("CONNECT", time.monotonic() - started_at, failed=True)
             self.fail(PostgresError(CANNOT_CONNECT_NOW, "there is no primary: a majority of the nodes is needed"))
         else:
             if server is not None:
+                hook.count("CONNECT", time.monotonic() - started_at, failed=False)
                 self._pair_with(server)
 
     def _pair_with(self, server: ServerConnection) -> None:
@@ -152,7 +171,8 @@ class ClientConnection(ForwardingConnection):
         if not server.to_standby:
             self._proxy.sessions.add(self)
         server.attach(self)
-        server.transport.write(self._buffer)
+        self._interceptor = Interceptor(self._proxy.hook, self.transport, server)
+        self._interceptor.feed(self._buffer)
         self.transport.resume_reading()
 
     @contextlib.asynccontextmanager

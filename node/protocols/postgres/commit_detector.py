@@ -23,24 +23,24 @@ class CommitDetector:
     KINDS = frozenset({COMMAND_COMPLETE, FUNCTION_RESULT, PORTAL_SUSPENDED, READY})
 
     def __init__(self) -> None:
-        self._in_block = False
+        self.in_block = False
         self._in_implicit_transaction = False  # a statement ran outside a block, and the next Sync commits it
 
     def may_report_commit(self, kind: bytes, body: bytes) -> bool:
         """Consume the next message, whose type is one of `KINDS`, and return whether it may report a commit."""
         if kind == READY:
             committed = self._in_implicit_transaction and body == IDLE
-            self._in_block = body != IDLE
+            self.in_block = body != IDLE
             self._in_implicit_transaction = False
             return committed
         if kind == COMMAND_COMPLETE:
             if body in BEGIN_TAGS:
-                self._in_block = True
+                self.in_block = True
             elif body in (COMMIT_TAG, ROLLBACK_TAG):
                 # After AND CHAIN or ROLLBACK TO the block continues, and the next ReadyForQuery sets the flag again.
-                self._in_block = False
+                self.in_block = False
                 return body == COMMIT_TAG
-        if self._in_block:
+        if self.in_block:
             return False
         self._in_implicit_transaction = True
         return True

@@ -36,6 +36,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     server = Server(node.config.node, endpoints.settings.secret)
     proxy = Proxy(partial(_list_servers, endpoints, server), server.socket_path)
     proxy.is_isolated = lambda: endpoints.shared.isolated
+    proxy.hook = endpoints.hook("postgres")
     relay = Relay()
     relay_listener = await relay.listen(server.relay_path)
     make_connection = partial(ClientConnection, proxy)

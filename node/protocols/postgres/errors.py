@@ -7,18 +7,21 @@ from tenfold.cluster.formats import postgres_messages as messages
 # SQLSTATE codes, from the appendix "PostgreSQL Error Codes" of the manual.
 TRANSACTION_RESOLUTION_UNKNOWN = "08007"
 PROTOCOL_VIOLATION = "08P01"
+SERIALIZATION_FAILURE = "40001"
+INSUFFICIENT_RESOURCES = "53000"
+TOO_MANY_CONNECTIONS = "53300"
 ADMIN_SHUTDOWN = "57P01"
 
 
 class PostgresError(Exception):
-    """An error that ends a client's session. `code` is its SQLSTATE."""
+    """An error that the proxy sends to a client. `code` is its SQLSTATE."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
         self.code = code
         self.message = message
 
-    def encode(self) -> bytes:
-        """Return the error as an ErrorResponse of severity FATAL."""
-        fields = b"SFATAL\0VFATAL\0C%s\0M%s\0\0" % (self.code.encode(), self.message.encode())
+    def encode(self, severity: bytes = b"FATAL") -> bytes:
+        """Return the error as an ErrorResponse. A FATAL one ends the session."""
+        fields = b"S%s\0V%s\0C%s\0M%s\0\0" % (severity, severity, self.code.encode(), self.message.encode())
         return messages.encode(messages.ERROR, fields)

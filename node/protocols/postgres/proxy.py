@@ -22,6 +22,7 @@ from tenfold.cluster.protocols import USER
 from tenfold.node.engines.postgres.barrier import Barrier
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.superuser import query
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.postgres.handoff import RemoteSession
 
 StartupParameters = dict[bytes, bytes]
@@ -87,6 +88,8 @@ class Proxy:
 
     def __init__(self, list_servers: Callable[[], Iterable[str]] = lambda: (), local_server: str | None = None) -> None:
         self.list_servers = list_servers
+        self.hook = RequestHook("postgres")
+        """A node replaces it with one that follows its fault rules."""
         self.primary: str | None = None
         self.lease_valid_until = 0.0
         """The monotonic time until which `primary` is certainly the only primary."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 from tenfold.cluster.formats import postgres_messages as messages
 from tenfold.node.engines.postgres.barrier import Barrier
 from tenfold.node.engines.postgres.errors import CANNOT_CONNECT_NOW
 from tenfold.node.engines.postgres.relay import ForwardingConnection
+from tenfold.node.faults.hook import INJECTED
 from tenfold.node.protocols.postgres.commit_detector import CommitDetector
 from tenfold.node.protocols.postgres.errors import PostgresError
 from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy, Route
@@ -19,6 +21,9 @@ INSPECTED_KINDS = CommitDetector.KINDS | {messages.ERROR, messages.NOTICE, messa
 # Bodies of ParameterStatus. A former primary may already be a standby while its lease still lasts.
 IS_STANDBY = b"in_hot_standby\0on\0"
 IS_PRIMARY = b"in_hot_standby\0off\0"
+
+FAILURE_CLASSES = ("08", "40", "53", "57", "58", "XX")
+"""The classes of SQLSTATE that are counted as errors. The others report a mistake in a statement or its data."""
 
 
 class ClientSide(Protocol):
@@ -43,6 +48,9 @@ class ServerConnection(ForwardingConnection):
         """Whether the client has received only whole messages, and no fatal error."""
         self.can_serve: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         """Whether the server can serve this client, judging by its first messages."""
+        self.rewrite: Callable[[bytes], bytes] | None = None
+        """Once a fault has hit the session, this changes what the server sends before anything else sees it."""
+        self._last_request_at = time.monotonic()
         self._proxy = proxy
         self._server = route.server
         self._barrier = barrier
@@ -60,6 +68,27 @@ class ServerConnection(ForwardingConnection):
         """Whether the session is on a standby that has not been promoted, so that it cannot have committed."""
         return self._barrier is None
 
+    @property
+    def in_transaction_block(self) -> bool:
+        """Whether a transaction block is open, as of the server's last message."""
+        return self._commit_detector.in_block
+
+    @property
+    def between_messages(self) -> bool:
+        """Whether what the server has sent so far ends with a whole message."""
+        return self._splitter.between_messages
+
+    def send(self, data: bytes) -> None:
+        """Send the client's bytes to the server."""
+        self._last_request_at = time.monotonic()
+        self.transport.write(data)
+
+    def discard_replies(self) -> None:
+        """Send the client nothing more, not even an error when the session ends."""
+        self.rewrite = lambda data: b""
+        self._held = b""
+        self.can_append_error = False
+
     def attach(self, client: ClientSide) -> None:
         """Start forwarding to `client`, beginning with the messages that are held."""
         self._client = client
@@ -67,10 +96,14 @@ class ServerConnection(ForwardingConnection):
 
     def data_received(self, data: bytes) -> None:
         # Every response passes through here, so the common case stays within this method and `_forward_held`.
+        if self.rewrite is not None and not (data := self.rewrite(data)):
+            return
         may_report_commit = False
         for kind, body in self._splitter.feed(data):
             if kind in self._commit_detector.KINDS:
                 may_report_commit |= self._commit_detector.may_report_commit(kind, body)
+                if kind == messages.COMMAND_COMPLETE:
+                    self._count_statement(body)
             elif not self._inspect(kind, body):
                 self.transport.abort()
                 return
@@ -93,6 +126,19 @@ class ServerConnection(ForwardingConnection):
             self.can_serve.set_result(False)
         self._forward_held()
 
+    def _count_statement(self, tag: bytes) -> None:
+        """Count a completed statement under the first word of its command tag."""
+        hook = self._proxy.hook
+        verb = tag[:-1].partition(b" ")[0].decode(errors="replace")
+        if verb in hook.operations:
+            hook.counters[verb].record(time.monotonic() - self._last_request_at)
+
+    def _count_error(self, fields: dict[bytes, str]) -> None:
+        """Count a failed statement, whose verb the server does not report. An injected error is counted already."""
+        if self._client is not None and INJECTED not in fields.get(messages.MESSAGE_FIELD, ""):
+            failed = fields.get(messages.SQLSTATE_FIELD, "").startswith(FAILURE_CLASSES)
+            self._proxy.hook.count("", time.monotonic() - self._last_request_at, failed=failed)
+
     def _inspect(self, kind: bytes, body: bytes) -> bool:
         """Handle a NoticeResponse, ErrorResponse or ParameterStatus. Return False if the connection must be aborted."""
         if kind == messages.NOTICE:
@@ -101,6 +147,7 @@ class ServerConnection(ForwardingConnection):
                 return False
         elif kind == messages.ERROR:
             fields = messages.parse_fields(body)
+            self._count_error(fields)
             self._saw_fatal_error = fields.get(messages.SEVERITY_FIELD) in ("FATAL", "PANIC")
             # If the server is still starting, the client does not see that error but waits for another attempt.
             return self.can_serve.done() or fields.get(messages.SQLSTATE_FIELD) != CANNOT_CONNECT_NOW

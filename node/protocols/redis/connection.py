@@ -16,6 +16,7 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import Context, PendingReply
 from tenfold.node.engines.cache.resp import Result, array, decode, encode
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.errors import wrong_password
 from tenfold.node.protocols.redis.stream import RespStream, log
@@ -30,7 +31,8 @@ SERIAL_STEP_NS = 100_000
 class Clients:
     """The connections of this node."""
 
-    def __init__(self, engine: CacheEngine) -> None:
+    def __init__(self, engine: CacheEngine, hook: RequestHook) -> None:
+        self.hook = hook
         self._engine = engine
         self.connections: dict[Connection, None] = {}
         self._last_serial = 0
@@ -50,7 +52,7 @@ class Connection(RespStream):
     """The commands whose functions take the connection."""
 
     def __init__(self, engine: CacheEngine, clients: Clients, channels: Channels, scripts: ScriptCache) -> None:
-        super().__init__(engine)
+        super().__init__(engine, clients.hook)
         self.clients = clients
         self.channels = channels
         self.scripts = scripts
@@ -94,6 +96,8 @@ class Connection(RespStream):
     def connection_lost(self, error: Exception | None) -> None:
         self.ended = True
         self.clients.connections.pop(self, None)
+        if self.uncounted:
+            self.count_commands()
         self.channels.unsubscribe_all(self)
         self.session.disconnected()
 

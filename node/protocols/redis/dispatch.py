@@ -15,18 +15,22 @@ from types import MappingProxyType
 
 from hiredis import HiredisError
 
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.commands.spec import NO_KEYS, Command, command
 from tenfold.node.engines.cache.commands.table import PUBLIC
 from tenfold.node.engines.cache.errors import RedisError, error, printable, unknown_command
 from tenfold.node.engines.cache.peer_connection import PeerConnection
-from tenfold.node.engines.cache.reply import Context, Reply
+from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, Reply, wait_for_reply
 from tenfold.node.engines.cache.resp import encode
 from tenfold.node.engines.cache.transactions import atomic
 from tenfold.node.engines.cache.wire import ONLY_BYTES, ParsedRequest
+from tenfold.node.faults.hook import REJECTIONS
+from tenfold.node.faults.table import Request
 from tenfold.node.protocols.redis import (
     blocking,
     client_commands,
+    faults,
     keyspace_commands,
     pubsub,
     script_commands,
@@ -62,6 +66,7 @@ PIPELINED = frozenset(
     {name for name, spec in PUBLIC.items() if spec.blocking is None} | atomic.SCRIPTS | atomic.WHOLE_DATABASE
 )
 """A run of these commands goes to a durable database as one request."""
+OPERATION_NAMES = MappingProxyType({name: name.decode() for name in PIPELINED})
 PIPELINE_COMMANDS_MAX = 1000
 PIPELINE_BYTES_MAX = MIB
 
@@ -70,9 +75,13 @@ class DispatchingConnection(Connection):
     """A connection that executes its client's commands."""
 
     commands = CONNECTION_COMMANDS
+    _decision: asyncio.Future[Kind | None] | None = None
+    """The request hook's decision about the command that is being held."""
 
     def fast_path_context(self) -> Context | None:
         """Allow the fast path for an authenticated client of a distributed database, outside MULTI and Pub/Sub."""
+        if self.hook.has_rules or self._decision is not None:
+            return None
         is_ordinary = self.authenticated and self.queued is None and self not in self.channels.subscriptions
         return self.context if is_ordinary and not self._quitting and not self.durable else None
 
@@ -83,15 +92,51 @@ class DispatchingConnection(Connection):
         if name == b"PEER" and len(args) == 2:
             return self._become_peer(args[1])
         try:
+            if self.hook.has_rules or self._decision is not None:
+                return self._dispatch_under_faults(name, args)
             return self._dispatch(name, args)
         except RedisError as failure:
             return encode(failure, 2)
+
+    def _dispatch_under_faults(self, name: bytes, args: list[bytes]) -> Reply | None:
+        """Hold a command that a rule aims at until the hook has decided, then handle it again. Raises RedisError."""
+        if self._decision is None:
+            request = self._interceptable_request(args)
+            if request is None:
+                return self._dispatch(name, args)
+            self._decision = asyncio.ensure_future(self.hook.intercept(request))
+            self.hold(args, self._decision)
+            return None
+        fault = self._decision.result()
+        self._decision = None
+        if fault in REJECTIONS:
+            self.hook.count(name.decode(), 0.0, failed=True)
+            raise self._rejection(name, fault)
+        reply = self._dispatch(name, args)
+        return self.engine.spawn_reply(_lose(reply)) if fault is Kind.LOSE_REPLY else reply
+
+    def _interceptable_request(self, args: list[bytes]) -> Request | None:
+        """Return a command as rules see it, if one aims at it. A transaction is hit as a whole, at its EXEC."""
+        if not self.authenticated or (self.queued is not None and args[0].upper() != b"EXEC"):
+            return None
+        request = faults.describe(self.hook, args, self.queued or ())
+        return request if self.hook.may_intercept(request) else None
+
+    def _rejection(self, name: bytes, fault: Kind) -> RedisError:
+        """Return an injected error. As in Redis, a rejected EXEC discards its transaction."""
+        failure = faults.injected_error(fault)
+        if name != b"EXEC" or self.queued is None:
+            return failure
+        transactions.DISCARD(self)
+        return RedisError(f"EXECABORT Transaction discarded because of: {failure}")
 
     def _dispatch(self, name: bytes, args: list[bytes]) -> Reply | None:
         """Check that the client may send a command now, and start it. Raises RedisError."""
         if not self.authenticated and name not in BEFORE_AUTH:
             raise authentication_required()
         spec = self._look_up(name, args)
+        if spec.name in self.hook.operations:
+            self.uncounted.append(spec.name)
         if self.queued is not None and name not in NEVER_QUEUED:
             self.queued.append(args)
             return b"+QUEUED\r\n"
@@ -147,7 +192,8 @@ class DispatchingConnection(Connection):
             while len(commands) < PIPELINE_COMMANDS_MAX and size < PIPELINE_BYTES_MAX:
                 if (args := self.next_command()) is False:
                     break
-                if (next_args := self._as_pipeline_command(args)) is None:
+                next_args = self._as_pipeline_command(args)
+                if next_args is None or (self.hook.has_rules and self._interceptable_request(args) is not None):
                     self.backlog.appendleft(args)
                     break
                 commands.append(next_args)
@@ -160,6 +206,7 @@ class DispatchingConnection(Connection):
             replies = await self.session.pipeline(self.context, commands)
         except RedisError as failure:
             return encode(failure, 2) * len(commands)
+        self.uncounted += [OPERATION_NAMES[args[0].upper()] for args in commands[1 : len(replies)]]
         self.backlog.extendleft(reversed(commands[len(replies) :]))
         return b"".join(replies)
 
@@ -172,3 +219,11 @@ class DispatchingConnection(Connection):
         self.transport.set_protocol(peer)
         peer.data_received(b"")  # Handles what arrived together with the greeting.
         return None
+
+
+async def _lose(reply: Reply | None) -> bytes:
+    """Wait until a command is complete, and return the marker that closes the connection in place of its reply."""
+    if reply is not None:
+        with suppress(ConnectionError):
+            await wait_for_reply(reply)
+    return OUTCOME_UNKNOWN

@@ -62,7 +62,7 @@ def internal_commands(
 async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:
     """Start to serve once the settings of the databases are known. Returns the function that stops the endpoint."""
     engine = CacheEngine(endpoints)
-    clients = Clients(engine)
+    clients = Clients(engine, endpoints.hook("redis"))
     channels = Channels()
     scripts = ScriptCache(engine)
     engine.internal_commands |= internal_commands(engine, clients, channels, scripts)

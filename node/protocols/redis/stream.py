@@ -12,16 +12,20 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import deque
+from time import perf_counter
 from typing import cast
 
 import structlog
 from hiredis import HiredisError, Reader
 
 from tenfold.client.cache import pack
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, PendingReply, Reply
 from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest, write_pieces
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.redis.faults import count_mixed_batch
 from tenfold.node.protocols.redis.inline import split_inline
 
 REQUEST_BYTES_MAX = 64 * MIB + 64 * KIB
@@ -35,6 +39,10 @@ READ_AHEAD_MAX = 64
 """The same limit once its replies have proved to be small."""
 LINGER_S = 2.0
 """After a protocol error the socket stays open this long, so that the client can finish sending and read the error."""
+
+UNCOUNTED_MAX = 10_000
+FAILURES = (OUTCOME_UNKNOWN, b"-CLUSTERDOWN")
+"""The replies that are counted as errors, besides injected ones."""
 
 CRLF_BYTES = 2
 HEADER = re.compile(rb"[*$](\d{1,9})\r\n")
@@ -84,8 +92,12 @@ class RespStream(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, engine: CacheEngine) -> None:
+    def __init__(self, engine: CacheEngine, hook: RequestHook) -> None:
         self.engine = engine
+        self.hook = hook
+        self.uncounted: list[str] = []
+        """The names of the commands that have started since the last time that all were answered."""
+        self._batch_started_at = 0.0
         self.reader = Reader()
         self.replies: deque[Reply] = deque()
         """The replies that are not sent yet, in the order of their commands."""
@@ -120,6 +132,13 @@ class RespStream(asyncio.Protocol):
     def next_command(self) -> ParsedRequest:
         """Return the next parsed request, or False if none is complete. Raises HiredisError."""
         return self.backlog.popleft() if self.backlog else self.reader.gets()
+
+    def hold(self, args: list[bytes], until: asyncio.Future[Kind | None]) -> None:
+        """Put a command back, and execute nothing until `until` is done."""
+        self.backlog.appendleft(args)
+        pause = self._paused_for = PendingReply()
+        pause.wake = self.schedule_flush
+        until.add_done_callback(lambda _: pause.fill(b""))
 
     # Callbacks of asyncio
 
@@ -244,6 +263,9 @@ class RespStream(asyncio.Protocol):
         engine = self.engine
         engine.turn += 1
         unsent_bytes = 0
+        uncounted = self.uncounted
+        if not uncounted:
+            self._batch_started_at = perf_counter()
         while True:
             context = self.fast_path_context()
             replies_before = len(replies)
@@ -253,7 +275,9 @@ class RespStream(asyncio.Protocol):
                 if context is None:
                     args = next_request()
                 else:
-                    args = engine.serve_pipeline(context, next_request, replies, read_ahead=self._read_ahead)
+                    args = engine.serve_pipeline(
+                        context, next_request, replies, read_ahead=self._read_ahead, served=uncounted
+                    )
                 if args is False:
                     break
                 if args not in (None, []):
@@ -269,6 +293,8 @@ class RespStream(asyncio.Protocol):
                 return
             self._request_bytes = 0
             if len(replies) == replies_before:
+                if self._paused_for is not None:
+                    break
                 continue
             last = replies[-1]
             if isinstance(last, bytes):
@@ -336,6 +362,8 @@ class RespStream(asyncio.Protocol):
                     reply.wake = self.schedule_flush
                     break
                 reply = reply.reply
+                if reply.startswith(FAILURES):
+                    self._count_failure()
                 if reply == OUTCOME_UNKNOWN:  # Redis has no reply for that, but clients handle a server that dies.
                     self.ended = True
                     self.transport.close()
@@ -347,8 +375,27 @@ class RespStream(asyncio.Protocol):
         if self.ended or self.transport.is_closing():
             return
         write_pieces(self.transport, ready)
+        if self.uncounted and (not replies or len(self.uncounted) > UNCOUNTED_MAX):
+            self.count_commands()
         if self._paused_for is not None and self._paused_for.reply is not None:
             self._paused_for = None
             self._resume()
         if self.closing and not (self.replies or self._unparsed or self.write_paused or self._paused_for is not None):
             self.transport.close()
+
+    # Counting
+
+    def count_commands(self) -> None:
+        """Count the commands that were answered together. Timing each on its own would cost as much as running it."""
+        names = self.uncounted
+        seconds = perf_counter() - self._batch_started_at
+        if names.count(names[0]) == len(names):
+            self.hook.counters[names[0]].record(seconds, len(names))
+        else:
+            count_mixed_batch(self.hook, names, seconds)
+        names.clear()
+
+    def _count_failure(self) -> None:
+        """Count an error for the newest command, which is the one that failed unless the client uses a pipeline."""
+        if self.uncounted:
+            self.hook.counters[self.uncounted[-1]].errors += 1

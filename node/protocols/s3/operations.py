@@ -114,10 +114,16 @@ def _subresources() -> Iterator[Operation]:
 
 
 OPERATIONS = (
-    Operation("ListBuckets", 
-        "GET", SERVICE, (), listings.list_buckets, ("bucket-region", "continuation-token", "max-buckets", "prefix")
+    Operation(
+        "ListBuckets",
+        "GET",
+        SERVICE,
+        (),
+        listings.list_buckets,
+        ("bucket-region", "continuation-token", "max-buckets", "prefix"),
     ),
-    Operation("CreateBucket", 
+    Operation(
+        "CreateBucket",
         "PUT",
         BUCKET,
         (),
@@ -133,8 +139,11 @@ OPERATIONS = (
     Operation("DeleteBucket", "DELETE", BUCKET, (), buckets.delete_bucket),
     Operation("HeadBucket", "HEAD", BUCKET, (), buckets.head_bucket),
     Operation("GetBucketLocation", "GET", BUCKET, ("location",), buckets.get_location),
-    Operation("ListObjects", "GET", BUCKET, (), listings.list_objects, (*LISTING, "marker", "max-keys"), LISTING_HEADERS),
-    Operation("ListObjectsV2", 
+    Operation(
+        "ListObjects", "GET", BUCKET, (), listings.list_objects, (*LISTING, "marker", "max-keys"), LISTING_HEADERS
+    ),
+    Operation(
+        "ListObjectsV2",
         "GET",
         BUCKET,
         ("list-type",),
@@ -142,7 +151,8 @@ OPERATIONS = (
         (*LISTING, "continuation-token", "fetch-owner", "max-keys", "start-after"),
         LISTING_HEADERS,
     ),
-    Operation("ListObjectVersions", 
+    Operation(
+        "ListObjectVersions",
         "GET",
         BUCKET,
         ("versions",),
@@ -150,11 +160,17 @@ OPERATIONS = (
         (*LISTING, "key-marker", "max-keys", "version-id-marker"),
         LISTING_HEADERS,
     ),
-    Operation("ListMultipartUploads", 
-        "GET", BUCKET, ("uploads",), listings.list_uploads, (*LISTING, "key-marker", "max-uploads", "upload-id-marker")
+    Operation(
+        "ListMultipartUploads",
+        "GET",
+        BUCKET,
+        ("uploads",),
+        listings.list_uploads,
+        (*LISTING, "key-marker", "max-uploads", "upload-id-marker"),
     ),
     Operation("DeleteObjects", "POST", BUCKET, ("delete",), deletes.delete_objects, headers=(*BODY, BYPASS_RETENTION)),
-    Operation("PutObject", 
+    Operation(
+        "PutObject",
         "PUT",
         OBJECT,
         (),
@@ -163,7 +179,8 @@ OPERATIONS = (
     ),
     Operation("GetObject", "GET", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
     Operation("HeadObject", "HEAD", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
-    Operation("GetObjectAttributes", 
+    Operation(
+        "GetObjectAttributes",
         "GET",
         OBJECT,
         ("attributes",),
@@ -172,7 +189,8 @@ OPERATIONS = (
         ("x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"),
     ),
     Operation("DeleteObject", "DELETE", OBJECT, (), deletes.delete_object, VERSION, ("if-match", BYPASS_RETENTION)),
-    Operation("CopyObject", 
+    Operation(
+        "CopyObject",
         "PUT",
         OBJECT,
         ("x-amz-copy-source",),
@@ -182,7 +200,8 @@ OPERATIONS = (
     Operation("GetObjectTagging", "GET", OBJECT, ("tagging",), tags.get_object_tags, VERSION),
     Operation("PutObjectTagging", "PUT", OBJECT, ("tagging",), tags.put_object_tags, VERSION, BODY),
     Operation("DeleteObjectTagging", "DELETE", OBJECT, ("tagging",), tags.delete_object_tags, VERSION),
-    Operation("CreateMultipartUpload", 
+    Operation(
+        "CreateMultipartUpload",
         "POST",
         OBJECT,
         ("uploads",),
@@ -190,8 +209,11 @@ OPERATIONS = (
         # s3cmd sends the directive with a multipart copy. As on S3, an upload always takes the request's metadata.
         headers=(*NEW_OBJECT_HEADERS, *CHECKSUM_CHOICE, "x-amz-metadata-directive"),
     ),
-    Operation("UploadPart", "PUT", OBJECT, ("uploadId",), uploads.upload_part, ("partNumber",), (*BODY, *CHECKSUM_CHOICE)),
-    Operation("UploadPartCopy", 
+    Operation(
+        "UploadPart", "PUT", OBJECT, ("uploadId",), uploads.upload_part, ("partNumber",), (*BODY, *CHECKSUM_CHOICE)
+    ),
+    Operation(
+        "UploadPartCopy",
         "PUT",
         OBJECT,
         ("uploadId", "x-amz-copy-source"),
@@ -199,7 +221,8 @@ OPERATIONS = (
         ("partNumber",),
         (*SOURCE, "x-amz-copy-source-range"),
     ),
-    Operation("CompleteMultipartUpload", 
+    Operation(
+        "CompleteMultipartUpload",
         "POST",
         OBJECT,
         ("uploadId",),

@@ -6,22 +6,22 @@ every client retries.
 
 from __future__ import annotations
 
-from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.s3.faults import run_under_faults
-from collections.abc import Awaitable, Callable
 import secrets
 import time
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from itertools import count
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from tenfold.client.client import Client
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.signature import allows_any_origin, verify_request
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.node.protocols.s3 import form, operations, parameters
 from tenfold.node.protocols.s3.call import Call, check_key
 from tenfold.node.protocols.s3.errors import S3Error, error_response, to_s3_error
+from tenfold.node.protocols.s3.faults import run_under_faults
 
 TARGETS = ("",)
 """The prefixes of the `X-Amz-Target` header that select this service. S3 requests have no such header."""

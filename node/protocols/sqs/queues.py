@@ -6,11 +6,11 @@ whether that queue has been created. With `counted`, the state includes message 
 
 from __future__ import annotations
 
-from tenfold.node.faults.hook import RequestHook
 from collections.abc import Iterable, Mapping
 
 from tenfold.client import queue as queues
 from tenfold.client.client import Client
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.operations import Json, JsonService
 from tenfold.node.protocols.aws.tags import merge_tags
 from tenfold.node.protocols.sqs.attributes import (

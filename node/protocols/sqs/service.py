@@ -9,9 +9,6 @@ the message's metadata. In a result, `found` means that the receipt was valid, a
 
 from __future__ import annotations
 
-from tenfold.cluster.faults.kinds import Kind
-from tenfold.node.faults.table import Request as HookRequest
-from tenfold.node.protocols.sqs import faults
 import time
 import uuid
 from collections.abc import Sequence
@@ -21,10 +18,13 @@ from typing import NamedTuple
 from tenfold.client import queue as queues
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request
+from tenfold.node.protocols.sqs import faults
 from tenfold.node.protocols.sqs.errors import (
     SqsError,
     invalid_parameter,

@@ -124,8 +124,11 @@ class Router(LocalExecutor):
         *,
         forwarded: bool = False,
         read_ahead: int = UNLIMITED_READ_AHEAD,
+        served: list[str] | None = None,
     ) -> ParsedRequest:
         """Serve consecutive single-key commands of one client, and append their replies to `replies`.
+
+        The names of the commands that were served are appended to `served`.
 
         Returns one of:
         - the first request that the fast path cannot serve, which the caller must handle;
@@ -137,8 +140,10 @@ class Router(LocalExecutor):
             self._routes_turn = self.turn
             self._routes.clear()
         batches: dict[int, SetBatch] = {}
+        if served is None:
+            served = []
         try:
-            return self._serve_requests(context, next_request, replies, batches, forwarded, read_ahead)
+            return self._serve_requests(context, next_request, replies, batches, forwarded, read_ahead, served)
         finally:
             for batch in batches.values():
                 self._submit_batch(batch)
@@ -151,6 +156,7 @@ class Router(LocalExecutor):
         batches: dict[int, SetBatch],
         forwarded: bool,
         read_ahead: int,
+        served: list[str],
     ) -> ParsedRequest:
         """Run the loop of `serve_pipeline`. SETs collect in `batches` until another command comes for their shard.
 
@@ -172,9 +178,11 @@ class Router(LocalExecutor):
             arg_count = len(args)
             if command is None or not command.min_args <= arg_count <= command.max_args:
                 if args[0] == b"MSET" and (pending := self._serve_mset(context, args, batches, forwarded)) is not None:
+                    served.append("MSET")
                     replies.append(pending)
                     continue
                 return args
+            served.append(command.name)
             shard = shard_of(name, shard_count) if BRACE in name else 1 + (xxh3_64_intdigest(name) * shard_count >> 64)
             if batches and (batch := batches.get(shard)) is not None:
                 if key not in batch.busy_keys and self._is_batchable_set(db, command, args):
@@ -213,6 +221,7 @@ class Router(LocalExecutor):
                         return None
                 continue
             if reply is None:  # It needs the slow path.
+                served.pop()
                 return args
             replies.append(reply)
             if isinstance(reply, bytes):

@@ -27,7 +27,9 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 @asynccontextmanager
 async def running_endpoint(secret):
     listener = socket.create_server(("127.0.0.1", 0))
-    endpoints = SimpleNamespace(client=AsyncMock(), settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret), hook=RequestHook)
+    endpoints = SimpleNamespace(
+        client=AsyncMock(), settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret), hook=RequestHook
+    )
     close = await open_endpoint(endpoints, [listener])
     yield f"http://127.0.0.1:{listener.getsockname()[1]}"
     await close()

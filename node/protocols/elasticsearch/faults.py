@@ -1,0 +1,82 @@
+"""What the request hook needs to know about Elasticsearch: the name and indexes of a request, and the errors."""
+
+from __future__ import annotations
+
+import re
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.engines.search.errors import ElasticsearchError, request_error
+from tenfold.node.faults.hook import INJECTED
+from tenfold.node.protocols.elasticsearch.dispatch import Call, Route
+from tenfold.node.protocols.elasticsearch.errors import unavailable_error
+
+ANY_METHOD = "*"
+
+OPERATION_NAMES: dict[str, dict[str, str]] = {
+    "/": {"GET": "info", "HEAD": "ping"},
+    "/_cluster/health": {ANY_METHOD: "cluster.health"},
+    "/_cat/nodes": {ANY_METHOD: "cat.nodes"},
+    "/_cat/indices": {ANY_METHOD: "cat.indices"},
+    "/_cat/shards": {ANY_METHOD: "cat.shards"},
+    "/_data_stream": {ANY_METHOD: "indices.get_data_stream"},
+    "/{index}": {"PUT": "indices.create", "GET": "indices.get", "HEAD": "indices.exists", "DELETE": "indices.delete"},
+    "/_mapping": {ANY_METHOD: "indices.get_mapping"},
+    "/_mapping/field/{fields}": {ANY_METHOD: "indices.get_field_mapping"},
+    "/{index}/_mapping": {ANY_METHOD: "indices.put_mapping"},
+    "/_settings": {"GET": "indices.get_settings", "PUT": "indices.put_settings"},
+    "/_refresh": {ANY_METHOD: "indices.refresh"},
+    "/_analyze": {ANY_METHOD: "indices.analyze"},
+    "/_alias": {"GET": "indices.get_alias", "HEAD": "indices.exists_alias"},
+    "/{index}/_alias/{name}": {"DELETE": "indices.delete_alias", ANY_METHOD: "indices.put_alias"},
+    "/_aliases": {ANY_METHOD: "indices.update_aliases"},
+    "/{index}/_doc/{id}": {"GET": "get", "HEAD": "exists", "DELETE": "delete", ANY_METHOD: "index"},
+    "/{index}/_doc": {ANY_METHOD: "index"},
+    "/{index}/_create/{id}": {ANY_METHOD: "create"},
+    "/{index}/_update/{id}": {ANY_METHOD: "update"},
+    "/{index}/_source/{id}": {"GET": "get_source", "HEAD": "exists_source"},
+    "/_bulk": {ANY_METHOD: "bulk"},
+    "/_mget": {ANY_METHOD: "mget"},
+    "/_search": {ANY_METHOD: "search"},
+    "/_count": {ANY_METHOD: "count"},
+    "/_msearch": {ANY_METHOD: "msearch"},
+    "/_search/scroll": {"DELETE": "clear_scroll", ANY_METHOD: "scroll"},
+    "/{index}/_pit": {ANY_METHOD: "open_point_in_time"},
+    "/_pit": {ANY_METHOD: "close_point_in_time"},
+    "/_search/point_in_time": {ANY_METHOD: "close_point_in_time"},
+    "/{index}/_delete_by_query": {ANY_METHOD: "delete_by_query"},
+    "/{index}/_update_by_query": {ANY_METHOD: "update_by_query"},
+    "/_reindex": {ANY_METHOD: "reindex"},
+}
+"""The names of Elasticsearch's REST specification, by the first path of a route and by method."""
+
+_INDEX_OF_DOCUMENT = re.compile(rb'"_index"\s*:\s*"([^"]{1,255})"')
+_INDEX_OF_SEARCH = re.compile(rb'"index"\s*:\s*"([^"]{1,255})"')
+INDEXES_IN_BODY = {
+    "bulk": _INDEX_OF_DOCUMENT,
+    "mget": _INDEX_OF_DOCUMENT,
+    "msearch": _INDEX_OF_SEARCH,
+    "reindex": _INDEX_OF_SEARCH,
+}
+
+
+def operation_name(route: Route, method: str) -> str:
+    """Return the name of a request, given that its route takes its method."""
+    names = OPERATION_NAMES[route.paths.partition(" ")[0]]
+    return names.get(method) or names[ANY_METHOD]
+
+
+def indexes_of(operation: str, call: Call) -> list[str]:
+    """Return the indexes, aliases and patterns that a request names in its path or its body."""
+    names = call.index_expression.split(",")
+    if pattern := INDEXES_IN_BODY.get(operation):
+        names += [name.decode(errors="replace") for name in sorted(set(pattern.findall(call.raw)))]
+    return [name for name in names if name]
+
+
+def injected_error(kind: Kind) -> ElasticsearchError:
+    """Return the error for `throttle` or `error`. The official clients retry both."""
+    if kind is Kind.THROTTLE:
+        return request_error(
+            f"rejected execution: the queue is full ({INJECTED})", "es_rejected_execution_exception", 429
+        )
+    return unavailable_error(f"no shard is available ({INJECTED})")

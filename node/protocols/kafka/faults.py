@@ -1,0 +1,38 @@
+"""What the request hook needs to know about Kafka: the name, topics and groups of a request, and its throttling."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from kio.static.primitive import i32Timedelta
+from kio.static.protocol import Entity
+
+from tenfold.node.protocols.kafka.messages import ApiKey
+
+THROTTLE_S = 0.5
+"""A broker enforces a quota not with an error but by holding the connection, and reports for how long (KIP-13)."""
+
+OPERATION_NAMES = {int(key): key.name.title().replace("_", "") for key in ApiKey}
+"""By API key, as the protocol's documentation spells them."""
+
+NAMING_FIELDS = "name", "topic", "resource_name", "group_id", "transactional_id", "key"
+LISTING_FIELDS = "topic_data", "topics", "topic_names", "resources", "groups", "groups_names"
+
+
+def resources_of(request: object) -> list[str]:
+    """Return the topics, groups and transactional ids that a request, or a row of one, names."""
+    if isinstance(request, str):
+        return [request]
+    names = [name for field in NAMING_FIELDS if isinstance(name := getattr(request, field, None), str)]
+    for field in LISTING_FIELDS:
+        for row in getattr(request, field, None) or ():
+            names += resources_of(row)
+    return names
+
+
+def with_throttle_time(response: Any) -> Entity:
+    """Return a response that reports the time for which its request was held."""
+    throttled: Entity = replace(response, throttle_time=i32Timedelta.parse(timedelta(seconds=THROTTLE_S)))
+    return throttled

@@ -1,0 +1,71 @@
+"""Makes a statement fail in the server, so that the session's state is exactly that after a real error.
+
+The proxy replaces the statement with a read from a cursor that does not exist. The server then aborts the transaction
+and skips what the protocol says it must. On the way back, its error is exchanged for the one to inject, which the
+cursor's name identifies.
+
+A failed COMMIT also ends the transaction. The proxy follows it with `CLEAN_UP` and hides the replies to that.
+"""
+
+from __future__ import annotations
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.formats import postgres_messages as messages
+from tenfold.node.faults.hook import INJECTED
+from tenfold.node.protocols.postgres.errors import INSUFFICIENT_RESOURCES, SERIALIZATION_FAILURE, PostgresError
+
+CURSOR_NAMES = {Kind.THROTTLE: b"tenfold_injected_throttle", Kind.ERROR: b"tenfold_injected_error"}
+ERRORS = {
+    Kind.THROTTLE: PostgresError(INSUFFICIENT_RESOURCES, f"insufficient resources ({INJECTED})"),
+    Kind.ERROR: PostgresError(SERIALIZATION_FAILURE, f"could not serialize access ({INJECTED})"),
+}
+END_OF_CLEAN_UP = b"tenfold_injected_rollback"
+CLEAN_UP = messages.encode(messages.QUERY, b"ROLLBACK; FETCH %b\0" % END_OF_CLEAN_UP)
+"""Its second statement only marks the end of its replies."""
+ALL_ROWS = bytes(4)
+
+
+def failing_message(replaced_kind: bytes, fault: Kind) -> bytes:
+    """Return the message that takes the place of a Query or an Execute."""
+    if replaced_kind == messages.QUERY:
+        return messages.encode(messages.QUERY, b"FETCH %b\0" % CURSOR_NAMES[fault])
+    return messages.encode(messages.EXECUTE, CURSOR_NAMES[fault] + b"\0" + ALL_ROWS)
+
+
+class ErrorRewriter:
+    """Rewrites the server's side of a session. It must begin between two messages."""
+
+    def __init__(self) -> None:
+        self.pending_clean_ups = 0
+        """How many `CLEAN_UP` queries were sent whose replies have not passed yet."""
+        self._incomplete = bytearray()
+        self._held: list[bytes] = []
+
+    def __call__(self, data: bytes) -> bytes:
+        """Consume the server's next bytes, and return those for the client."""
+        self._incomplete += data
+        while (message := messages.take_message(self._incomplete)) is not None:
+            if message[:1] != messages.ERROR:
+                self._held.append(message)
+            elif END_OF_CLEAN_UP in message and self.pending_clean_ups:
+                self._drop_clean_up_replies()
+            else:
+                self._held.append(_exchange_error(message))
+        if self.pending_clean_ups:
+            return b""
+        output = b"".join(self._held)
+        self._held.clear()
+        return output
+
+    def _drop_clean_up_replies(self) -> None:
+        """Drop everything from the ReadyForQuery of the failed COMMIT on. The one that follows takes its place."""
+        self.pending_clean_ups -= 1
+        while self._held and self._held.pop()[:1] != messages.READY:
+            pass
+
+
+def _exchange_error(message: bytes) -> bytes:
+    for fault, cursor_name in CURSOR_NAMES.items():
+        if cursor_name in message:
+            return ERRORS[fault].encode(severity=b"ERROR")
+    return message

@@ -1,0 +1,203 @@
+"""Carries a client's messages to its server, and applies endpoint faults to the statements among them.
+
+Without a rule for Postgres, bytes pass at once, and only the text of prepared statements is noted. With one, messages
+pass one by one, and each Query or Execute goes through the request hook.
+
+A reply is lost only where a commit can happen: at COMMIT, or at a statement outside a transaction block. A rule for a
+statement inside a block hits the COMMIT of that block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from enum import Enum, auto
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.formats import postgres_messages as messages
+from tenfold.cluster.limits import MIB
+from tenfold.node.faults.hook import REJECTIONS, RequestHook
+from tenfold.node.faults.table import Request
+from tenfold.node.protocols.postgres.injected_errors import CLEAN_UP, ErrorRewriter, failing_message
+from tenfold.node.protocols.postgres.proxy import POLL_S
+from tenfold.node.protocols.postgres.server_connection import ServerConnection
+from tenfold.node.protocols.postgres.statements import Statement, split_statements
+
+MESSAGE_BYTES_MAX = MIB
+"""A longer message is passed on as it arrives, without a fault."""
+PREPARED_STATEMENTS_MAX = 1000
+PREPARED_TEXT_BYTES_MAX = 4096
+REMEMBERED_STATEMENTS_MAX = 1000
+"""How many statements of a transaction its COMMIT stands for."""
+DESCRIBED_CHARACTERS = 200
+
+
+class AfterSync(Enum):
+    """What has to follow the end of the client's current group of messages."""
+
+    NOTHING = auto()
+    ROLL_BACK = auto()
+    TERMINATE = auto()
+
+
+class Interceptor:
+    """The way from one client to its server. `client` is the client's transport."""
+
+    def __init__(self, hook: RequestHook, client: asyncio.Transport, server: ServerConnection) -> None:
+        self._hook = hook
+        self._client = client
+        self._server = server
+        self._splitter = messages.Splitter((messages.PARSE,))
+        self._prepared: dict[bytes, bytes] = {}
+        """The start of each prepared statement's text, by name. A rule may come long after its Parse."""
+        self._is_intercepting = False
+        self._buffer = bytearray()
+        self._task: asyncio.Task[None] | None = None
+        self._is_paused = False
+        self._is_terminated = False
+        self._bound_portal = (b"", b"")
+        """The name and the text of the portal that was bound last."""
+        self._in_block = False
+        self._block_requests: list[Request] = []
+        self._after_sync = AfterSync.NOTHING
+        self._rewriter: ErrorRewriter | None = None
+
+    def feed(self, data: bytes) -> None:
+        """Accept the client's next bytes."""
+        if not (self._is_intercepting or (self._hook.has_rules and self._splitter.between_messages)):
+            self._forward(data)
+            return
+        if self._is_terminated:
+            return
+        if not self._is_intercepting:
+            self._is_intercepting = True
+            self._set_in_block(self._server.in_transaction_block)
+        self._buffer += data
+        if self._task is None:
+            self._task = asyncio.create_task(self._process_buffer())
+        elif len(self._buffer) > MESSAGE_BYTES_MAX:
+            self._is_paused = True
+            self._client.pause_reading()
+
+    def close(self) -> None:
+        """Stop, because the client is gone."""
+        if self._task is not None:
+            self._task.cancel()
+
+    def _forward(self, data: bytes) -> None:
+        for _, body in self._splitter.feed(data):
+            self._note_prepared(body)
+        self._server.send(data)
+
+    def _note_prepared(self, parse_body: bytes) -> None:
+        """Remember the text of a Parse. An empty body stands for one that was too long to collect."""
+        name, _, text = parse_body[:PREPARED_TEXT_BYTES_MAX].partition(b"\0")
+        self._prepared[name] = text
+        if len(self._prepared) > PREPARED_STATEMENTS_MAX:
+            del self._prepared[next(iter(self._prepared))]
+
+    async def _process_buffer(self) -> None:
+        """Pass on the complete messages in the buffer."""
+        while not self._is_terminated and (message := messages.take_message(self._buffer)) is not None:
+            await self._process(message)
+        if len(self._buffer) > MESSAGE_BYTES_MAX and not self._is_terminated:
+            self._finish_group(is_synced=False, must_end=True)
+            self._forward(bytes(self._buffer))
+            self._buffer.clear()
+        self._task = None
+        self._is_intercepting = self._is_terminated or bool(self._buffer) or self._after_sync is not AfterSync.NOTHING
+        if self._is_paused and not self._client.is_closing():
+            self._is_paused = False
+            self._client.resume_reading()
+
+    async def _process(self, message: bytes) -> None:
+        """Pass on one message, or what a fault makes of it."""
+        kind = message[:1]
+        body = message[messages.HEADER.size :]
+        text = self._text_to_execute(kind, body)
+        fault = await self._choose_fault(text) if text and self._after_sync is AfterSync.NOTHING else None
+        if fault in REJECTIONS:
+            await self._start_rewriting()
+            message = failing_message(kind, fault)
+        elif fault is Kind.LOSE_REPLY:
+            self._server.discard_replies()
+            self._after_sync = AfterSync.TERMINATE
+        self._forward(message)
+        if kind == messages.PARSE:
+            self._note_prepared(body)  # The splitter skips long ones.
+        elif kind in (messages.QUERY, messages.SYNC, messages.FLUSH):
+            self._finish_group(is_synced=kind != messages.FLUSH)
+
+    def _text_to_execute(self, kind: bytes, body: bytes) -> str:
+        """Return the SQL that a message runs, or "" if it runs none or only continues a portal."""
+        name, _, rest = body.partition(b"\0")
+        text = b""
+        if kind == messages.QUERY:
+            text = name
+        elif kind == messages.BIND:
+            self._bound_portal = (name, self._prepared.get(rest.partition(b"\0")[0], b""))
+        elif kind == messages.EXECUTE and name == self._bound_portal[0]:
+            text = self._bound_portal[1].partition(b"\0")[0]
+            self._bound_portal = (b"", b"")
+        return text.decode(errors="replace")
+
+    async def _choose_fault(self, text: str) -> Kind | None:
+        """Ask the hook about the statements of one message, and follow the transaction block that they begin or end."""
+        statements = list(split_statements(text))
+        requests = [self._describe(statement, text) for statement in statements]
+        requests = [request for request in requests if request.operation in self._hook.operations]
+        self._block_requests += requests[: REMEMBERED_STATEMENTS_MAX - len(self._block_requests)]
+        committed_requests = [*self._block_requests, *requests]
+        for statement in statements:
+            if statement.verb in ("BEGIN", "COMMIT", "ROLLBACK"):
+                self._in_block = statement.verb == "BEGIN"
+        self._set_in_block(self._in_block)
+        if not requests:
+            return None
+        has_commit = any(statement.verb == "COMMIT" for statement in statements)
+        request = requests[0]._replace(parts=requests[1:])
+        fault = await self._hook.intercept(request, REJECTIONS)
+        if fault is not None:
+            self._hook.count(request.operation, 0.0, failed=True)
+            if has_commit:
+                self._after_sync = AfterSync.ROLL_BACK
+            return fault
+        may_commit = has_commit or not self._in_block
+        if may_commit and await self._hook.choose(Kind.LOSE_REPLY, request._replace(parts=committed_requests)):
+            self._hook.count(request.operation, 0.0, failed=True)
+            return Kind.LOSE_REPLY
+        return None
+
+    def _describe(self, statement: Statement, text: str) -> Request:
+        """Return a statement as rules see it. The resources of COMMIT are the tables of its transaction."""
+        tables = statement.tables
+        if statement.verb == "COMMIT":
+            tables = list(dict.fromkeys(table for request in self._block_requests for table in request.resources))
+        return self._hook.describe(statement.verb, tables, " ".join(text[:DESCRIBED_CHARACTERS].split()))
+
+    def _set_in_block(self, in_block: bool) -> None:
+        self._in_block = in_block
+        if not in_block:
+            self._block_requests = []
+
+    async def _start_rewriting(self) -> None:
+        """Have the server's replies rewritten for the rest of the session."""
+        if self._rewriter is None:
+            while not self._server.between_messages:
+                await asyncio.sleep(POLL_S)
+            self._rewriter = self._server.rewrite = ErrorRewriter()
+
+    def _finish_group(self, *, is_synced: bool, must_end: bool = False) -> None:
+        """Send what a fault needs after a Sync, a Query or a Flush.
+
+        After a lost reply, Terminate makes the server close the connection once it has done all that came before.
+        Without a Sync it rolls back, as it would if the connection had broken at that point.
+        """
+        if self._after_sync is AfterSync.TERMINATE:
+            self._forward(messages.encode(messages.TERMINATE))
+            self._is_terminated = True
+        elif self._after_sync is AfterSync.ROLL_BACK and is_synced:
+            assert self._rewriter is not None
+            self._rewriter.pending_clean_ups += 1
+            self._forward(CLEAN_UP)
+        if is_synced or must_end:
+            self._after_sync = AfterSync.NOTHING

@@ -1,0 +1,83 @@
+"""Finds the verb and the tables of SQL statements, for choosing the statements that a fault hits.
+
+This is a tokenizer and not a parser. It sees through comments and strings, but finds only the tables that directly
+follow a keyword: in `FROM a, b` that is `a`. A mistake here changes which statement a fault hits, and nothing else.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import NamedTuple
+
+TEXT_CHARACTERS_MAX = 256 * 1024
+"""Longer text is examined only up to here."""
+
+TOKEN = re.compile(
+    r"""
+      --[^\n]* | /\*.*?(?:\*/|\Z)                           # comments
+    | [eE]'(?:[^'\\]++|\\.)*+'? | '[^']*+'?                 # strings
+    | \$(?P<tag>[^\W\d]\w*+|)\$.*?(?:\$(?P=tag)\$|\Z)       # dollar-quoted strings
+    | (?P<token>(?:"[^"]*+"|\w++)(?:\.(?:"[^"]*+"|\w++))*+  # a keyword, or a name with its schema
+      | [;(])
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+SYNONYMS = {"END": "COMMIT", "START": "BEGIN", "ABORT": "ROLLBACK", "TABLE": "SELECT", "VALUES": "SELECT"}
+MODIFYING_VERBS = ("INSERT", "UPDATE", "DELETE", "MERGE")
+BEFORE_OTHER_UPDATE = ("FOR", "KEY", "DO")
+"""After these words, UPDATE is a row lock or the action of an upsert."""
+BEFORE_TABLE = ("FROM", "JOIN", "INTO", "UPDATE", "TABLE", "TRUNCATE", "COPY", "USING", "LOCK")
+BETWEEN_KEYWORD_AND_TABLE = ("ONLY", "IF", "NOT", "EXISTS", "LATERAL")
+
+
+class Statement(NamedTuple):
+    """`verb` is in upper case. A table with a schema is listed with and without it."""
+
+    verb: str
+    tables: list[str]
+
+
+def split_statements(text: str) -> Iterator[Statement]:
+    """Yield the statements of a query string."""
+    tokens: list[str] = []
+    for match in TOKEN.finditer(text[:TEXT_CHARACTERS_MAX] + "\n;"):
+        token = match["token"]
+        if token == ";":
+            if tokens:
+                yield Statement(_verb(tokens), _tables(tokens))
+            tokens = []
+        elif token and (tokens or token != "("):
+            tokens.append(token)
+    if tokens:  # A string or a comment has no end.
+        yield Statement(_verb(tokens), _tables(tokens))
+
+
+def _verb(tokens: Sequence[str]) -> str:
+    """Return what a statement does. A WITH query is named after its first modification, if it has one."""
+    words = [token.upper() for token in tokens]
+    if words[0] == "WITH":
+        pairs = pairwise(words)
+        verbs = (word for previous, word in pairs if word in MODIFYING_VERBS and previous not in BEFORE_OTHER_UPDATE)
+        return next(verbs, "SELECT")
+    if words[0] == "ROLLBACK" and "TO" in words:  # This does not end the transaction.
+        return "SAVEPOINT"
+    return SYNONYMS.get(words[0], words[0])
+
+
+def _tables(tokens: Sequence[str]) -> list[str]:
+    tables: list[str] = []
+    expects_table = False
+    previous = ""
+    for token in tokens:
+        word = token.upper()
+        if word in BEFORE_TABLE:
+            expects_table = word != "UPDATE" or previous not in BEFORE_OTHER_UPDATE
+        elif expects_table and word not in BETWEEN_KEYWORD_AND_TABLE:
+            expects_table = False
+            if token != "(":
+                parts = [part.strip('"') if '"' in part else part.lower() for part in token.split(".")]
+                tables += parts[-1], ".".join(parts)
+        previous = word
+    return list(dict.fromkeys(tables))

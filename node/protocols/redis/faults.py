@@ -1,0 +1,50 @@
+"""What the request hook needs to know about Redis: the keys of a command, the errors to inject, and how to count."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.engines.cache.commands.spec import ALL_KEYS, NO_KEYS, ONE_KEY, CountedKeys, KeyFinder
+from tenfold.node.engines.cache.commands.table import PUBLIC
+from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.engines.cache.transactions import atomic
+from tenfold.node.faults.hook import INJECTED, RequestHook
+from tenfold.node.faults.table import Request
+
+OTHER_KEY_FINDERS: dict[bytes, KeyFinder] = {
+    b"WATCH": ALL_KEYS,
+    b"PUBLISH": ONE_KEY,  # A channel counts as a resource too.
+    **dict.fromkeys(atomic.SCRIPTS, CountedKeys(2)),
+}
+NAME_BYTES_MAX = 64
+
+
+def describe(hook: RequestHook, args: list[bytes], queued: Sequence[list[bytes]] = ()) -> Request:
+    """Return a command as fault rules see it. For EXEC, `queued` holds the commands of its transaction."""
+    name = args[0][:NAME_BYTES_MAX].upper()
+    keys = [key.decode(errors="replace") for key in _keys_of(name, args)]
+    parts = [describe(hook, queued_args) for queued_args in queued]
+    return hook.describe(name.decode(errors="replace"), keys, parts=parts)
+
+
+def _keys_of(name: bytes, args: list[bytes]) -> list[bytes]:
+    """Return the keys of a command, or none if it has the wrong number of arguments."""
+    if name in atomic.ARITY and not atomic.has_valid_arity(name, args):
+        return []
+    find_keys = PUBLIC[name].keys if name in PUBLIC else OTHER_KEY_FINDERS.get(name, NO_KEYS)
+    return [] if find_keys is NO_KEYS else find_keys(args)
+
+
+def injected_error(kind: Kind) -> RedisError:
+    """Return the error for `throttle` or `error`. Redis may answer any command with either, without running it."""
+    if kind is Kind.THROTTLE:
+        return RedisError(f"BUSY Redis is busy running a script ({INJECTED})")
+    return RedisError(f"LOADING Redis is loading the dataset in memory ({INJECTED})")
+
+
+def count_mixed_batch(hook: RequestHook, names: list[str], seconds: float) -> None:
+    """Count commands that were answered together."""
+    for name, count in Counter(names).items():
+        hook.counters[name].record(seconds, count)

@@ -1,0 +1,26 @@
+"""What the tests of endpoint faults share."""
+
+import time
+
+HOUR = "1h"
+"""A delay that outlasts the test, so that only the end of the fault can end its effect."""
+SLOW_S = 0.2
+
+
+def eventually(condition, timeout_s=60):
+    """Return the first true result of `condition`."""
+    deadline = time.monotonic() + timeout_s
+    while not (result := condition()):
+        assert time.monotonic() < deadline, "the condition was not met in time"
+        time.sleep(0.02)
+    return result
+
+
+def seconds_for(action):
+    started_at = time.monotonic()
+    action()
+    return time.monotonic() - started_at
+
+
+def hit_requests(fault):
+    return [(hit.operation, hit.resource) for hit in fault.hits()]
