@@ -401,9 +401,9 @@ def test_a_native_fault_spares_the_other_protocols_and_the_tools(cluster, faults
 def test_a_native_queue_delivers_again_after_an_acknowledgement_that_it_reports_as_late(faults, native):
     native.queue.send("jobs", "job")
     with faults.duplicate("native", resource="jobs"):
-        (first,) = native.queue.receive("jobs")
+        first = native.queue.receive("jobs")
         assert not native.queue.ack(first)
-        (second,) = native.queue.receive("jobs")
+        second = native.queue.receive("jobs")
         assert native.queue.ack(second)
     assert (second.id, second.body) == (first.id, first.body)
     assert not native.queue.receive("jobs")
