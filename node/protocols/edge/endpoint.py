@@ -34,8 +34,8 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     edge = EdgeServer(client, endpoints.node.config.node, list(sockets), secret, admin_token, "access.log")
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
     edge.shared_ports = endpoints.shared
-    endpoints.reset_hooks["edge"] = ConfigurationFollower(edge)
     edge.hook = edge.access_log.hook = endpoints.hook("edge")
+    endpoints.reset_hooks["edge"] = ConfigurationFollower(edge)
     edge.spawn(keep_registered(edge))
     return edge.stop
 
@@ -45,6 +45,7 @@ class ConfigurationFollower(ResetHook):
 
     def __init__(self, edge: EdgeServer) -> None:
         self._edge = edge
+        self._task = edge.spawn(follow_configuration(edge))
 
     async def drop_caches(self) -> None:
         self._edge.cache.purge_all()  # Also before the wait, which fails on a node that cannot reach the store.
