@@ -378,5 +378,5 @@ class LocalCluster(MemberOperations):
         return TenfoldError(
             Code.DEADLINE_EXCEEDED,
             f"after {timeout_s:g} s these shards have no leader: {shards}{details}; "
-            "run `tenfold doctor` to find the cause",
+            "run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good",
         )

@@ -24,6 +24,8 @@ from tenfold.cluster.formats.chunks import BLOCK_BYTES, FILE_NAME
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ports import DiskFull, Folder
 
+CHUNKS_DIRECTORY = "chunks"
+"""The folder of the chunk files in a node's directory."""
 FOOTER = struct.Struct(">I4s")
 FORMAT = b"10f1"
 CHECKSUM_BYTES = 8

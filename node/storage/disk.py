@@ -11,6 +11,7 @@ Synchronous calls run on the event loop. A sync runs inline while the disk is fa
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import errno
 import fcntl
 import os
@@ -310,5 +311,16 @@ def fsync_directory(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_file_system(directory: Path) -> None:
+    """Make all files on the directory's file system durable. For many small files this beats an fsync of each."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor) != 0:
+            number = ctypes.get_errno()
+            raise storage_error(f"{directory}: sync", OSError(number, os.strerror(number)))
     finally:
         os.close(descriptor)

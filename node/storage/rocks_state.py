@@ -30,6 +30,8 @@ from tenfold.node.storage.manifest import problem_with_manifest
 from tenfold.node.storage.scrub import Scrub
 from tenfold.node.storage.threads import Threads
 
+STATE_DIRECTORY = "state"
+"""The engine's folder in a node's directory."""
 IDENTITY_KEY = b"\0identity"
 MEMTABLE_BYTES = 16 * 1024 * 1024
 MEMTABLES = 4

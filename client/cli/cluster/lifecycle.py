@@ -32,6 +32,7 @@ VOLATILE_REDIS_WARNING = (
     "Redis database 0 (REDIS_URL) is volatile: it loses keys when a node dies. "
     "`tenfold cache set 0 --write durable` makes it durable, and discards the keys that it holds now."
 )
+RECOVERY_HINT = "if a majority of a shard's nodes is lost for good, `tenfold recover` shows what can be saved"
 
 app = typer.Typer()
 
@@ -282,6 +283,8 @@ async def status(cluster: LocalCluster, output: Output) -> None:
         f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
         *view.moves_text(driver),
     ]
+    if leader_count < shard_count:
+        footer.append(RECOVERY_HINT)
     if not any(node.pid for node in statuses):
         footer = [f"the cluster is down; start it with `tenfold up --dir {cluster.layout.root}`"]
     footer += view.endpoints_text(definition.doors, endpoints, unavailable)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors, query_local_replica, repeat
 from tenfold.node.engines.blob.chunk_service import ChunkService
-from tenfold.node.storage.chunks import ChunkFiles
+from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobOp, BlobQuery
@@ -40,7 +40,7 @@ class Background(BackgroundTasks):
 
     def __init__(self, chunks: ChunkService | None = None) -> None:
         if chunks is None:
-            files = ChunkFiles(RealFolder(Path("chunks")))
+            files = ChunkFiles(RealFolder(Path(CHUNKS_DIRECTORY)))
             chunks = ChunkService(files, Path("..") / MASTER_KEYS, Threads(IO_THREADS, "chunks").run)
         self.chunks = chunks
         self.handlers = [("Chunk", self.chunks)]
@@ -79,9 +79,14 @@ class Background(BackgroundTasks):
 
         repairer = Repairer(node.config.node, blob, chunks, node.ports.clock)
         collector = GarbageCollector(blob, chunks, node.ports.clock)
+
+        async def sweep_unless_backing_up() -> None:
+            if not node.backup_service.in_progress:
+                await collector.sweep()
+
         await asyncio.gather(
             repeat(repairer.repair, REPAIR_EVERY_S, wake=self._new_loss_event()),
-            repeat(collector.sweep, SWEEP_EVERY_S, SWEEP_EVERY_MAX_S),
+            repeat(sweep_unless_backing_up, SWEEP_EVERY_S, SWEEP_EVERY_MAX_S),
             repeat(lambda: chunks.scrub(node.limits.scrub_bytes_per_s), SCRUB_EVERY_S, wake=self._new_loss_event()),
         )
 

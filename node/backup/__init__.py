@@ -1,0 +1,12 @@
+"""Backup, restore, and recovery from the loss of a majority. docs/internals/backup.md explains the design.
+
+- `commands`: `tenfold backup`, `tenfold restore` and `tenfold recover`.
+- `file_format`: the backup file.
+- `create`, `freeze`, `chunk_files`: copy a running cluster into such a file.
+- `restore`, `seed`: build the folders of a new cluster from such a file.
+- `recover`, `survivors`: write such a file from the folders of the surviving nodes, and restore it in place.
+- `postgres`: the SQL databases' part in all three.
+
+This code runs in the command's process, not in a node's. It is in this package because it reads and writes the files of
+nodes.
+"""

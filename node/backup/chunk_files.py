@@ -1,0 +1,88 @@
+"""Copies the chunk files of large objects into a backup, each from any node that has it intact.
+
+Chunk files never change, and an object is committed only after its files are stored. The files that are listed after
+the freeze therefore include all that the frozen shards refer to.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Protocol
+
+from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, parse_coding, parse_fragment_name
+from tenfold.node.backup.file_format import BackupWriter, ChunkHeading
+from tenfold.proto.gen.blob_pb2 import Chunks, ListChunks
+
+
+class ChunkSource(Protocol):
+    """The chunk files of one node, read over the network or from its folder."""
+
+    def read_range(self, name: str, start: int, end: int) -> AsyncIterator[bytes]: ...
+
+    async def list(self, request: ListChunks) -> Chunks: ...
+
+
+Holders = Mapping[str, Sequence[ChunkSource]]
+"""The nodes that have each file."""
+
+
+async def list_chunk_files(sources: Sequence[ChunkSource]) -> Holders:
+    """Return all files of the `sources`. Raises one of CHUNK_STORE_ERRORS."""
+    holders: dict[str, list[ChunkSource]] = {}
+    for source in sources:
+        page = Chunks(more=True)
+        while page.more:
+            page = await source.list(ListChunks(above=page.upto))
+            for name in page.chunks:
+                holders.setdefault(name, []).append(source)
+    return holders
+
+
+async def copy_chunk_files(holders: Holders, writer: BackupWriter, on_copied: Callable[[], None]) -> set[str]:
+    """Copy each file once, and return the names of those that no node could read."""
+    unreadable = set()
+    for name, sources in holders.items():
+        try:
+            with writer.section(ChunkHeading(name)):
+                await _copy_file(name, sources, writer)
+        except CHUNK_STORE_ERRORS:
+            unreadable.add(name)
+        on_copied()
+    return unreadable
+
+
+async def _copy_file(name: str, sources: Sequence[ChunkSource], writer: BackupWriter) -> None:
+    """Copy one file. After a damaged block or a failed node, continue at the same offset on the next node."""
+    offset = 0
+    for source in sources:
+        try:
+            async for block in source.read_range(name, offset, CHUNK_BYTES):
+                writer.write(block)
+                offset += len(block)
+        except CHUNK_STORE_ERRORS:
+            continue
+        return
+    raise TenfoldError(Code.UNAVAILABLE, f"no node can read the chunk file {name}")
+
+
+def find_incomplete_chunks(holders: Holders, unreadable: set[str], *, all_nodes_listed: bool) -> list[str]:
+    """Return the chunks that may belong to an object but cannot be restored from the files that were copied.
+
+    An erasure-coded chunk with too few fragments on all nodes together is an unfinished upload, and is not reported.
+    """
+    incomplete = sorted(name for name in unreadable if parse_fragment_name(name) is None)
+    listed: Counter[tuple[str, str]] = Counter()
+    copied: Counter[tuple[str, str]] = Counter()
+    for name in holders:
+        if (fragment := parse_fragment_name(name)) is not None:
+            listed[fragment.chunk, fragment.coding] += 1
+            copied[fragment.chunk, fragment.coding] += name not in unreadable
+    for (chunk, coding), listed_count in listed.items():
+        needed_count, _ = parse_coding(coding)
+        is_unfinished_upload = all_nodes_listed and listed_count < needed_count
+        if copied[chunk, coding] < needed_count and not is_unfinished_upload:
+            incomplete.append(chunk)
+    return incomplete

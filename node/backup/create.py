@@ -1,0 +1,123 @@
+"""Copies a running cluster into a backup file: the shards, the chunk files, the master keys and Postgres."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.client.blob.chunk_stores import RemoteChunkStore
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.cluster_file import ClusterFile
+from tenfold.cluster.local.layout import MASTER_KEYS, Layout
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.wire.channel import dial
+from tenfold.node.backup import postgres
+from tenfold.node.backup.chunk_files import copy_chunk_files, find_incomplete_chunks, list_chunk_files
+from tenfold.node.backup.file_format import (
+    BackupWriter,
+    Manifest,
+    MasterKeysHeading,
+    ReportProgress,
+    ShardHeading,
+    write_backup,
+)
+from tenfold.node.backup.freeze import CALL_ERRORS, FrozenCluster, freeze
+
+
+class BackupSummary(NamedTuple):
+    """What a backup contains."""
+
+    size_bytes: int
+    shards: int
+    chunk_files: int
+    has_postgres: bool
+
+
+class _Steps:
+    """Reports progress in steps: one for each shard, one for each chunk file, and one for Postgres."""
+
+    def __init__(self, total: int, writer: BackupWriter, report: ReportProgress) -> None:
+        self._total = total
+        self._completed = 0
+        self._writer = writer
+        self._report = report
+
+    def update(self) -> None:
+        self._report(self._completed, self._total, f"{self._writer.size_bytes / 2**20:.1f} MiB written")
+
+    def advance(self) -> None:
+        self._completed += 1
+        self.update()
+
+
+def describe_cluster(cluster: ClusterFile) -> Manifest:
+    """Return the manifest for a backup of `cluster` that is taken now."""
+    return Manifest(
+        created_ms=time.time_ns() // 1_000_000,
+        cluster_id=cluster.cluster_id,
+        shards=cluster.shards,
+        replication_factor=cluster.replication_factor,
+        zones=[entry.zone for entry in cluster.nodes],
+        repair_after_s=cluster.repair_after_s,
+        defaults=cluster.defaults if isinstance(cluster.defaults, int) else 0,
+        protocols=cluster.doors,
+    )
+
+
+async def create_backup(cluster: LocalCluster, path: Path, report: ReportProgress) -> BackupSummary:
+    """Back up a running cluster. Raises Unavailable, and leaves `path` as it was, if any part cannot be read."""
+    settings = cluster.cluster
+    if not cluster.launcher.processes(settings.names):
+        raise TenfoldError(Code.UNAVAILABLE, "no node is running; start the cluster with `tenfold up`")
+    async with AsyncExitStack() as stack:
+        writer = stack.enter_context(write_backup(path, describe_cluster(settings)))
+        channels = {node: dial(address) for node, address in cluster.addresses.items()}
+        for channel in channels.values():
+            stack.push_async_callback(channel.close)
+        # A rotation may remove a key after the freeze, or add one before it, so the keys are read on both sides.
+        keys_before = _read_master_keys(cluster.layout)
+        async with freeze(bytes.fromhex(settings.cluster_id), settings.shards, channels) as frozen:
+            master_keys = dict.fromkeys([*keys_before, *_read_master_keys(cluster.layout)])
+            try:
+                steps, chunk_files = await _copy_frozen_data(frozen, len(channels), writer, report)
+            except CALL_ERRORS as error:
+                raise TenfoldError(Code.UNAVAILABLE, f"the backup failed: {error}") from None
+        if master_keys:
+            with writer.section(MasterKeysHeading()):
+                writer.write(b"".join(line + b"\n" for line in master_keys))
+        has_postgres = await postgres.copy_from_primary(cluster.layout, writer, steps.update)
+        steps.advance()
+    return BackupSummary(writer.size_bytes, settings.shards, chunk_files, has_postgres)
+
+
+async def _copy_frozen_data(
+    frozen: FrozenCluster, node_count: int, writer: BackupWriter, report: ReportProgress
+) -> tuple[_Steps, int]:
+    """Copy the shards and the chunk files. Return the progress so far and the number of chunk files."""
+    holders = await list_chunk_files([RemoteChunkStore(channel) for channel in frozen.channels.values()])
+    steps = _Steps(len(frozen.shards) + len(holders) + 1, writer, report)
+    for shard, (_, leader) in frozen.shards.items():
+        with writer.section(ShardHeading(shard, leader.applied_index, leader.applied_term, leader.time_ms)):
+            async for pairs in frozen.read_shard(shard):
+                writer.write(pairs)
+                steps.update()
+        steps.advance()
+    unreadable = await copy_chunk_files(holders, writer, steps.advance)
+    incomplete = find_incomplete_chunks(holders, unreadable, all_nodes_listed=len(frozen.channels) == node_count)
+    if incomplete:
+        raise TenfoldError(
+            Code.UNAVAILABLE,
+            f"{len(incomplete)} chunks of objects cannot be read, among them {incomplete[0]}; "
+            "start the nodes that are down and try again",
+        )
+    return steps, len(holders) - len(unreadable)
+
+
+def _read_master_keys(layout: Layout) -> list[bytes]:
+    """Return the lines of the master key file, the newest key last. A cluster that never encrypted has none."""
+    path = layout.root / MASTER_KEYS
+    if not path.exists() and not path.is_symlink():
+        return []
+    return [line for line in path.read_bytes().splitlines() if line.strip()]

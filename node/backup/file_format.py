@@ -1,0 +1,277 @@
+"""The backup file, which is written and read as a stream.
+
+    file    = MAGIC, format (4 bytes), manifest frame, sections, end frame
+    section = heading frame, data frames
+    frame   = kind (1 byte), payload length (4 bytes), checksum (8 bytes), payload
+
+The manifest and the headings are JSON, and data is compressed with zstd. A checksum is the xxh3_64 of the payload,
+seeded with the frame's kind and offset, so a frame is valid only in its own place. A file without the end frame is
+truncated.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from enum import IntEnum
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+import msgspec
+import zstandard
+from xxhash import xxh3_64_intdigest
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.node.storage.disk import fsync_directory
+
+MAGIC = b"TENFOLD BACKUP\n\0"
+FORMAT = 1
+PAYLOAD_BYTES_MAX = 128 * 1024 * 1024
+"""Larger than any value in a shard. It limits the memory that a damaged length can claim."""
+COMPRESSION_LEVEL = 1
+
+_PREAMBLE = struct.Struct(f">{len(MAGIC)}sI")
+_FRAME_HEADER = struct.Struct(">BIQ")
+
+ReportProgress = Callable[[int, int, str], None]
+"""Receives the work completed, the total work, and the current step in words."""
+
+
+class FrameKind(IntEnum):
+    MANIFEST = 1
+    HEADING = 2
+    DATA = 3
+    END = 4
+
+
+class Manifest(msgspec.Struct):
+    """The settings of the cluster that was backed up."""
+
+    created_ms: int
+    cluster_id: str
+    shards: int
+    replication_factor: int
+    zones: list[str]
+    """The zone of each node, which may be empty."""
+    repair_after_s: float | None
+    defaults: int
+    """The version of the default settings; see cluster/types.py."""
+    protocols: ProtocolSettings | None
+
+
+class ShardHeading(msgspec.Struct, tag="shard"):
+    """The state of a data shard follows, encoded like the chunks of a Raft snapshot."""
+
+    shard: int
+    applied_index: int
+    applied_term: int
+    time_ms: int
+
+
+class ChunkHeading(msgspec.Struct, tag="chunk"):
+    """The blocks of a chunk file follow, one per frame."""
+
+    name: str
+
+
+class MasterKeysHeading(msgspec.Struct, tag="master-keys"):
+    """The content of the master key file follows."""
+
+
+class PostgresHeading(msgspec.Struct, tag="postgres"):
+    """A tar archive of a Postgres data directory follows."""
+
+
+Heading = ShardHeading | ChunkHeading | MasterKeysHeading | PostgresHeading
+
+
+class Section(NamedTuple):
+    """A section that is being read. Its `data` is valid until the next section is requested."""
+
+    heading: Heading
+    data: Iterator[bytes]
+
+
+class BackupWriter:
+    """Appends sections to a backup file. Get one from `write_backup`."""
+
+    def __init__(self, file: BinaryIO, manifest: Manifest) -> None:
+        self._file = file
+        self._compressor = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL)
+        self.size_bytes = file.write(_PREAMBLE.pack(MAGIC, FORMAT))
+        self._write_frame(FrameKind.MANIFEST, msgspec.json.encode(manifest))
+
+    @contextmanager
+    def section(self, heading: Heading) -> Iterator[None]:
+        """Start a section, to which `write` adds data. If the block raises, the section is removed again."""
+        start = self.size_bytes
+        self._write_frame(FrameKind.HEADING, msgspec.json.encode(heading))
+        try:
+            yield
+        except Exception:
+            self.size_bytes = self._file.seek(start)
+            self._file.truncate()
+            raise
+
+    def write(self, data: bytes) -> None:
+        """Add data to the current section. A reader receives it as one piece."""
+        self._write_frame(FrameKind.DATA, self._compressor.compress(data))
+
+    def finish(self) -> None:
+        """Mark the file as complete and make it durable."""
+        self._write_frame(FrameKind.END, b"")
+        self._file.flush()
+        os.fsync(self._file.fileno())
+
+    def _write_frame(self, kind: FrameKind, payload: bytes) -> None:
+        checksum = _checksum(kind, self.size_bytes, payload)
+        self.size_bytes += self._file.write(_FRAME_HEADER.pack(kind, len(payload), checksum))
+        self.size_bytes += self._file.write(payload)
+
+
+@contextmanager
+def write_backup(path: Path, manifest: Manifest) -> Iterator[BackupWriter]:
+    """Write a backup that only its owner can read. It appears at `path` when the block ends without an error.
+
+    An earlier backup at `path` is replaced. Raises InvalidArgument if anything else is there.
+    """
+    path = path.resolve()
+    if path.exists() and not _is_replaceable(path):
+        raise invalid("file", f"{path} exists and is not a backup; choose another name")
+    try:
+        descriptor, temporary = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".partial", dir=path.parent)
+    except OSError as error:
+        raise invalid("file", f"cannot create a file in {path.parent}: {error.strerror}") from None
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            writer = BackupWriter(file, manifest)
+            yield writer
+            writer.finish()
+        os.replace(temporary, path)
+        fsync_directory(path.parent)
+    finally:
+        Path(temporary).unlink(missing_ok=True)
+
+
+def _is_replaceable(path: Path) -> bool:
+    """Return whether `path` is an empty file or a backup."""
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(MAGIC)) in (b"", MAGIC)
+
+
+class _FrameHeader(NamedTuple):
+    offset: int
+    kind: int
+    length: int
+    checksum: int
+
+
+class BackupReader:
+    """Reads a backup file. Get one from `read_backup`. Methods raise ConditionFailed if the file is damaged."""
+
+    def __init__(self, file: BinaryIO, path: Path) -> None:
+        self._file = file
+        self._path = path
+        self._decompressor = zstandard.ZstdDecompressor()
+        self.size_bytes = os.fstat(file.fileno()).st_size
+        self._check_preamble()
+        header = self._read_header()
+        if header.kind != FrameKind.MANIFEST:
+            raise self._damaged(header.offset)
+        self.manifest = msgspec.json.decode(self._read_payload(header), type=Manifest)
+        self._first_section_offset = file.tell()
+
+    @property
+    def offset(self) -> int:
+        """How far the file has been read, in bytes."""
+        return self._file.tell()
+
+    def verify(self, on_progress: Callable[[], None]) -> list[Heading]:
+        """Check every frame of the file, and return the headings of all sections except the many chunk files."""
+        headings = []
+        for heading, data in self.sections():
+            if not isinstance(heading, ChunkHeading):
+                headings.append(heading)
+            for _ in data:
+                on_progress()
+        return headings
+
+    def sections(self) -> Iterator[Section]:
+        """Yield the sections from the start of the file. Data that the caller does not read is skipped unchecked."""
+        self._file.seek(self._first_section_offset)
+        while (header := self._read_header()).kind != FrameKind.END:
+            if header.kind == FrameKind.DATA and header.offset > self._first_section_offset:
+                self._file.seek(header.length, os.SEEK_CUR)
+            else:
+                yield Section(msgspec.json.decode(self._read_payload(header), type=Heading), self._read_data())
+        self._read_payload(header)
+        if self.offset != self.size_bytes:
+            raise self._error(f"has unexpected data after its end at byte {self.offset}")
+
+    def _read_data(self) -> Iterator[bytes]:
+        """Yield the data of the current section, and stop before the frame that follows it."""
+        while (header := self._read_header()).kind == FrameKind.DATA:
+            yield self._decompressor.decompress(self._read_payload(header))
+        self._file.seek(header.offset)
+
+    def _check_preamble(self) -> None:
+        preamble = self._file.read(_PREAMBLE.size)
+        if not preamble:
+            raise self._error("is empty")
+        if not MAGIC.startswith(preamble[: len(MAGIC)]):
+            raise self._error("was not written by `tenfold backup`, or has been compressed or converted since")
+        if len(preamble) < _PREAMBLE.size:
+            raise self._truncated()
+        _, file_format = _PREAMBLE.unpack(preamble)
+        if file_format != FORMAT:
+            raise self._error(f"has format {file_format}, but this release reads format {FORMAT}")
+
+    def _read_header(self) -> _FrameHeader:
+        offset = self.offset
+        encoded = self._file.read(_FRAME_HEADER.size)
+        if len(encoded) < _FRAME_HEADER.size:
+            raise self._truncated()
+        header = _FrameHeader(offset, *_FRAME_HEADER.unpack(encoded))
+        if header.length > PAYLOAD_BYTES_MAX:
+            raise self._damaged(offset)
+        return header
+
+    def _read_payload(self, header: _FrameHeader) -> bytes:
+        payload = self._file.read(header.length)
+        if len(payload) < header.length:
+            raise self._truncated()
+        if _checksum(header.kind, header.offset, payload) != header.checksum:
+            raise self._damaged(header.offset)
+        return payload
+
+    def _truncated(self) -> TenfoldError:
+        return self._error(f"is truncated: it ends unexpectedly after {self.size_bytes} bytes")
+
+    def _damaged(self, offset: int) -> TenfoldError:
+        return self._error(f"is damaged: the checksum at byte {offset} does not match")
+
+    def _error(self, problem: str) -> TenfoldError:
+        return TenfoldError(Code.CONDITION_FAILED, f"the file {self._path} {problem}; nothing was restored")
+
+
+@contextmanager
+def read_backup(path: Path) -> Iterator[BackupReader]:
+    """Open a backup. Raises InvalidArgument if it is not a readable file, and ConditionFailed if it is no backup."""
+    if not path.is_file():
+        raise invalid("file", f"{path} is not a regular file" if path.exists() else f"{path} does not exist")
+    try:
+        file = path.open("rb")
+    except OSError as error:
+        raise invalid("file", f"cannot read {path}: {error.strerror}") from None
+    with file:
+        yield BackupReader(file, path)
+
+
+def _checksum(kind: int, offset: int, payload: bytes) -> int:
+    return int(xxh3_64_intdigest(payload, seed=offset << 8 | kind))

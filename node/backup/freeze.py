@@ -1,0 +1,139 @@
+"""Freezes all shards of a running cluster at one instant.
+
+Every reachable node pauses its ready loop, and none resumes before all have paused. A client sees a write only after
+its leader has applied it, and nothing is applied during the pause. The leaders' states therefore hold everything that
+anyone had seen at that instant, and nothing that depends on anything later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import NamedTuple
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.proto.gen import backup_pb2, node_pb2
+
+PAUSES_S = (0.5, 0.5, 1.0, 1.0, 2.0, 2.0, 4.0, 4.0)
+"""The longest pause of each attempt. The first ones are too short to cause an election."""
+RETRY_DELAY_S = 1.0
+CALL_TIMEOUT_S = 2.0
+CALL_ERRORS = (ChannelBroken, TenfoldError, TimeoutError)
+
+
+class FrozenShard(NamedTuple):
+    """A shard's leader at the instant of the freeze."""
+
+    node: str
+    replica: backup_pb2.FrozenReplica
+
+
+class FrozenCluster(NamedTuple):
+    """The frozen state of a cluster. `channels` has the nodes that took part."""
+
+    backup_id: str
+    shards: dict[int, FrozenShard]
+    channels: Mapping[str, Channel]
+
+    async def read_shard(self, shard: int) -> AsyncIterator[bytes]:
+        """Yield the state of a shard in chunks. Raises one of CALL_ERRORS if its node fails."""
+        request = backup_pb2.ReadShardRequest(id=self.backup_id, shard=shard)
+        async for chunk in self.channels[self.shards[shard].node].replies("Backup", "ReadShard", request):
+            if chunk.last:
+                return
+            yield chunk.pairs
+        raise ChannelBroken("the stream ended early")
+
+
+@asynccontextmanager
+async def freeze(cluster_id: bytes, shard_count: int, channels: Mapping[str, Channel]) -> AsyncIterator[FrozenCluster]:
+    """Freeze the data shards, and keep them readable until the block ends. Raises Unavailable if that keeps failing."""
+    problem = ""
+    for pause_s in PAUSES_S:
+        if problem:
+            await asyncio.sleep(RETRY_DELAY_S)
+        async with AsyncExitStack() as streams:
+            try:
+                frozen = await _attempt(cluster_id, shard_count, await _responsive(channels), pause_s, streams)
+            except CALL_ERRORS as error:
+                problem = str(error) or "a node did not respond in time"
+                continue
+            yield frozen
+            return
+    raise TenfoldError(Code.UNAVAILABLE, f"cannot take a consistent backup: {problem}; see `tenfold status`")
+
+
+async def _responsive(channels: Mapping[str, Channel]) -> dict[str, Channel]:
+    """Return the channels of the nodes that respond. This also connects, which keeps the pause short."""
+
+    async def responds(channel: Channel) -> bool:
+        try:
+            status = await channel.call("Node", "Status", node_pb2.StatusRequest(), timeout_s=CALL_TIMEOUT_S)
+        except CALL_ERRORS:
+            return False
+        return not status.counters.get("disk_full")  # Such a node cannot finish its round, and leads nothing.
+
+    answers = await asyncio.gather(*map(responds, channels.values()))
+    return {node: channel for (node, channel), answer in zip(channels.items(), answers, strict=True) if answer}
+
+
+async def _attempt(
+    cluster_id: bytes, shard_count: int, channels: Mapping[str, Channel], pause_s: float, streams: AsyncExitStack
+) -> FrozenCluster:
+    """Pause, freeze and resume all nodes once. A node keeps its frozen state until `streams` is closed."""
+    request = backup_pb2.FreezeRequest(cluster_id=cluster_id, id=secrets.token_hex(8), pause_ms=round(pause_s * 1000))
+
+    async def pause(channel: Channel) -> backup_pb2.FreezeReply:
+        replies = channel.replies("Backup", "Freeze", request)
+        streams.push_async_callback(replies.aclose)
+        async with asyncio.timeout(pause_s):
+            async for reply in replies:
+                frozen_node: backup_pb2.FreezeReply = reply
+                return frozen_node
+        raise ChannelBroken("the stream ended early")
+
+    async def resume(channel: Channel) -> bool:
+        resume_request = backup_pb2.ResumeRequest(id=request.id)
+        reply = await channel.call("Backup", "Resume", resume_request, timeout_s=CALL_TIMEOUT_S)
+        return bool(reply.was_paused)
+
+    outcomes = await asyncio.gather(*map(pause, channels.values()), return_exceptions=True)
+    replies = {}
+    for node, outcome in zip(channels, outcomes, strict=True):
+        if isinstance(outcome, CALL_ERRORS):
+            raise TenfoldError(Code.UNAVAILABLE, f"{node} did not pause: {str(outcome) or 'it took too long'}")
+        if isinstance(outcome, BaseException):
+            raise outcome
+        replies[node] = outcome
+    if not all(await asyncio.gather(*map(resume, channels.values()))):
+        raise TenfoldError(Code.UNAVAILABLE, "the nodes did not pause at the same time")
+    shards = {shard: find_current_leader(shard, replies) for shard in range(1, shard_count + 1)}
+    return FrozenCluster(request.id, shards, channels)
+
+
+def find_current_leader(shard: int, replies: Mapping[str, backup_pb2.FreezeReply]) -> FrozenShard:
+    """Return the replica that has applied all acknowledged writes of `shard`. Raises Unavailable if none is known.
+
+    That is a leader whose term no majority of the voters has left, so that no later leader can exist.
+    """
+    replicas = [
+        FrozenShard(node, replica)
+        for node, reply in replies.items()
+        for replica in reply.replicas
+        if replica.shard == shard
+    ]
+    for candidate in replicas:
+        leader = candidate.replica
+        supporters = {replica.replica for _, replica in replicas if replica.term <= leader.term}
+        if leader.leading and has_quorum(supporters, leader.voters, leader.outgoing):
+            return candidate
+    raise TenfoldError(Code.UNAVAILABLE, f"shard {shard} has no leader with a reachable majority")
+
+
+def has_quorum(replicas: set[int], voters: Collection[int], outgoing: Collection[int]) -> bool:
+    """Return whether `replicas` include a majority of `voters`, and of `outgoing` during a membership change."""
+    voter_sets = [voters, outgoing] if outgoing else [voters]
+    return all(2 * len(replicas.intersection(voter_set)) > len(voter_set) for voter_set in voter_sets)

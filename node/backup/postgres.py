@@ -1,0 +1,207 @@
+"""The SQL databases in a backup: a tar archive of a Postgres data directory, and the election that starts from it.
+
+The copy is physical, so it has all databases, roles and settings, and needs the same major version of Postgres.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import pwd
+import shutil
+import tarfile
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path, PurePosixPath
+
+import msgspec
+
+from tenfold.client.client import Client
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.ports import View
+from tenfold.node.backup.file_format import BackupWriter, PostgresHeading
+from tenfold.node.engines.postgres import programs
+from tenfold.node.engines.postgres.election import State
+from tenfold.node.engines.postgres.lease import LEASE_KEY, STATE_KEY
+from tenfold.node.engines.postgres.programs import DATA, FOLDER
+from tenfold.node.engines.postgres.settings import SUPERUSER
+from tenfold.node.replication.state_machine.interface import Stamp, StateMachine
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery
+
+PRIMARY_TIMEOUT_S = 60.0
+PRIMARY_POLL_S = 0.2
+PIECE_BYTES = 1 << 20
+TERM_JUMP = 1000
+"""The data may be from a later term than the stored election state, because the two are not copied at one instant."""
+PROCESS_FILES = frozenset({"postmaster.pid", "postmaster.opts"})
+"""Files that describe a running server and must not be copied."""
+
+
+# -- into a backup -----------------------------------------------------------------------------------------------------
+
+
+async def copy_from_primary(layout: Layout, writer: BackupWriter, on_progress: Callable[[], None]) -> bool:
+    """Add a base backup of the running primary. Return False if Postgres has never been used. Raises Unavailable."""
+    primary = await _wait_for_primary(layout)
+    if primary is None:
+        return False
+    try:
+        program = programs.find(layout.root).folder / "pg_basebackup"
+    except LookupError as error:
+        raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {error}") from None
+    with writer.section(PostgresHeading()):
+        await _stream_base_backup(program, layout.node_directory(primary) / FOLDER, writer, on_progress)
+    return True
+
+
+async def _wait_for_primary(layout: Layout) -> str | None:
+    """Return the node whose server accepts clients, or None if no server ever has."""
+    deadline = time.monotonic() + PRIMARY_TIMEOUT_S
+    async with Client.from_directory(layout.root) as client:
+        while time.monotonic() < deadline:
+            stored_state, lease = await client.kv.get_many([STATE_KEY, LEASE_KEY])
+            state = msgspec.json.decode(stored_state.value, type=State) if stored_state is not None else None
+            if state is None or not state.bootstrapped:
+                return None
+            if state.open and lease is not None and lease.value == state.lease_value:
+                return state.primary
+            await asyncio.sleep(PRIMARY_POLL_S)
+    raise TenfoldError(
+        Code.UNAVAILABLE,
+        f"the cluster has SQL databases, but Postgres has had no primary for {PRIMARY_TIMEOUT_S:g} s; "
+        "see `tenfold sql status`",
+    )
+
+
+async def _stream_base_backup(
+    program: Path, socket_folder: Path, writer: BackupWriter, on_progress: Callable[[], None]
+) -> None:
+    """Run pg_basebackup against the server in `socket_folder`, and write its output to the current section."""
+    options = [
+        "--host=/proc/self/cwd",  # The folder's own path may be too long for a socket address.
+        "--port=1",
+        f"--username={SUPERUSER}",
+        "--pgdata=-",
+        "--format=tar",
+        "--wal-method=fetch",
+        "--checkpoint=fast",
+        "--no-manifest",
+    ]
+    with tempfile.TemporaryFile() as messages:
+        process = await asyncio.create_subprocess_exec(
+            program, *options, cwd=socket_folder, env={}, stdout=asyncio.subprocess.PIPE, stderr=messages
+        )
+        try:
+            assert process.stdout is not None
+            while piece := await process.stdout.read(PIECE_BYTES):
+                writer.write(piece)
+                on_progress()
+            await process.wait()
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.communicate()
+        if process.returncode != 0:
+            messages.seek(0)
+            reason = " ".join(messages.read().decode(errors="replace").split())
+            raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {reason}")
+
+
+class _SectionOutput(io.RawIOBase):
+    """A file whose content goes to the current section of a backup."""
+
+    def __init__(self, writer: BackupWriter) -> None:
+        self._writer = writer
+
+    def write(self, data: bytes) -> int:  # type: ignore[override]  # tarfile writes only bytes.
+        self._writer.write(data)
+        return len(data)
+
+
+def has_data(node_directory: Path) -> bool:
+    """Return whether a node's folder holds a Postgres data directory."""
+    return (node_directory / DATA / "PG_VERSION").exists()
+
+
+def copy_from_folder(node_directory: Path, writer: BackupWriter) -> None:
+    """Add the data directory of a node whose server is not running."""
+
+    def select(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        is_data = (member.isfile() or member.isdir()) and PurePosixPath(member.name).name not in PROCESS_FILES
+        return member if is_data else None
+
+    output = _SectionOutput(writer)
+    with writer.section(PostgresHeading()), tarfile.open(mode="w|", fileobj=output, bufsize=PIECE_BYTES) as archive:
+        archive.add(node_directory / DATA, arcname=".", filter=select)
+
+
+# -- out of a backup ---------------------------------------------------------------------------------------------------
+
+
+class _SectionInput(io.RawIOBase):
+    """A file that reads the data of a section."""
+
+    def __init__(self, pieces: Iterator[bytes]) -> None:
+        self._pieces = pieces
+        self._piece = io.BytesIO()
+
+    def read(self, size: int = -1) -> bytes:
+        while not (data := self._piece.read(size)):
+            piece = next(self._pieces, None)
+            if piece is None:
+                return b""
+            self._piece = io.BytesIO(piece)
+        return data
+
+
+def unpack(pieces: Iterator[bytes], node_directory: Path) -> None:
+    """Create a node's data directory from a section. Only files and folders below that directory are accepted."""
+    (node_directory / FOLDER).mkdir(0o700)
+    data_directory = node_directory / DATA
+    data_directory.mkdir(0o700)
+    with tarfile.open(mode="r|", fileobj=_SectionInput(pieces)) as archive:
+        for member in archive:
+            name = PurePosixPath(member.name)
+            if name.is_absolute() or ".." in name.parts or not (member.isfile() or member.isdir()):
+                raise TenfoldError(Code.CONDITION_FAILED, f"the backup has an unsafe Postgres file: {member.name!r}")
+            path = data_directory / name
+            content = archive.extractfile(member)
+            if content is None:
+                path.mkdir(0o700, parents=True, exist_ok=True)
+                continue
+            path.touch(0o600)
+            with path.open("wb") as file:
+                shutil.copyfileobj(content, file)
+    if os.geteuid() == 0:  # Root runs Postgres as nobody.
+        owner = pwd.getpwnam("nobody").pw_uid
+        for path in [data_directory, *data_directory.rglob("*")]:
+            os.chown(path, owner, -1)
+
+
+def choose_voters(nodes: Sequence[str], copy_count: int) -> list[str]:
+    """Return the voters of the first election, after the first nodes have received `copy_count` data directories.
+
+    A single copy goes to all nodes, so any of them may win. Several copies differ, and only the newest may win. Voters
+    that do not exist are added so that a majority needs every copy. The new primary then removes those voters.
+    """
+    if copy_count == 1:
+        return list(nodes)
+    return [*nodes[:copy_count], *(f"lost{number}" for number in range(1, copy_count))]
+
+
+def restart_election(machine: StateMachine, view: View, stamp: Stamp, voters: Sequence[str]) -> None:
+    """Replace the election state in a restored key-value shard. Without `voters`, Postgres starts with no data."""
+    machine.load(view)
+    (stored,) = machine.query(KvQuery(get=KvGet(keys=[STATE_KEY.encode()])), view, stamp.time_ms).items
+    ops = [KvOp(kind=KvOp.DELETE, key=LEASE_KEY.encode())]
+    if voters:
+        # If the old state is lost, the Unix time serves as a term that is certainly higher than any in the data.
+        last_term = msgspec.json.decode(stored.value, type=State).term if stored.version else int(time.time())
+        state = State(last_term + TERM_JUMP, voters[0], list(voters), term_starts=[], bootstrapped=True)
+        ops.append(KvOp(kind=KvOp.PUT, key=STATE_KEY.encode(), value=msgspec.json.encode(state)))
+    else:
+        ops.append(KvOp(kind=KvOp.DELETE, key=STATE_KEY.encode()))
+    machine.apply(machine.parse(KvCommand(ops=ops).SerializeToString()), stamp, view)

@@ -1,0 +1,154 @@
+"""Rebuilds a cluster that has lost the majority of a shard for good.
+
+The newest surviving copy of each shard goes into a temporary backup, which is restored as a new cluster in the same
+directory. The old folders are moved aside unchanged.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.launcher import Condition
+from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, Layout
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.ports import StateDamaged
+from tenfold.node.backup import postgres
+from tenfold.node.backup.chunk_files import copy_chunk_files, list_chunk_files
+from tenfold.node.backup.create import describe_cluster
+from tenfold.node.backup.file_format import BackupWriter, ReportProgress, ShardHeading, read_backup, write_backup
+from tenfold.node.backup.restore import ClusterBuilder, Topology, move_cluster, plan_cluster, staging_area
+from tenfold.node.backup.survivors import (
+    ShardSurvey,
+    SurvivingReplica,
+    open_stopped_node,
+    replicas_of_running_node,
+    survey_shards,
+)
+from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
+from tenfold.node.storage.folder import RealFolder
+from tenfold.node.storage.threads import Threads
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What is left of a cluster. `shards` starts with the metadata shard, whose content a recovery does not need."""
+
+    shards: list[ShardSurvey]
+    postgres_nodes: list[str]
+    """The nodes that have a Postgres data directory."""
+
+    @property
+    def needs_recovery(self) -> bool:
+        return not all(shard.has_majority for shard in self.shards)
+
+    def require_recoverable(self) -> None:
+        """Raise ConditionFailed if a recovery is unnecessary or would yield nothing."""
+        if not self.needs_recovery:
+            raise TenfoldError(
+                Code.CONDITION_FAILED,
+                "no recovery is needed: every shard has a majority of intact replicas; start the nodes that are down "
+                "with `tenfold up`. If a node can never start again, move its folder away and repeat this command",
+            )
+        if not any(shard.replicas for shard in self.shards[1:]):
+            raise TenfoldError(
+                Code.CONDITION_FAILED, "no node has any data left; use `tenfold restore` if you have a backup"
+            )
+
+
+async def survey_cluster(cluster: LocalCluster) -> Survey:
+    """Find out what each node holds, without stopping any. Raises Unavailable if a running node does not respond."""
+    layout = cluster.layout
+    settings = cluster.cluster
+    replicas: list[SurvivingReplica] = []
+    for status in await cluster.status():
+        if status.reply is not None:
+            replicas += replicas_of_running_node(status.reply)
+        elif status.condition is Condition.DOWN:
+            replicas += _replicas_in_folder(layout, bytes.fromhex(settings.cluster_id), status.node)
+        else:
+            raise TenfoldError(
+                Code.UNAVAILABLE,
+                f"{status.node} is {status.condition} and does not respond; resume it, "
+                f"or end it with `tenfold kill {status.node}`",
+            )
+    postgres_nodes = [node for node in settings.names if postgres.has_data(layout.node_directory(node))]
+    return Survey(survey_shards(settings.shards, replicas), postgres_nodes)
+
+
+def _replicas_in_folder(layout: Layout, cluster_id: bytes, node: str) -> list[SurvivingReplica]:
+    """Return the replicas of a stopped node. A node whose state engine is damaged counts as lost."""
+    if not layout.has_lived(node):
+        return []
+    try:
+        with open_stopped_node(layout.node_directory(node), cluster_id, node) as stopped:
+            return stopped.replicas()
+    except StateDamaged:
+        return []
+
+
+async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> Survey:
+    """Stop the nodes and replace the cluster with a new one that has the surviving data, without starting it.
+
+    Returns what was found on the stopped nodes. After an error the old cluster is unchanged, but stopped.
+    """
+    layout = cluster.layout
+    async with directory_lock(layout.lock_path):
+        await cluster.launcher.stop(cluster.nodes)
+        survey = await survey_cluster(cluster)
+        survey.require_recoverable()
+        async with staging_area(layout) as staging:
+            backup_path = staging.root / "survivors.backup"
+            await _back_up_survivors(layout, survey, backup_path, report)
+            with read_backup(backup_path) as reader:
+                successor = plan_cluster(reader.manifest, Topology())
+                for entry, predecessor in zip(successor.nodes, cluster.cluster.nodes, strict=True):
+                    entry.port = predecessor.port
+                builder = ClusterBuilder(reader, successor, report)
+                builder.verify()
+                await builder.build(staging)
+            _replace_cluster(layout, staging)
+    return survey
+
+
+def _replace_cluster(layout: Layout, staging: Layout) -> None:
+    """Move the old cluster aside and the new one into its place. The master keys stay where they are."""
+    previous = Layout(layout.root / BEFORE_RECOVERY)
+    shutil.rmtree(previous.root, ignore_errors=True)
+    previous.root.mkdir(0o700)
+    move_cluster(layout, previous, with_master_keys=False)
+    move_cluster(staging, layout, with_master_keys=False)
+
+
+async def _back_up_survivors(layout: Layout, survey: Survey, path: Path, report: ReportProgress) -> None:
+    """Write a backup from the folders of stopped nodes. A shard of which nothing is left is empty in it."""
+    settings = layout.read()
+    cluster_id = bytes.fromhex(settings.cluster_id)
+    with write_backup(path, describe_cluster(settings)) as writer:
+        for position, node in enumerate(settings.names):
+            report(position, len(settings.names), f"reading {node}")
+            shards = [shard.shard for shard in survey.shards[1:] if shard.newest and shard.newest.node == node]
+            if shards:
+                with open_stopped_node(layout.node_directory(node), cluster_id, node) as stopped:
+                    for shard in shards:
+                        stopped.copy_shard(shard, writer)
+        for lost in survey.shards[1:]:
+            if lost.newest is None:
+                with writer.section(ShardHeading(lost.shard, applied_index=0, applied_term=0, time_ms=0)):
+                    pass
+        await _copy_surviving_chunk_files(layout, settings.names, writer)
+        for node in survey.postgres_nodes:
+            postgres.copy_from_folder(layout.node_directory(node), writer)
+
+
+async def _copy_surviving_chunk_files(layout: Layout, nodes: Sequence[str], writer: BackupWriter) -> None:
+    """Copy every chunk file that is still readable. An object that lacks one fails when it is read."""
+    threads = Threads(1, "chunks")
+    folders = [RealFolder(layout.node_directory(node) / CHUNKS_DIRECTORY) for node in nodes]
+    sources = [ChunkService(ChunkFiles(folder), layout.root / MASTER_KEYS, threads.run) for folder in folders]
+    await copy_chunk_files(await list_chunk_files(sources), writer, on_copied=lambda: None)

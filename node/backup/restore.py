@@ -1,0 +1,219 @@
+"""Builds a new cluster from a backup file. The cluster has a new id, so no node of the original can join it.
+
+The whole file is verified first. The new cluster is then built in a staging folder, one node after the other, and moved
+into place when it is complete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.formats.chunks import fragment_count, parse_fragment_name, place_fragments
+from tenfold.cluster.local.cluster_file import ClusterFile, check_settings, new_cluster
+from tenfold.cluster.local.free_ports import free_ports
+from tenfold.cluster.local.layout import MASTER_KEYS, STAGING, Layout, make_directory, replace_file
+from tenfold.cluster.local.local_cluster import REPLICAS
+from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.ring.ring import shard_of
+from tenfold.cluster.ring.shard_map import data_shards, first_map
+from tenfold.node.backup import postgres
+from tenfold.node.backup.file_format import (
+    BackupReader,
+    ChunkHeading,
+    Manifest,
+    MasterKeysHeading,
+    PostgresHeading,
+    ReportProgress,
+    ShardHeading,
+    read_backup,
+)
+from tenfold.node.backup.seed import NodeSeeder, ShardSeeds
+from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
+from tenfold.node.storage.disk import fsync_directory, sync_file_system
+from tenfold.node.storage.folder import RealFolder
+from tenfold.proto.gen import meta_pb2
+
+
+class Topology(NamedTuple):
+    """The size of a restored cluster. None keeps the original's setting, as far as the nodes allow."""
+
+    nodes: int | None = None
+    replicas: int | None = None
+    zones: Sequence[str] | None = None
+
+
+async def restore_backup(path: Path, layout: Layout, topology: Topology, report: ReportProgress) -> Manifest:
+    """Create a cluster in `layout` from the backup at `path`, without starting it. Nothing is left after an error."""
+    _require_vacant(layout)
+    with read_backup(path) as reader:
+        builder = ClusterBuilder(reader, plan_cluster(reader.manifest, topology), report)
+        builder.verify()
+        async with _new_directory(layout):
+            _require_vacant(layout)
+            async with staging_area(layout) as staging:
+                await builder.build(staging)
+                move_cluster(staging, layout)
+        return reader.manifest
+
+
+def _require_vacant(layout: Layout) -> None:
+    """Raise TenfoldError if a restore would overwrite anything in the directory."""
+    if layout.exists():
+        raise TenfoldError(
+            Code.ALREADY_EXISTS,
+            f"{layout.root} already contains a cluster; restore into another directory with --dir, "
+            "or first delete this one with `tenfold down --purge`",
+        )
+    layout.check_vacant()
+    if os.path.lexists(layout.root / MASTER_KEYS):
+        raise invalid("dir", f"{layout.root} contains a file {MASTER_KEYS}; move it away, or choose another directory")
+
+
+@asynccontextmanager
+async def _new_directory(layout: Layout) -> AsyncIterator[None]:
+    """Create and lock the cluster's directory. If the block fails, remove the directory unless it existed before."""
+    existed = layout.root.exists()
+    try:
+        make_directory(layout.root, 0o700)
+    except OSError as error:
+        raise invalid("dir", f"cannot create {layout.root}: {error.strerror}") from None
+    try:
+        async with directory_lock(layout.lock_path):
+            yield
+    except BaseException:
+        if not existed and not layout.exists():
+            shutil.rmtree(layout.root, ignore_errors=True)
+        raise
+
+
+@asynccontextmanager
+async def staging_area(layout: Layout) -> AsyncIterator[Layout]:
+    """Provide an empty private folder inside the cluster's locked directory, and delete it afterwards."""
+    staging = Layout(layout.root / STAGING)
+    shutil.rmtree(staging.root, ignore_errors=True)  # A killed command may have left it.
+    staging.root.mkdir(0o700)
+    try:
+        yield staging
+    finally:
+        shutil.rmtree(staging.root, ignore_errors=True)
+
+
+def move_cluster(source: Layout, target: Layout, *, with_master_keys: bool = True) -> None:
+    """Move the files of a stopped cluster to another directory. cluster.json goes last, as at a cluster's creation."""
+    cluster = source.read()
+    names = [entry.node for entry in [*cluster.nodes, *cluster.removed]]
+    if with_master_keys:
+        names.append(MASTER_KEYS)
+    for name in [*names, source.cluster_path.name]:
+        if (source.root / name).exists():
+            (source.root / name).replace(target.root / name)
+    fsync_directory(target.root)
+    fsync_directory(source.root)
+
+
+def plan_cluster(manifest: Manifest, topology: Topology) -> ClusterFile:
+    """Return the settings of the new cluster. Raises InvalidArgument."""
+    original_count = len(manifest.zones)
+    node_count = original_count if topology.nodes is None else topology.nodes
+    replicas = topology.replicas
+    if replicas is None:
+        wanted = manifest.replication_factor
+        if node_count > original_count:  # Someone who adds nodes expects failover, as from `tenfold up`.
+            wanted = max(wanted, REPLICAS)
+        replicas = min(wanted, node_count)
+    zones = topology.zones if topology.zones is not None else [zone for zone in manifest.zones if zone]
+    check_settings(node_count, replicas, manifest.shards, zones)
+    ports = free_ports(node_count, list(manifest.protocols.ports.values()) if manifest.protocols else [])
+    cluster = new_cluster(node_count, replicas, manifest.shards, zones, ports, manifest.repair_after_s)
+    cluster.defaults = manifest.defaults
+    cluster.doors = manifest.protocols
+    return cluster
+
+
+class ClusterBuilder:
+    """Writes the folders of `cluster` from a backup. It reads the file once to verify it, and once for each node."""
+
+    def __init__(self, reader: BackupReader, cluster: ClusterFile, report: ReportProgress) -> None:
+        self._reader = reader
+        self._cluster = cluster
+        self._report = report
+        members = [(entry.node, entry.address, entry.zone) for entry in cluster.nodes]
+        cluster_id = bytes.fromhex(cluster.cluster_id)
+        self._shard_map = first_map(cluster_id, members, cluster.shards, cluster.replication_factor)
+        self._postgres_copies = 0
+
+    def verify(self) -> None:
+        """Check the whole file. Raises ConditionFailed if it is damaged or lacks a shard."""
+        headings = self._reader.verify(self._progress_of_pass(0, "verifying the file"))
+        shards = sorted(heading.shard for heading in headings if isinstance(heading, ShardHeading))
+        if shards != list(range(1, self._cluster.shards + 1)):
+            raise TenfoldError(Code.CONDITION_FAILED, "the backup does not contain each shard once")
+        self._postgres_copies = sum(isinstance(heading, PostgresHeading) for heading in headings)
+
+    async def build(self, layout: Layout) -> None:
+        """Write all files of the cluster into the empty directory of `layout`. Call `verify` first."""
+        nodes = self._cluster.names
+        voters = postgres.choose_voters(nodes, self._postgres_copies) if self._postgres_copies else []
+        seeds = ShardSeeds(self._shard_map, voters, time.time())
+        for position, node in enumerate(nodes):
+            with closing(NodeSeeder(layout.node_directory(node), node, seeds)) as seeder:
+                await self._fill_node(layout, position, seeder)
+                await seeder.finish()
+        layout.write(self._cluster)
+        sync_file_system(layout.root)
+        self._report(1, 1, f"{len(nodes)} of {len(nodes)} nodes written")
+
+    async def _fill_node(self, layout: Layout, position: int, seeder: NodeSeeder) -> None:
+        """Read the backup once, and store the parts that belong on the node at `position`."""
+        nodes = self._cluster.names
+        node = nodes[position]
+        directory = layout.node_directory(node)
+        chunk_files = ChunkFiles(RealFolder(directory / CHUNKS_DIRECTORY))
+        on_progress = self._progress_of_pass(1 + position, f"writing node {1 + position} of {len(nodes)}")
+        postgres_position = 0
+        for heading, unreported_data in self._reader.sections():
+            data = _reporting(unreported_data, on_progress)
+            match heading:
+                case ShardHeading():
+                    await seeder.add_shard(heading, data)
+                case ChunkHeading(name) if node in chunk_holders(name, self._shard_map):
+                    chunk_writer = chunk_files.create(name)
+                    chunk_writer.write(data)
+                    chunk_writer.finish()
+                case MasterKeysHeading():
+                    replace_file(layout.root / MASTER_KEYS, b"".join(data))
+                case PostgresHeading():
+                    if self._postgres_copies == 1 or postgres_position == position:
+                        postgres.unpack(data, directory)
+                    postgres_position += 1
+            await asyncio.sleep(0)  # Let an interrupt take effect.
+
+    def _progress_of_pass(self, number: int, step: str) -> Callable[[], None]:
+        """Return a function that reports how far the pass `number` over the file has got."""
+        size = self._reader.size_bytes
+        total = size * (1 + len(self._cluster.nodes))
+        return lambda: self._report(number * size + self._reader.offset, total, step)
+
+
+def _reporting(data: Iterator[bytes], on_progress: Callable[[], None]) -> Iterator[bytes]:
+    for piece in data:
+        on_progress()
+        yield piece
+
+
+def chunk_holders(name: str, shard_map: meta_pb2.ShardMap) -> list[str]:
+    """Return the nodes of a new cluster on which clients look for a chunk file."""
+    fragment = parse_fragment_name(name)
+    if fragment is None:
+        row = shard_map.shards[shard_of(name.encode(), data_shards(shard_map))]
+        return [replica.node for replica in row.replicas]
+    nodes = tuple(member.node for member in shard_map.members)
+    return [place_fragments(fragment.chunk, fragment_count(fragment.coding), nodes)[fragment.number]]

@@ -1,0 +1,137 @@
+"""Writes the restored shards into the log and the state of a node that has never run.
+
+Each replica starts as if it had just installed a Raft snapshot. That snapshot's index is far ahead of the original's,
+because key versions and fencing tokens are log indexes and must never go back. etcd's `--bump-revision` does the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.raft.messages import HardState, SnapshotPoint
+from tenfold.cluster.ring.ring import shard_of
+from tenfold.node.backup import postgres
+from tenfold.node.backup.file_format import ShardHeading
+from tenfold.node.engines.database.counters import advance_counters
+from tenfold.node.engines.kv.machine import KvMachine
+from tenfold.node.engines.postgres.lease import STATE_KEY
+from tenfold.node.engines.two_phase_commit.participant import Participant
+from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.storage.disk import RealDisk, boot_id
+from tenfold.node.storage.identity import Identity
+from tenfold.node.storage.layout import Header, configuration_key, data_prefix, header_key
+from tenfold.node.storage.log import Log, ShardRound
+from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
+from tenfold.node.storage.snapshot import STALL_RETRY_S, read_pairs
+from tenfold.node.storage.view import ShardState, StateBatch
+from tenfold.proto.gen import meta_pb2
+
+INDEX_JUMP_MIN = 1 << 30
+INDEXES_PER_SECOND = 100_000
+"""More log entries than a shard can commit in a second."""
+INDEX_EPOCH_S = 1_767_225_600
+"""The start of 2026 in Unix time. Counting from here keeps indexes below 2^53, which JSON parsers read exactly."""
+TERM_JUMP = 1000
+"""Kafka clients see the term as the leader epoch, which should not go back either."""
+FLUSH_BYTES = 8 * 1024 * 1024
+"""The state engine is flushed after this much data, which bounds the memory of a restore."""
+PAIR_OVERHEAD_BYTES = 64
+
+Writes = dict[bytes, bytes | None]
+
+
+def restored_index(applied_index: int, now_s: float) -> int:
+    """Return the log index at which a restored shard continues.
+
+    It also grows with the clock, so that a second restore of the same backup starts above all that the first issued.
+    """
+    return max(applied_index + INDEX_JUMP_MIN, int((now_s - INDEX_EPOCH_S) * INDEXES_PER_SECOND))
+
+
+class ShardSeeds:
+    """What all replicas of a restored shard have in common: their starting point and the changes to their data."""
+
+    def __init__(self, shard_map: meta_pb2.ShardMap, postgres_voters: Sequence[str], now_s: float) -> None:
+        self.shard_map = shard_map
+        self._postgres_voters = postgres_voters
+        self._now_s = now_s
+        self._changes_by_shard: dict[int, Writes] = {}
+
+    def starting_point(self, heading: ShardHeading) -> SnapshotPoint:
+        voters = tuple(replica.id for replica in self.shard_map.shards[heading.shard].replicas)
+        index = restored_index(heading.applied_index, self._now_s)
+        return SnapshotPoint(index, heading.applied_term + TERM_JUMP, Configuration(voters))
+
+    def changes(self, heading: ShardHeading, engine: RocksState) -> Writes:
+        """Return the writes that adapt a shard to the new cluster. `engine` must hold the shard's original data.
+
+        They are computed only once, because SQLite need not write the same bytes twice and replicas must be equal.
+        """
+        if heading.shard not in self._changes_by_shard:
+            point = self.starting_point(heading)
+            batch = StateBatch()
+            state = ShardState(engine, heading.shard, batch, replica=0)
+            advance_counters(state.view("txn"), Participant, point.index)
+            if heading.shard == shard_of(STATE_KEY.encode(), len(self.shard_map.shards) - 1):
+                stamp = Stamp(point.index, point.term, heading.time_ms, int(self._now_s * 1000))
+                postgres.restart_election(KvMachine(DEFAULT), state.view("kv"), stamp, self._postgres_voters)
+            self._changes_by_shard[heading.shard] = dict(batch)
+        return self._changes_by_shard[heading.shard]
+
+
+class NodeSeeder:
+    """Fills the folder of one new node. Call `add_shard` for each shard, then `finish`, and in any case `close`."""
+
+    def __init__(self, directory: Path, node: str, seeds: ShardSeeds) -> None:
+        self._directory = directory
+        self._node = node
+        self._seeds = seeds
+        self._engine = RocksState(directory / STATE_DIRECTORY, Identity(seeds.shard_map.cluster_id, node))
+        self._rounds: list[ShardRound] = []
+        self._unflushed_bytes = 0
+
+    async def add_shard(self, heading: ShardHeading, chunks: Iterator[bytes]) -> None:
+        """Store a shard's state if this node has one of its replicas."""
+        shard = heading.shard
+        row = self._seeds.shard_map.shards[shard]
+        replica = next((replica.id for replica in row.replicas if replica.node == self._node), None)
+        if replica is None:
+            return
+        prefix = data_prefix(shard, generation=0)
+        for chunk in chunks:
+            await self._write({prefix + key: value for key, value in read_pairs(chunk)})
+        await self._write(self._seeds.changes(heading, self._engine))
+        point = self._seeds.starting_point(heading)
+        header = Header(replica, 0, point.index, point.term, heading.time_ms)
+        await self._write({header_key(shard): header.encode(), configuration_key(shard): point.configuration.encode()})
+        self._rounds.append(ShardRound(shard, replica, [], HardState(point.term, 0, point.index), point))
+
+    async def _write(self, writes: Mapping[bytes, bytes | None]) -> None:
+        while not self._engine.write(writes):
+            await asyncio.sleep(STALL_RETRY_S)
+        self._unflushed_bytes += sum(PAIR_OVERHEAD_BYTES + len(value or b"") for value in writes.values())
+        if self._unflushed_bytes >= FLUSH_BYTES:
+            await self._engine.flush()
+            self._unflushed_bytes = 0
+
+    async def finish(self) -> None:
+        """Make the state durable, and write a log that starts at each shard's restored index."""
+        await self._engine.flush()
+        disk = RealDisk(self._directory)
+        try:
+            cluster_id = self._seeds.shard_map.cluster_id
+            log, _ = await Log.open(disk, cluster_id=cluster_id, node=self._node, boot_id=boot_id(), limits=DEFAULT)
+            for shard_round in self._rounds:
+                assert shard_round.base is not None
+                log.begin(shard_round.shard, shard_round.replica, shard_round.base.configuration, fresh=True)
+            log.append(self._rounds)
+            await log.close()
+        finally:
+            disk.close()
+
+    def close(self) -> None:
+        self._engine.close()

@@ -1,0 +1,182 @@
+"""Finds out what is left of each shard on the surviving nodes, and reads it from the folder of a stopped node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.raft.messages import Entry
+from tenfold.cluster.types import EntryKind
+from tenfold.node.backup.file_format import BackupWriter, ShardHeading
+from tenfold.node.backup.freeze import has_quorum
+from tenfold.node.replication.state_machine.applier import Applier
+from tenfold.node.services.registry import discover_services
+from tenfold.node.storage.disk import RealDisk, boot_id
+from tenfold.node.storage.identity import Identity
+from tenfold.node.storage.layout import HEADERS, data_prefix, prefix_end, read_header, shard_of
+from tenfold.node.storage.recovery import Recovery
+from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
+from tenfold.node.storage.segment import segment_numbers
+from tenfold.node.storage.snapshot import PAIR
+from tenfold.node.storage.view import NodeState, ShardState, StateBatch, with_overlay
+from tenfold.proto.gen import node_pb2
+
+
+@dataclass(frozen=True, slots=True)
+class SurvivingReplica:
+    """A copy of a shard. One that is not `intact` is quarantined: its log is lost, and only its state can be used."""
+
+    node: str
+    shard: int
+    replica: int
+    last_term: int
+    last_index: int
+    configuration: Configuration
+    intact: bool
+
+
+class ShardSurvey(NamedTuple):
+    """All surviving copies of one shard."""
+
+    shard: int
+    replicas: list[SurvivingReplica]
+
+    @property
+    def newest(self) -> SurvivingReplica | None:
+        """The copy with the most up-to-date log, by Raft's election rule. None if nothing is left."""
+        return max(self.replicas, key=lambda replica: (replica.last_term, replica.last_index), default=None)
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether enough intact replicas are left to elect a leader. If so, no acknowledged write is lost."""
+        newest = self.newest
+        if newest is None:
+            return False
+        intact = {replica.replica for replica in self.replicas if replica.intact}
+        return has_quorum(intact, newest.configuration.voters, newest.configuration.outgoing)
+
+
+def survey_shards(shard_count: int, replicas: Iterable[SurvivingReplica]) -> list[ShardSurvey]:
+    """Group replicas by shard. The result starts with the metadata shard."""
+    surveys = [ShardSurvey(shard, []) for shard in range(shard_count + 1)]
+    for replica in replicas:
+        surveys[replica.shard].replicas.append(replica)
+    return surveys
+
+
+def replicas_of_running_node(status: node_pb2.StatusReply) -> list[SurvivingReplica]:
+    """Return the replicas that a node reports. The current term stands in for the term of the last entry."""
+    return [
+        SurvivingReplica(
+            node=status.node,
+            shard=replica.shard,
+            replica=replica.replica,
+            last_term=replica.term,
+            last_index=replica.last_index,
+            configuration=Configuration(tuple(replica.voters), outgoing=tuple(replica.outgoing)),
+            intact=True,
+        )
+        for replica in status.replicas
+        if replica.voters and not replica.quarantine
+    ]
+
+
+class StoppedNode:
+    """The log and the state of a node that is not running. Its data is only read. Get one from `open_stopped_node`."""
+
+    def __init__(self, node: str, engine: RocksState, disk: RealDisk, identity: Identity) -> None:
+        self._node = node
+        self._engine = engine
+        self._headers = {shard_of(key): read_header(value, shard_of(key)) for key, value in engine.scan(*HEADERS)}
+        has_log = bool(segment_numbers(disk))
+        self._logs = Recovery(disk, identity, NodeState(engine).durable_applied).run().shards if has_log else {}
+
+    def replicas(self) -> list[SurvivingReplica]:
+        """Return the replicas from which anything can be recovered."""
+        replicas = map(self._describe, sorted({*self._headers, *self._logs}))
+        return [replica for replica in replicas if replica is not None]
+
+    def _open_state(self, shard: int, batch: StateBatch) -> ShardState:
+        header = self._headers.get(shard)
+        return ShardState(self._engine, shard, batch, header.replica if header is not None else 0)
+
+    def _unapplied_entries(self, state: ShardState) -> list[Entry] | None:
+        """Return the log entries that follow the state, or None if the log is quarantined or does not continue it."""
+        replay = self._logs.get(state.shard)
+        if replay is None or replay.log.quarantine or state.replica not in (0, replay.log.replica):
+            return None
+        log = replay.log
+        if log.base_index > state.applied_index:
+            return None
+        terms = {log.base_index: log.base_term, **{entry.index: entry.term for entry in replay.entries}}
+        if terms.get(state.applied_index) != state.applied_term:
+            return []  # The state is from a snapshot that replaced this log.
+        return [entry for entry in replay.entries if entry.index > state.applied_index]
+
+    def _describe(self, shard: int) -> SurvivingReplica | None:
+        """Describe the node's replica of `shard`, or return None if it is empty."""
+        state = self._open_state(shard, StateBatch())
+        entries = self._unapplied_entries(state)
+        configuration = state.configuration
+        if entries is None:
+            if not state.applied_index:
+                return None
+            position = (state.applied_term, state.applied_index)
+            return SurvivingReplica(self._node, shard, state.replica, *position, Configuration(()), intact=False)
+        log = self._logs[shard].log
+        configuration = configuration or log.configuration
+        for entry in entries:
+            if entry.kind == EntryKind.CONFIG:
+                configuration = Configuration.decode(entry.payload)
+        if not configuration.voters and not state.applied_index and not entries:
+            return None  # A learner that has received nothing.
+        position = (entries[-1].term, entries[-1].index) if entries else (state.applied_term, state.applied_index)
+        return SurvivingReplica(self._node, shard, log.replica, *position, configuration, intact=True)
+
+    def copy_shard(self, shard: int, writer: BackupWriter) -> None:
+        """Add a shard to a backup, with all entries of its log applied in memory.
+
+        That includes entries that this replica does not know to be committed, because the lost leader may have
+        acknowledged them.
+        """
+        batch = StateBatch()
+        state = self._open_state(shard, batch)
+        machines = {name: service.machine() for name, service in discover_services(DEFAULT).items()}
+        applier = Applier(shard, machines, DEFAULT)
+        applier.load(state.view, state.time_ms)
+        for entry in self._unapplied_entries(state) or []:
+            applier.apply(entry, want_results=False)
+            state.set_applied(entry.index, entry.term, applier.time_ms)
+        prefix = data_prefix(shard, state.generation)
+        pairs = with_overlay(self._engine, batch, prefix, prefix_end(prefix))
+        with writer.section(ShardHeading(shard, state.applied_index, state.applied_term, state.time_ms)):
+            for chunk in _encode_chunks((key[len(prefix) :], value) for key, value in pairs):
+                writer.write(chunk)
+
+
+def _encode_chunks(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
+    """Encode keys and values like the chunks of a Raft snapshot."""
+    chunk = bytearray()
+    for key, value in pairs:
+        chunk += PAIR.pack(len(key), len(value)) + key + value
+        if len(chunk) >= DEFAULT.snapshot_chunk_bytes:
+            yield bytes(chunk)
+            chunk.clear()
+    if chunk:
+        yield bytes(chunk)
+
+
+@contextmanager
+def open_stopped_node(directory: Path, cluster_id: bytes, node: str) -> Iterator[StoppedNode]:
+    """Open a node's folder. Raises StorageFailed if it is damaged or in use, or ForeignFile if another node owns it."""
+    with ExitStack() as stack:
+        disk = RealDisk(directory)
+        stack.callback(disk.close)
+        engine = RocksState(directory / STATE_DIRECTORY, Identity(cluster_id, node))
+        stack.callback(engine.close)
+        yield StoppedNode(node, engine, disk, Identity(cluster_id, node, boot_id()))

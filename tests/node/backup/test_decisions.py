@@ -1,0 +1,116 @@
+"""The rules that decide which replica is copied, whether a copy is complete, and where a restored cluster continues."""
+
+import io
+import tarfile
+
+import pytest
+
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.raft.configuration import Configuration
+from tenfold.node.backup import postgres
+from tenfold.node.backup.chunk_files import find_incomplete_chunks
+from tenfold.node.backup.file_format import Manifest
+from tenfold.node.backup.freeze import find_current_leader
+from tenfold.node.backup.restore import Topology, plan_cluster
+from tenfold.node.backup.seed import INDEX_EPOCH_S, restored_index
+from tenfold.node.backup.survivors import ShardSurvey, SurvivingReplica
+from tenfold.node.engines.postgres.election import majority
+from tenfold.proto.gen.backup_pb2 import FreezeReply, FrozenReplica
+
+
+def frozen(replica, term, *, leading=False, voters=(1, 2, 3), outgoing=()):
+    fields = {"replica": replica, "term": term, "leading": leading, "voters": voters, "outgoing": outgoing}
+    return FreezeReply(replicas=[FrozenReplica(shard=1, **fields)])
+
+
+def test_a_deposed_leader_is_not_copied():
+    replies = {"n1": frozen(1, 4, leading=True), "n2": frozen(2, 5, leading=True), "n3": frozen(3, 5)}
+    assert find_current_leader(1, replies).node == "n2"
+
+
+@pytest.mark.parametrize(
+    "replies",
+    [
+        {"n1": frozen(1, 4, leading=True)},
+        {"n1": frozen(1, 4, leading=True), "n2": frozen(2, 5)},
+        {"n1": frozen(1, 4), "n2": frozen(2, 4)},
+        {"n1": frozen(1, 4, leading=True, outgoing=(1, 4, 5)), "n2": frozen(2, 4)},
+    ],
+    ids=["alone", "a voter has moved on", "no leader", "no majority of the outgoing voters"],
+)
+def test_a_shard_is_not_copied_if_an_unreachable_node_may_have_later_writes(replies):
+    with pytest.raises(TenfoldError, match="shard 1 has no leader"):
+        find_current_leader(1, replies)
+
+
+FRAGMENTS = [f"1-1-1.0.{number}.2+1" for number in range(3)]
+
+
+@pytest.mark.parametrize(
+    ("listed", "unreadable", "all_nodes_listed", "incomplete"),
+    [
+        (["1-1-1.0"], [], False, False),
+        (["1-1-1.0"], ["1-1-1.0"], True, True),
+        (FRAGMENTS, FRAGMENTS[:1], True, False),
+        (FRAGMENTS, FRAGMENTS[:2], True, True),
+        (FRAGMENTS[:1], [], True, False),  # an unfinished upload
+        (FRAGMENTS[:1], [], False, True),  # the other fragments may be on a node that is down
+    ],
+)
+def test_a_chunk_that_cannot_be_restored_is_reported(listed, unreadable, all_nodes_listed, incomplete):
+    chunks = find_incomplete_chunks(dict.fromkeys(listed, ()), set(unreadable), all_nodes_listed=all_nodes_listed)
+    assert chunks == (["1-1-1.0"] if incomplete else [])
+
+
+def test_a_second_restore_of_one_backup_starts_above_what_the_first_can_have_issued():
+    now_s = INDEX_EPOCH_S + 300 * 86_400
+    entries_per_s = 20_000
+    assert restored_index(500, now_s + 60) > restored_index(500, now_s) + 60 * entries_per_s
+    assert restored_index(500, now_s + 100 * 365 * 86_400) < 2**53
+
+
+def test_the_index_jumps_even_if_the_clock_is_wrong():
+    assert restored_index(10**12, now_s=0) > 10**12 + 10**9
+
+
+def survivor(replica, term, index, *, intact=True):
+    return SurvivingReplica(f"n{replica}", 1, replica, term, index, Configuration((1, 2, 3)), intact)
+
+
+def test_the_log_with_the_later_term_is_newer_than_a_longer_one():
+    assert ShardSurvey(1, [survivor(1, 3, 90), survivor(2, 4, 80)]).newest.node == "n2"
+
+
+def test_a_quarantined_replica_does_not_count_towards_a_majority():
+    assert ShardSurvey(1, [survivor(1, 3, 90), survivor(2, 3, 80)]).has_majority
+    assert not ShardSurvey(1, [survivor(1, 3, 90), survivor(2, 3, 80, intact=False)]).has_majority
+    assert not ShardSurvey(1, []).has_majority
+
+
+@pytest.mark.parametrize("copies", [2, 3, 4])
+def test_the_first_postgres_election_needs_every_surviving_copy(copies):
+    nodes = ["n1", "n2", "n3", "n4", "n5"]
+    voters = postgres.choose_voters(nodes, copies)
+    assert [voter for voter in voters if voter in nodes] == nodes[:copies]
+    assert majority(voters) == copies
+
+
+@pytest.mark.parametrize(("name", "kind"), [("../escaped", tarfile.REGTYPE), ("link", tarfile.SYMTYPE)])
+def test_a_postgres_archive_cannot_write_outside_its_data_directory(tmp_path, name, kind):
+    content = io.BytesIO()
+    with tarfile.open(mode="w", fileobj=content) as archive:
+        member = tarfile.TarInfo(name)
+        member.type = kind
+        archive.addfile(member, io.BytesIO())
+    with pytest.raises(TenfoldError, match="unsafe Postgres file"):
+        postgres.unpack(iter([content.getvalue()]), tmp_path)
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["data", "postgres"]
+
+
+@pytest.mark.parametrize(
+    ("original_nodes", "original_replicas", "nodes", "replicas"),
+    [(5, 3, None, 3), (5, 3, 1, 1), (1, 1, 5, 3), (3, 1, None, 1), (5, 5, 7, 5)],
+)
+def test_the_default_replication_factor_follows_the_number_of_nodes(original_nodes, original_replicas, nodes, replicas):
+    manifest = Manifest(1, "00" * 16, 4, original_replicas, [""] * original_nodes, None, 1, None)
+    assert plan_cluster(manifest, Topology(nodes)).replication_factor == replicas

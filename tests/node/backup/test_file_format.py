@@ -1,0 +1,105 @@
+"""The backup file: what is written is read back, and any damage is refused."""
+
+import stat
+
+import pytest
+
+from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
+from tenfold.node.backup.file_format import (
+    MAGIC,
+    ChunkHeading,
+    Manifest,
+    ShardHeading,
+    read_backup,
+    write_backup,
+)
+
+MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None)
+SECTIONS = [(ShardHeading(1, 7, 2, 900), [b"first", b"second"]), (ChunkHeading("1-1-1.0"), [b"block"])]
+
+
+@pytest.fixture
+def backup(tmp_path):
+    path = tmp_path / "cluster.backup"
+    with write_backup(path, MANIFEST) as writer:
+        for heading, pieces in SECTIONS:
+            with writer.section(heading):
+                for piece in pieces:
+                    writer.write(piece)
+    return path
+
+
+def read_all(path):
+    with read_backup(path) as reader:
+        return [(heading, list(data)) for heading, data in reader.sections()]
+
+
+def refusal(path):
+    with pytest.raises(TenfoldError) as refused, read_backup(path) as reader:
+        reader.verify(lambda: None)
+    assert refused.value.code is Code.CONDITION_FAILED
+    return refused.value.message
+
+
+def test_sections_are_read_back_and_only_the_owner_can_read_the_file(backup):
+    assert read_all(backup) == SECTIONS
+    assert stat.S_IMODE(backup.stat().st_mode) == 0o600
+
+
+def test_data_that_is_not_read_is_skipped(backup):
+    with read_backup(backup) as reader:
+        assert [section.heading for section in reader.sections()] == [heading for heading, _ in SECTIONS]
+
+
+def test_a_flipped_bit_in_any_byte_is_refused(backup):
+    content = backup.read_bytes()
+    for offset in range(len(content)):
+        for bit in (0x01, 0x04, 0x80):
+            backup.write_bytes(content[:offset] + bytes([content[offset] ^ bit]) + content[offset + 1 :])
+            refusal(backup)
+
+
+def test_a_file_that_is_cut_off_anywhere_is_called_truncated(backup):
+    content = backup.read_bytes()
+    for length in range(1, len(content)):
+        backup.write_bytes(content[:length])
+        assert "is truncated" in refusal(backup)
+
+
+@pytest.mark.parametrize(
+    ("change", "problem"),
+    [
+        (lambda content: b"", "is empty"),
+        (lambda content: content + b"more", "unexpected data after its end"),
+        (lambda content: content.replace(b"\n", b"\r\n"), "compressed or converted"),
+        (lambda content: MAGIC + b"\0\0\0\2" + content[len(MAGIC) + 4 :], "has format 2"),
+    ],
+)
+def test_the_error_names_what_is_wrong_with_the_file(backup, change, problem):
+    backup.write_bytes(change(backup.read_bytes()))
+    assert problem in refusal(backup)
+
+
+def test_a_section_that_fails_is_left_out(tmp_path):
+    with write_backup(tmp_path / "backup", MANIFEST) as writer:
+        with pytest.raises(TimeoutError), writer.section(ChunkHeading("1-1-1.0")):
+            writer.write(b"half of it" * 100)
+            raise TimeoutError
+        with writer.section(ChunkHeading("2-2-2.0")):
+            writer.write(b"all")
+    assert read_all(tmp_path / "backup") == [(ChunkHeading("2-2-2.0"), [b"all"])]
+
+
+def test_a_failed_backup_keeps_the_earlier_one_and_leaves_no_file(backup):
+    with pytest.raises(TimeoutError), write_backup(backup, MANIFEST):
+        raise TimeoutError
+    assert read_all(backup) == SECTIONS
+    assert list(backup.parent.iterdir()) == [backup]
+
+
+def test_a_file_that_is_not_a_backup_is_never_replaced(tmp_path):
+    notes = tmp_path / "notes.txt"
+    notes.write_text("keep me")
+    with pytest.raises(InvalidArgument, match="is not a backup"), write_backup(notes, MANIFEST):
+        pass
+    assert notes.read_text() == "keep me"
