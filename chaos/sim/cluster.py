@@ -29,9 +29,10 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.ports import Clock, DiskFull, Handlers, Spawn, StorageFailed
 from tenfold.cluster.types import Role
-from tenfold.node.app import Node, Ports
+from tenfold.node.app import Node
 from tenfold.node.config import MemberConfig, NodeConfig
 from tenfold.node.placement.cluster_map import PATH as MAP_PATH
+from tenfold.node.ports import Ports
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.identity import Identity, SealedFile
 from tenfold.proto.gen import meta_pb2

@@ -19,8 +19,9 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.types import META_SHARD
-from tenfold.node.app import Node, Ports
+from tenfold.node.app import Node
 from tenfold.node.config import MemberConfig, NodeConfig
+from tenfold.node.ports import Ports
 from tenfold.node.storage.memory import ForgettingDisk, ForgettingState
 from tenfold.proto.gen import kv_pb2, meta_pb2, node_pb2
 
