@@ -107,6 +107,7 @@ def main():
         f"-max_len={target.INPUT_BYTES_MAX}",
         f"-timeout={HANG_S}",
         f"-artifact_prefix={folder / 'findings'}/",
+        f"-report_slow_units={HANG_S}",  # by the wall clock, whereas Campaign measures CPU time
         "-verbosity=0",
     ]
     campaign = Campaign(target.check, folder, arguments.seconds)

@@ -172,7 +172,7 @@ def _extend_or_fail(source: TextIOWrapper, buffer: str, start: int, line: int, e
         more_text = source.read(max(CHUNK_CHARACTERS, len(buffer) - start))
         if more_text:
             return buffer[start:] + more_text
-    elif getattr(error, "msg", "").startswith("Unterminated string"):
+    elif isinstance(error, json.JSONDecodeError) and error.msg.startswith("Unterminated string"):
         problem = f"a string is longer than {LINE_LENGTH_MAX} characters, or its closing quote is missing"
         raise BadLine(line + buffer.count("\n", start, error_position), problem) from None
     problem = getattr(error, "msg", error)

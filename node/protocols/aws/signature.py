@@ -205,7 +205,7 @@ def _verify_v4(
 def _authorization_fields(headers: Mapping[str, str]) -> dict[str, str]:
     """Return the fields of a Version 4 Authorization header, or none for any other header."""
     algorithm, _, fields = headers.get("authorization", "").partition(" ")
-    return dict(re.findall(r"(\w+)=([^,\s]*)", fields)) if algorithm == ALGORITHM else {}
+    return dict(re.findall(r"\b(\w+)=([^,\s]*)", fields)) if algorithm == ALGORITHM else {}
 
 
 def _request_timestamp(headers: Mapping[str, str]) -> str:

@@ -121,6 +121,7 @@ class WriteOperations(TableOperations):
                 writes.append(_build_write(TRANSACTION_ACTIONS[action_name], table, parameters, meter))
             except TenfoldError as error:
                 raise transaction_cancelled(len(actions), {position: error}) from None
+            await asyncio.sleep(0)  # as in BatchWriteItem
         item_ops = _decode_and_check_distinct(writes, DUPLICATE_IN_TRANSACTION)
         check_transaction_size([item_op.document for item_op in item_ops])
 

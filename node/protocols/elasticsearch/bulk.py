@@ -23,6 +23,7 @@ from tenfold.node.protocols.elasticsearch.dispatch import Call, Route, StreamedJ
 from tenfold.node.protocols.elasticsearch.documents import (
     ACTION_KEYS,
     KINDS,
+    LARGE_DOCUMENT_BYTES,
     WRITE_PARAMETERS,
     YIELD_EVERY,
     Documents,
@@ -116,11 +117,12 @@ class _Parser:
         group = Group()
         end = min(self._position + GROUP_BYTES, len(self._body))
         while self._position < end and len(group.writes) < GROUP_WRITES_MAX:
+            start = self._position
             kind, action = self._read_action()
             group.kinds.append(kind)
             group.writes.append(self._read_write(kind, action))
             self._skip_whitespace()
-            if len(group.writes) % YIELD_EVERY == 0:
+            if len(group.writes) % YIELD_EVERY == 0 or self._position - start > LARGE_DOCUMENT_BYTES:
                 await asyncio.sleep(0)
         group.is_last = self._position >= len(self._body)
         return group

@@ -54,6 +54,8 @@ NO_SUCH_SEQ = 1 << 62
 """A sequence number that no document has, for a condition that must fail."""
 YIELD_EVERY = 20
 """How many documents are parsed or checked before other requests get a turn."""
+LARGE_DOCUMENT_BYTES = 32 * 1024
+"""Other requests get a turn after a larger document is parsed, and it is checked in a thread."""
 
 
 @dataclass(slots=True)
@@ -237,7 +239,10 @@ async def _check_documents(checker: DocumentChecker, writes: list[Write]) -> Non
             continue
         try:
             for source in filter(None, (write.op.source, write.op.upsert)):
-                checker.check(source)
+                if len(source) > LARGE_DOCUMENT_BYTES:
+                    await asyncio.to_thread(checker.check, source)
+                else:
+                    checker.check(source)
         except ElasticsearchError as failure:
             write.outcome = failure
 

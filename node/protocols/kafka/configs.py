@@ -99,7 +99,7 @@ def _boolean(default: str, documentation: str) -> Config:
 
 
 def _is_ratio(value: str) -> bool:
-    return re.fullmatch(r"([0-9]+\.?[0-9]*|\.[0-9]+)([eE][-+]?[0-9]+)?", value) is not None and float(value) <= 1
+    return re.fullmatch(r"([0-9]++\.?[0-9]*+|\.[0-9]+)([eE][-+]?[0-9]+)?", value) is not None and float(value) <= 1
 
 
 def _split_list(value: str) -> list[str]:

@@ -8,6 +8,7 @@ import struct
 
 import crc32c
 from kafka.record.default_records import DefaultRecordBatch
+from kafka.record.util import decode_varint
 
 from tenfold.cluster.formats import record_batches as batches
 
@@ -33,6 +34,17 @@ def build_batch(codec, count, body):
     return struct.pack(">qiibI", 0, len(checksummed) + 9, -1, batches.MAGIC, crc32c.crc32c(checksummed)) + checksummed
 
 
+def has_high_attribute_bit(body):
+    """Return whether kafka-python would misread a record: it takes the byte of attributes for a varint."""
+    position = 0
+    while position < len(body):
+        size, position = decode_varint(body, position)
+        if body[position] & 0x80:
+            return True
+        position += size
+    return False
+
+
 def check(data):
     assert not batches.is_valid_batch(data) or list(batches.split(data)) == [data]
     if len(data) < 2:
@@ -49,6 +61,6 @@ def check(data):
     assert batches.unpack(batches.compact_batch(batch, lambda record: True)) == records
     later = [(record.offset, record.time_ms) for record in records if record.time_ms > TIME_MS and record.offset >= 0]
     assert batches.offset_at(batch, TIME_MS + 1) == (later[0] if later else None)
-    if codec == batches.UNCOMPRESSED:
+    if codec == batches.UNCOMPRESSED and not has_high_attribute_bit(data[2:]):
         expected = [(row.offset, row.timestamp, row.key, row.value, row.headers) for row in DefaultRecordBatch(batch)]
         assert [(row.offset, row.time_ms, row.key, row.value, list(row.headers)) for row in records] == expected

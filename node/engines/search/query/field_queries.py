@@ -122,7 +122,7 @@ class FieldQueries:
         boosts: dict[str, float] = {}
         for pattern in patterns:
             name, caret, boost = pattern.partition("^")
-            if caret and not re.fullmatch(r"\d+\.?\d*|\.\d+", boost):
+            if caret and not re.fullmatch(r"\d++\.?\d*+|\.\d++", boost):
                 raise parsing_error(f"the boost of the field [{pattern}] is not a number")
             # A field that a document itself calls `_id` is hidden by the metadata field, which no pattern selects.
             paths = [name]

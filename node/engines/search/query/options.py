@@ -36,7 +36,8 @@ def minimum_should_match(specification: Json, optional: int) -> int:
 
     The result may exceed `optional`, and then nothing matches.
     """
-    parts = re.sub(r"\s*<\s*", "<", parse_text("minimum_should_match", specification)).split()
+    sides = parse_text("minimum_should_match", specification).split("<")
+    parts = "<".join(side.strip() for side in sides).split()
     matches = [MINIMUM_RULE.fullmatch(part) for part in parts]
     rules = [match for match in matches if match and (match[1] or len(parts) == 1)]  # several rules need thresholds
     if not parts or len(rules) != len(parts):

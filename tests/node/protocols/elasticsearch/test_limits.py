@@ -1,6 +1,8 @@
 """Large Elasticsearch requests: valid ones work in bounded memory, and those past a limit are refused by their size."""
 
 import json
+import threading
+import time
 import tracemalloc
 from urllib.parse import parse_qsl
 
@@ -9,6 +11,7 @@ import pytest
 from tenfold.node.engines.search.query.field_queries import FUZZY_LENGTH_MAX, TERMS_MAX, TEXT_LENGTH_MAX
 from tenfold.node.protocols.elasticsearch import bulk
 from tenfold.node.protocols.elasticsearch.dispatch import VALUES_MAX
+from tenfold.node.protocols.elasticsearch.mappings import DocumentChecker
 from tests.node.protocols.elasticsearch.elastic_world import ElasticWorld, FakeRequest, search
 
 ARRAY = b"[" + b"[1],[2],[3],[4]," * (VALUES_MAX // 2) + b"{}]"
@@ -107,3 +110,26 @@ async def test_a_query_past_a_limit_has_too_many_clauses(world, query):
 )
 async def test_a_large_valid_query_runs(world, query):
     assert (await search(world, query=query))["hits"]["total"]["value"] == 1
+
+
+@pytest.mark.parametrize(
+    "options", [{"fields": ["text^" + "1" * 100_000 + "x"]}, {"minimum_should_match": " " * 300_000}]
+)
+async def test_a_long_option_is_refused_in_linear_time(world, options):
+    cpu_before_s = time.thread_time()
+    status, _ = await world("POST", "/lines/_search", {"query": {"multi_match": {"query": "fox", **options}}})
+    assert status == 400 and time.thread_time() - cpu_before_s < 5  # quadratic time would be minutes
+
+
+async def test_a_large_document_is_checked_off_the_event_loop(world, monkeypatch):
+    threads = []
+    check = DocumentChecker.check
+
+    def recording_check(checker, source):
+        threads.append(threading.current_thread())
+        check(checker, source)
+
+    monkeypatch.setattr(DocumentChecker, "check", recording_check)
+    status, response = await world("POST", "/lines/_doc", {"numbers": [1] * 20_000 + ["x"]})
+    assert (status, response["error"]["type"]) == (400, "document_parsing_exception")
+    assert threads and threading.current_thread() not in threads
