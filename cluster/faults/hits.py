@@ -25,6 +25,8 @@ class Hit(msgspec.Struct, frozen=True):
     resource: str
     request: str
     """A short description of the request."""
+    position: int = 0
+    """Which of the rule's matching requests it was, from 1. It is 0 if the rule does not count them."""
 
     def to_message(self) -> fault_pb2.FaultHit:
         return fault_pb2.FaultHit(**msgspec.structs.asdict(self))

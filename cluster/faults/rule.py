@@ -22,10 +22,11 @@ CLOCK_RATE_MIN = 0.1
 CLOCK_RATE_MAX = 10.0
 INTEGER_MAX = 2**63 - 1
 TEXT_LENGTH_MAX = 1024
+POSITIONS_MAX = 1000
 ID_PATTERN = re.compile(r"[A-Za-z0-9_.-]{0,64}")
 
 _COMMON_FIELDS = ("kind", "id", "nodes", "duration_s")
-_REQUEST_FIELDS = ("protocol", "op", "resource", "rate", "first", "skip", "seed", "writes_only")
+_REQUEST_FIELDS = ("protocol", "op", "resource", "rate", "first", "skip", "seed", "writes_only", "positions")
 FIELDS_BY_KIND = {
     Kind.PARTITION: ("peers", "direction"),
     Kind.LATENCY: ("peers", "direction", "amount_s", "jitter_s"),
@@ -78,12 +79,18 @@ class Rule:
     """The rule expires this long after it was added."""
     id: str = ""
     """The controller assigns a new id to a rule that has none."""
+    positions: tuple[int, ...] = ()
+    """Exactly which matching requests get the fault, counted from 1 for each operation, over the whole cluster.
+
+    Without `op`, only operations on data are counted, and not those that manage resources or sessions.
+    """
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "kind", _parse_choice("kind", Kind, self.kind))
         object.__setattr__(self, "direction", _parse_choice("direction", Direction, self.direction))
         object.__setattr__(self, "nodes", _parse_names("nodes", self.nodes))
         object.__setattr__(self, "peers", _parse_names("peers", self.peers))
+        object.__setattr__(self, "positions", tuple(self.positions))
         self._check_unused_fields()
         self._check_times()
         if not ID_PATTERN.fullmatch(self.id):
@@ -130,11 +137,18 @@ class Rule:
             _check_integer("first", self.first, 1)
         if self.seed is not None:
             _check_integer("seed", self.seed, -INTEGER_MAX)
+        if len(self.positions) > POSITIONS_MAX:
+            raise invalid("positions", f"{len(self.positions)} are listed, and the limit is {POSITIONS_MAX}")
+        for position in self.positions:
+            _check_integer("positions", position, 1)
+        if self.positions and (self.first is not None or self.skip or self.rate < 1):
+            raise invalid("positions", "cannot be combined with first, skip or rate")
 
     @property
     def is_counted(self) -> bool:
         """Whether the decision for a request depends on how many matching requests the cluster has had."""
-        return self.first is not None or self.skip > 0 or (self.seed is not None and self.rate < 1)
+        has_seeded_rate = self.seed is not None and self.rate < 1
+        return self.first is not None or self.skip > 0 or bool(self.positions) or has_seeded_rate
 
     def delay_s(self) -> float:
         """Draw one delay: the amount, plus or minus the jitter."""
@@ -172,6 +186,7 @@ class Rule:
             f"skip {self.skip}": self.skip != 0,
             f"first {self.first}": self.first is not None,
             f"seed {self.seed}": self.seed is not None,
+            f"{len(self.positions)} chosen requests": bool(self.positions),
             "writes only": self.writes_only,
         }
         return ", ".join(text for text, is_set in parts.items() if is_set)

@@ -78,8 +78,8 @@ class FaultService:
         self._check_cluster(request.cluster_id)
         entry = self._table.merge_entry(request.entry)
         if entry is None:
-            return fault_pb2.FaultClaimReply(granted=False)
-        return fault_pb2.FaultClaimReply(granted=self._count_here(entry), entry=entry.to_message())
+            return fault_pb2.FaultClaimReply(position=0)
+        return fault_pb2.FaultClaimReply(position=self._count_here(entry, request.operation), entry=entry.to_message())
 
     def _check_cluster(self, cluster_id: bytes) -> None:
         """Refuse a node of another cluster, whose peer may once have had this port."""
@@ -94,23 +94,23 @@ class FaultService:
 
     # -- counting ------------------------------------------------------------------------------------------------------
 
-    async def _claim_in_cluster(self, entry: Entry) -> bool:
-        """Have the first responding node count a request, and return whether the request gets the fault."""
+    async def _claim_in_cluster(self, entry: Entry, operation: str) -> int:
+        """Have the first responding node count a request, and return what `Entry.count_request` returned there."""
         for node, address in sorted(self.peer_addresses().items()):
             if node > self._table.node:
                 break
             if node in self._unresponsive:
                 continue
-            request = fault_pb2.FaultClaimRequest(cluster_id=self._cluster_id, entry=entry.to_message())
+            request = fault_pb2.FaultClaimRequest(cluster_id=self._cluster_id, entry=entry.to_message(), operation=operation)
             reply: fault_pb2.FaultClaimReply | None = await self._call(node, address, "Claim", request)
             if reply is not None:
                 entry.merge(reply.entry)
-                return reply.granted
-        return self._count_here(entry)
+                return reply.position
+        return self._count_here(entry, operation)
 
-    def _count_here(self, entry: Entry) -> bool:
+    def _count_here(self, entry: Entry, operation: str) -> int:
         self._has_news.set()
-        return entry.count_request()
+        return entry.count_request(operation)
 
     # -- spreading rules -----------------------------------------------------------------------------------------------
 

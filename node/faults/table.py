@@ -22,6 +22,7 @@ import structlog
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.hits import LOG_EVENT, Hit
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
+from tenfold.cluster.faults.targets import TARGETS
 from tenfold.cluster.faults.rule import DURATION_MAX_S, Rule
 from tenfold.proto.gen import fault_pb2
 
@@ -55,6 +56,7 @@ class Entry:
         self.expiry = expiry
         self.expires_at = expires_at
         self.matched = 0
+        self.matched_by_operation = Counter[str]()
         self.granted = 0
         self.hits = Counter[str]()
         self._op = rule.op.lower()
@@ -79,6 +81,8 @@ class Entry:
             return False
         if self._op and self._op != request.operation.lower():
             return False
+        if rule.positions and not self._op and not _is_data_operation(request):
+            return False
         return not rule.resource or any(map(self.matches_resource, request.resources))
 
     def matches_resource(self, resource: str) -> bool:
@@ -96,22 +100,27 @@ class Entry:
             position += len(part)
         return resource.endswith(suffix, position)
 
-    def count_request(self) -> bool:
-        """Count one matching request, and return whether it gets the fault."""
+    def count_request(self, operation: str) -> int:
+        """Count one matching request. Return its position, from 1, if it gets the fault, and otherwise 0."""
         rule = self.rule
+        if rule.positions:
+            self.matched_by_operation[operation] += 1
+            position = self.matched_by_operation[operation]
+            return position if position in rule.positions else 0
         self.matched += 1
         if self.matched <= rule.skip or self.is_used_up:
-            return False
+            return 0
         draw = random.random() if rule.seed is None else random.Random(f"{rule.seed} {self.matched}").random()
         if draw >= rule.rate:
-            return False
+            return 0
         self.granted += 1
-        return True
+        return self.matched
 
     def merge(self, message: fault_pb2.FaultEntry) -> None:
         """Take over the counts of another node's copy."""
         self.matched = max(self.matched, message.matched)
         self.granted = max(self.granted, message.granted)
+        self.matched_by_operation |= Counter(dict(message.matched_by_operation))
         self.hits |= Counter(dict(message.hits))
 
     def to_message(self) -> fault_pb2.FaultEntry:
@@ -119,13 +128,14 @@ class Entry:
             rule=self.rule.to_message(),
             expires_in_s=self.expires_at - time.monotonic(),
             matched=self.matched,
+            matched_by_operation=self.matched_by_operation,
             granted=self.granted,
             hits=self.hits,
         )
 
 
-async def _count_on_this_node(entry: Entry) -> bool:
-    return entry.count_request()
+async def _count_on_this_node(entry: Entry, operation: str) -> int:
+    return entry.count_request(operation)
 
 
 class FaultTable:
@@ -139,7 +149,7 @@ class FaultTable:
         self.hits = deque[Hit](maxlen=HITS_KEPT)
         self.on_change: list[Callable[[], None]] = []
         """Called after a rule was added, was removed or has expired."""
-        self.claim: Callable[[Entry], Awaitable[bool]] = _count_on_this_node
+        self.claim: Callable[[Entry, str], Awaitable[int]] = _count_on_this_node
         """Counts a matching request and decides it. `FaultService` replaces this with a count over the cluster."""
         self._endpoint_entries: list[Entry] = []
         self._removed_until: dict[str, float] = {}
@@ -162,17 +172,22 @@ class FaultTable:
     async def choose(self, request: Request, kinds: Container[Kind] = ENDPOINT_KINDS) -> Rule | None:
         """Return the oldest rule of these kinds that hits the request, and record the hit. Return None if none does.
 
-        Each call counts as one request for `first` and `skip`. It suspends only for a rule that is counted.
+        Each call counts as one request for `first` and `skip`. It suspends only for a rule that is counted. Rules
+        with `positions` also count a request that an older rule hits, so that they all number the requests alike.
         """
+        chosen = None
         for entry in self.matching(request, kinds):
             rule = entry.rule
-            is_hit = await self.claim(entry) if rule.is_counted else random.random() < rule.rate
-            if is_hit:
-                self.record_hit(entry, request)
-                return rule
-        return None
+            if chosen is not None and not rule.positions:
+                continue
+            position = await self.claim(entry, request.operation) if rule.is_counted else 0
+            is_hit = position > 0 if rule.is_counted else random.random() < rule.rate
+            if is_hit and chosen is None:
+                self.record_hit(entry, request, position)
+                chosen = rule
+        return chosen
 
-    def record_hit(self, entry: Entry, request: Request) -> None:
+    def record_hit(self, entry: Entry, request: Request, position: int = 0) -> None:
         """Count a hit, and record it in memory and in the log."""
         entry.hits[self._process_id] += 1
         request = entry.matching_part(request) or request
@@ -186,6 +201,7 @@ class FaultTable:
             operation=_shorten(request.operation),
             resource=_shorten(resource),
             request=_shorten(request.description),
+            position=position,
         )
         self.hits.append(hit)
         log.info(LOG_EVENT, **{name: getattr(hit, name) for name in Hit.__struct_fields__})
@@ -255,6 +271,11 @@ class FaultTable:
         if entry := self.entries.get(message.rule.id):
             entry.merge(message)
         return entry
+
+
+def _is_data_operation(request: Request) -> bool:
+    operation = TARGETS[request.protocol].operations.get(request.operation)
+    return operation is not None and operation.is_data
 
 
 def _shorten(text: str) -> str:

@@ -41,6 +41,7 @@ class FaultRule(_message.Message):
     SEED_FIELD_NUMBER: _builtins.int
     WRITES_ONLY_FIELD_NUMBER: _builtins.int
     DURATION_S_FIELD_NUMBER: _builtins.int
+    POSITIONS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: _builtins.str
     direction: _builtins.str
@@ -60,6 +61,8 @@ class FaultRule(_message.Message):
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def positions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
         self,
         *,
@@ -80,10 +83,11 @@ class FaultRule(_message.Message):
         seed: _builtins.int | None = ...,
         writes_only: _builtins.bool = ...,
         duration_s: _builtins.float = ...,
+        positions: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_first", b"_first", "_seed", b"_seed", "first", b"first", "seed", b"seed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first", b"_first", "_seed", b"_seed", "amount_s", b"amount_s", "clock_rate", b"clock_rate", "direction", b"direction", "duration_s", b"duration_s", "first", b"first", "id", b"id", "jitter_s", b"jitter_s", "kind", b"kind", "nodes", b"nodes", "op", b"op", "peers", b"peers", "protocol", b"protocol", "rate", b"rate", "resource", b"resource", "seed", b"seed", "skip", b"skip", "writes_only", b"writes_only"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_first", b"_first", "_seed", b"_seed", "amount_s", b"amount_s", "clock_rate", b"clock_rate", "direction", b"direction", "duration_s", b"duration_s", "first", b"first", "id", b"id", "jitter_s", b"jitter_s", "kind", b"kind", "nodes", b"nodes", "op", b"op", "peers", b"peers", "positions", b"positions", "protocol", b"protocol", "rate", b"rate", "resource", b"resource", "seed", b"seed", "skip", b"skip", "writes_only", b"writes_only"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__first: _TypeAlias = _typing.Literal["first"]  # noqa: Y015
     _WhichOneofArgType__first: _TypeAlias = _typing.Literal["_first", b"_first"]  # noqa: Y015
@@ -122,11 +126,32 @@ class FaultEntry(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class MatchedByOperationEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     RULE_FIELD_NUMBER: _builtins.int
     EXPIRES_IN_S_FIELD_NUMBER: _builtins.int
     MATCHED_FIELD_NUMBER: _builtins.int
     GRANTED_FIELD_NUMBER: _builtins.int
     HITS_FIELD_NUMBER: _builtins.int
+    MATCHED_BY_OPERATION_FIELD_NUMBER: _builtins.int
     expires_in_s: _builtins.float
     matched: _builtins.int
     """matching requests in the cluster, for a rule that counts them"""
@@ -138,6 +163,10 @@ class FaultEntry(_message.Message):
     def hits(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """by process, so that a restarted node starts a new count"""
 
+    @_builtins.property
+    def matched_by_operation(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """only for a rule with positions"""
+
     def __init__(
         self,
         *,
@@ -146,10 +175,11 @@ class FaultEntry(_message.Message):
         matched: _builtins.int = ...,
         granted: _builtins.int = ...,
         hits: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        matched_by_operation: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["rule", b"rule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_in_s", b"expires_in_s", "granted", b"granted", "hits", b"hits", "matched", b"matched", "rule", b"rule"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_in_s", b"expires_in_s", "granted", b"granted", "hits", b"hits", "matched", b"matched", "matched_by_operation", b"matched_by_operation", "rule", b"rule"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -225,6 +255,7 @@ class FaultHit(_message.Message):
     OPERATION_FIELD_NUMBER: _builtins.int
     RESOURCE_FIELD_NUMBER: _builtins.int
     REQUEST_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
     time: _builtins.float
     """seconds since the Unix epoch"""
     rule: _builtins.str
@@ -234,6 +265,7 @@ class FaultHit(_message.Message):
     operation: _builtins.str
     resource: _builtins.str
     request: _builtins.str
+    position: _builtins.int
     def __init__(
         self,
         *,
@@ -245,10 +277,11 @@ class FaultHit(_message.Message):
         operation: _builtins.str = ...,
         resource: _builtins.str = ...,
         request: _builtins.str = ...,
+        position: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "node", b"node", "operation", b"operation", "protocol", b"protocol", "request", b"request", "resource", b"resource", "rule", b"rule", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "node", b"node", "operation", b"operation", "position", b"position", "protocol", b"protocol", "request", b"request", "resource", b"resource", "rule", b"rule", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -330,7 +363,9 @@ class FaultClaimRequest(_message.Message):
 
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     ENTRY_FIELD_NUMBER: _builtins.int
+    OPERATION_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
+    operation: _builtins.str
     @_builtins.property
     def entry(self) -> Global___FaultEntry: ...
     def __init__(
@@ -338,10 +373,11 @@ class FaultClaimRequest(_message.Message):
         *,
         cluster_id: _builtins.bytes = ...,
         entry: Global___FaultEntry | None = ...,
+        operation: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "entry", b"entry"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "entry", b"entry", "operation", b"operation"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -351,20 +387,21 @@ Global___FaultClaimRequest: _TypeAlias = FaultClaimRequest  # noqa: Y015
 class FaultClaimReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    GRANTED_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
     ENTRY_FIELD_NUMBER: _builtins.int
-    granted: _builtins.bool
+    position: _builtins.int
+    """of the request among those counted, or 0 if it does not get the fault"""
     @_builtins.property
     def entry(self) -> Global___FaultEntry: ...
     def __init__(
         self,
         *,
-        granted: _builtins.bool = ...,
+        position: _builtins.int = ...,
         entry: Global___FaultEntry | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "granted", b"granted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entry", b"entry", "position", b"position"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
