@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from tenfold.chaos.run_directory import create_run_directory
+from tenfold.chaos.user_test import cli as user_test
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
 from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.output import Exit, Output, fail, note
@@ -55,6 +57,7 @@ RUN_HELP = (
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
 )
+command(app, "test", interrupted=user_test.INTERRUPTED_MESSAGE)(user_test.chaos_test)
 app.add_typer(run_app, name="run", help=RUN_HELP)
 app.add_typer(nemesis_app, name="nemesis", help="Inject faults into a running cluster, without a workload or checks.")
 
@@ -163,7 +166,7 @@ async def run(
         workloads=workloads,
         optional_faults=() if faults_are_explicit else kinds,
     )
-    directory = experiment.create_run_directory(out, f"{name or '-'.join(workloads)}-{options.seed}")
+    directory = create_run_directory(out, f"{name or '-'.join(workloads)}-{options.seed}")
     outcome = await experiment.run(options, directory, note)
     code = _print_verdict(outcome.check, output, directory / experiment.REPORT)
     if outcome.recovery_error:
@@ -316,7 +319,7 @@ async def kill(
 
     seed = seed if seed is not None else experiment.draw_seed()
     duration_s = parse_duration(duration)
-    history = experiment.create_run_directory(out, f"nemesis-{seed}") / experiment.HISTORY
+    history = create_run_directory(out, f"nemesis-{seed}") / experiment.HISTORY
     try:
         kills = await experiment.inject_kills(cluster, duration_s, seed, history, note)
     except RecoveryError as error:

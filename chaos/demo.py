@@ -23,7 +23,6 @@ from tenfold.chaos.experiment import (
     REPORT,
     Options,
     check_run,
-    create_run_directory,
     describe_cluster,
     draw_seed,
     keep_logs,
@@ -36,6 +35,7 @@ from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import Recorder, make_header, read_history
 from tenfold.chaos.report import summary
 from tenfold.chaos.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.run_directory import create_run_directory
 from tenfold.chaos.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.workloads.generic.register import RegisterOptions

@@ -47,8 +47,6 @@ from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.renamed import standard_fault_name
 
-RUNS = Path("build/chaos")
-"""The default parent of a run's directory."""
 HISTORY = "history.jsonl"
 REPORT = "report.md"
 
@@ -100,18 +98,6 @@ class Outcome(NamedTuple):
 
 def draw_seed() -> int:
     return secrets.randbelow(1_000_000)
-
-
-def create_run_directory(out: Path | None, name: str) -> Path:
-    """Create `out`, or else `name` under `RUNS`. If it exists and is not empty, append the next free number."""
-    requested = out if out is not None else RUNS / name
-    directory = requested
-    number = 1
-    while directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        number += 1
-        directory = requested.with_name(f"{requested.name}-{number}")
-    directory.mkdir(parents=True, exist_ok=True)
-    return directory
 
 
 async def run(options: Options, directory: Path, progress: Progress) -> Outcome:

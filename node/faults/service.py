@@ -101,7 +101,9 @@ class FaultService:
                 break
             if node in self._unresponsive:
                 continue
-            request = fault_pb2.FaultClaimRequest(cluster_id=self._cluster_id, entry=entry.to_message(), operation=operation)
+            request = fault_pb2.FaultClaimRequest(
+                cluster_id=self._cluster_id, entry=entry.to_message(), operation=operation
+            )
             reply: fault_pb2.FaultClaimReply | None = await self._call(node, address, "Claim", request)
             if reply is not None:
                 entry.merge(reply.entry)

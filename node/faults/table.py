@@ -22,8 +22,8 @@ import structlog
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.hits import LOG_EVENT, Hit
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
-from tenfold.cluster.faults.targets import TARGETS
 from tenfold.cluster.faults.rule import DURATION_MAX_S, Rule
+from tenfold.cluster.faults.targets import TARGETS
 from tenfold.proto.gen import fault_pb2
 
 RULES_MAX = 1000

@@ -15,6 +15,7 @@ from tenfold.chaos.faults.schedule import PlannedFault
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import History, Recorder, make_header, read_history
 from tenfold.chaos.report import summary
+from tenfold.chaos.run_directory import create_run_directory
 from tenfold.chaos.workloads.generic.register import UNKNOWN_WRITES_MAX, RegisterOptions, RegisterWorkload
 from tenfold.cluster.ring.ring import shard_of
 from tests.chaos.faults.fake_cluster import FakeCluster
@@ -177,7 +178,7 @@ async def test_the_demo_passes_only_with_all_kills_and_the_verdict_ok(
 
 
 def test_a_run_never_overwrites_another(tmp_path):
-    first = experiment.create_run_directory(tmp_path / "run", "kill-1")
-    assert experiment.create_run_directory(tmp_path / "run", "kill-1") == first, "an empty directory is reused"
+    first = create_run_directory(tmp_path / "run", "kill-1")
+    assert create_run_directory(tmp_path / "run", "kill-1") == first, "an empty directory is reused"
     (first / "history.jsonl").touch()
-    assert experiment.create_run_directory(tmp_path / "run", "kill-1") == tmp_path / "run-2"
+    assert create_run_directory(tmp_path / "run", "kill-1") == tmp_path / "run-2"

@@ -1,0 +1,20 @@
+"""Where the results of a run go."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+RUNS = Path("build/chaos")
+"""The default parent of a run's directory."""
+
+
+def create_run_directory(out: Path | None, name: str) -> Path:
+    """Create `out`, or else `name` under `RUNS`. If it exists and is not empty, append the next free number."""
+    requested = out if out is not None else RUNS / name
+    directory = requested
+    number = 1
+    while directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        number += 1
+        directory = requested.with_name(f"{requested.name}-{number}")
+    directory.mkdir(parents=True, exist_ok=True)
+    return directory

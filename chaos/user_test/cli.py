@@ -1,0 +1,88 @@
+"""The command line of `tenfold chaos test`. It imports the runner late, so that other commands start fast."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tenfold.client.cli.output import Output
+
+INTERRUPTED_MESSAGE = "interrupted; stopping the commands and undoing the faults"
+SEED_MAX = 2**63 - 1
+
+
+async def chaos_test(
+    output: Output,
+    words: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[FILE] [-- COMMAND...]",
+            help="The command to run under faults, or an experiment file (.yaml) and arguments for its commands.",
+        ),
+    ] = None,
+    faults: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAMES",
+            help="Inject these comma-separated faults, or none. Of nodes: kill, pause, partition, latency, slow-disk, "
+            "disk-full, clock. Of requests: throttle, error, slow, lose-reply, duplicate, stale-reads. Add a target "
+            "as in lose-reply:sqs or kill:worker. Default: kill,partition,lose-reply.",
+        ),
+    ] = None,
+    duration: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Inject faults for at most this long. Default: 30s.")
+    ] = None,
+    seed: Annotated[
+        int | None,
+        typer.Option(min=0, max=SEED_MAX, help="Use this seed to repeat a fault schedule. Default: a random seed."),
+    ] = None,
+    setup: Annotated[
+        str | None, typer.Option(metavar="CMD", help="Run this shell command first, without faults.")
+    ] = None,
+    check: Annotated[
+        str | None,
+        typer.Option(metavar="CMD", help="Run this shell command after healing. It exits with 0 if the data is right."),
+    ] = None,
+    timeout: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            help="Kill the setup or the check after this long, and the command this long after the faults have "
+            "ended. Default: 60s.",
+        ),
+    ] = None,
+    env: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Set an environment variable. May be repeated.")
+    ] = None,
+    nodes: Annotated[int | None, typer.Option(min=1, help="Start this many nodes. Default: 3.")] = None,
+    shards: Annotated[int | None, typer.Option(min=1, help="Split the data into this many shards. Default: 3.")] = None,
+    directory: Annotated[
+        Path | None,
+        typer.Option("--dir", help="Use the running cluster in this directory, and heal it. Default: a fresh cluster."),
+    ] = None,
+    minimize: Annotated[
+        bool,
+        typer.Option(
+            "--minimize", help="After a failure, rerun with fewer faults, and write the smallest failing experiment."
+        ),
+    ] = False,
+    out: Annotated[
+        Path | None, typer.Option(help="Write the results to this directory. Default: a directory under build/chaos.")
+    ] = None,
+) -> int:
+    """Run your own program under faults, and check its data afterwards.
+
+    This starts a fresh cluster and gives your commands the variables of `tenfold env`. It runs --setup, runs COMMAND
+    while it injects faults, heals the cluster, and runs --check. An experiment file can also describe long-running
+    processes and a timeline of faults.
+
+    The exit code is 0 if every command succeeded, 1 if one failed, 2 if a requested fault was never injected or never
+    hit a request, and 3 if the cluster did not recover.
+    """
+    from tenfold.chaos.user_test.options import Options
+    from tenfold.chaos.user_test.session import run_session
+
+    options = Options(words or (), faults, duration, timeout, seed, setup, check, env or (), nodes, shards, directory)
+    return await run_session(options, out, minimize, output)

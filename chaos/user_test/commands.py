@@ -1,0 +1,189 @@
+"""Start, signal and stop the user's commands. Each runs under keeper.py, so that nothing of it outlives the test."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Literal
+
+import psutil
+
+from tenfold.chaos.report.user_test import ProcessRun
+from tenfold.chaos.user_test.experiment import Command
+from tenfold.cluster.local.process import descendants, send
+
+KEEPER = Path(__file__).with_name("keeper.py")
+SHELL = "/bin/sh"
+POLL_S = 0.01
+STOP_GRACE_S = 2.0
+"""How long a command may take to exit after SIGTERM."""
+OUTPUT_BYTES_MAX = 64 * 1024
+"""How much of the end of a command's output is kept for the reports. The log file has all of it."""
+
+Ending = Literal["exited", "killed", "stopped", "timed out"]
+
+
+def format_command(command: Command) -> str:
+    return command if isinstance(command, str) else shlex.join(command)
+
+
+def search_path() -> str:
+    """Return the commands' PATH. Its last entry finds `tenfold` even if its virtual environment is not activated."""
+    return os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
+
+
+class RunningCommand:
+    """One execution of a command, with all the processes that it starts. Its output is appended to `log`."""
+
+    def __init__(
+        self, name: str, text: str, words: Sequence[str], directory: Path, variables: Mapping[str, str], log: Path
+    ) -> None:
+        self.name = name
+        self.exit_code: int | None = None
+        """Set if the command exited by itself. A negative code is the signal that ended it."""
+        self.ending: Ending | None = None
+        """None while the command is running."""
+        self._text = text
+        self._log = log
+        self._start_s = self._end_s = time.time()
+        self._ended = asyncio.Event()
+        with log.open("ab") as output:
+            self._log_start = output.tell()
+            self._keeper = subprocess.Popen(
+                [sys.executable, "-I", "-S", str(KEEPER), *words],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=output,
+                cwd=directory,
+                env=variables,
+                start_new_session=True,  # Ctrl-C reaches only the runner, which then stops the commands in order.
+            )
+        self._log_end = self._log_start
+        self._keeper_process = psutil.Process(self._keeper.pid)
+        assert self._keeper.stdin is not None and self._keeper.stdout is not None
+        self._lifeline = self._keeper.stdin
+        self._exit_report = self._keeper.stdout
+        asyncio.get_running_loop().add_reader(self._exit_report.fileno(), self._read_exit_code)
+
+    @property
+    def succeeded(self) -> bool:
+        return self.exit_code == 0
+
+    def _read_exit_code(self) -> None:
+        """Record the exit code that the keeper reports. If it reports none, someone else has killed the keeper."""
+        line = self._exit_report.readline()
+        self.exit_code = int(line) if line else -signal.SIGKILL
+        self._end("exited")
+
+    def _end(self, ending: Ending) -> None:
+        """Record how the command ended, unless that is known already."""
+        if self.ending is None:
+            asyncio.get_running_loop().remove_reader(self._exit_report.fileno())
+            self.ending = ending
+            self._end_s = time.time()
+            self._log_end = self._log.stat().st_size
+            self._ended.set()
+
+    async def wait(self) -> None:
+        """Wait until the command has ended. Its background processes may still be running."""
+        await self._ended.wait()
+
+    async def finish(self, timeout_s: float) -> bool:
+        """Wait for the command, and kill it after `timeout_s`. Return whether it succeeded."""
+        try:
+            await asyncio.wait_for(self.wait(), timeout_s)
+        except TimeoutError:
+            await self.kill("timed out")
+        return self.succeeded
+
+    def processes(self) -> list[psutil.Process]:
+        """Return the command's live processes, parents first."""
+        return descendants(self._keeper_process)
+
+    def send(self, signal_number: signal.Signals) -> None:
+        """Send a signal to every process of the command."""
+        for process in self.processes():
+            with contextlib.suppress(psutil.AccessDenied):
+                send(process, signal_number)
+
+    async def kill(self, ending: Ending) -> None:
+        """Kill every process of the command with SIGKILL, and wait until all are gone."""
+        self._end(ending)
+        self._lifeline.close()
+        while self._keeper.poll() is None:
+            await asyncio.sleep(POLL_S)
+        self._exit_report.close()
+
+    async def stop(self) -> None:
+        """Ask the remaining processes to exit with SIGTERM, and kill those that do not."""
+        self._end("stopped")
+        try:
+            if self._keeper.poll() is None:
+                self.send(signal.SIGTERM)
+                self.send(signal.SIGCONT)
+            deadline_s = time.monotonic() + STOP_GRACE_S
+            while self._keeper.poll() is None and time.monotonic() < deadline_s:
+                await asyncio.sleep(POLL_S)
+        finally:
+            await self.kill("stopped")
+
+    def output(self) -> str:
+        """Return the end of what the command wrote before it ended."""
+        start = max(self._log_start, self._log_end - OUTPUT_BYTES_MAX)
+        with self._log.open("rb") as log:
+            log.seek(start)
+            return log.read(max(0, self._log_end - start)).decode(errors="replace")
+
+    def record(self) -> ProcessRun:
+        """Describe the ended command for the reports."""
+        assert self.ending is not None
+        log = f"{self._log.parent.name}/{self._log.name}"
+        return ProcessRun(
+            self.name, self._text, self._start_s, self._end_s, self.ending, self.exit_code, self.output(), log
+        )
+
+
+class Commands:
+    """Starts the commands of one run in `directory`, with `variables` added to the environment.
+
+    `arguments` become the positional parameters of shell commands. Output goes to a file per name in `logs`.
+    """
+
+    def __init__(self, directory: Path, variables: Mapping[str, str], arguments: Sequence[str], logs: Path) -> None:
+        self.started: list[RunningCommand] = []
+        self._directory = directory
+        self._arguments = arguments
+        self._logs = logs
+        # Without buffering, the log of a killed Python process is complete.
+        self._variables = {"PYTHONUNBUFFERED": "1", **os.environ, "PATH": search_path(), **variables}
+
+    def start(self, name: str, command: Command, variables: Mapping[str, str] | None = None) -> RunningCommand:
+        """Start a command. A program that cannot be executed exits with 127."""
+        words = list(command)
+        if isinstance(command, str):
+            options = "-ec" if "\n" in command else "-c"  # Otherwise only the last line could fail a script.
+            words = [SHELL, options, command, name, *self._arguments]
+        environment = {**self._variables, **(variables or {})}
+        log = self._logs / f"{name}.log"
+        running = RunningCommand(name, format_command(command), words, self._directory, environment, log)
+        self.started.append(running)
+        return running
+
+    def running(self) -> list[RunningCommand]:
+        return [command for command in self.started if command.ending is None]
+
+    async def discard(self, command: RunningCommand) -> None:
+        """Kill what is left of a command, and leave it out of the reports."""
+        await command.kill("stopped")
+        self.started.remove(command)
+
+    async def stop_all(self) -> None:
+        await asyncio.gather(*(command.stop() for command in self.started))

@@ -1,0 +1,258 @@
+"""An experiment: the user's commands and the faults to inject, whether they came from options or from a file."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from pathlib import Path
+
+from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.targets import TARGETS, check_target
+
+Command = str | tuple[str, ...]
+"""Text for the shell, or words that are executed without one."""
+
+KILL = "kill"
+PAUSE = "pause"
+FAULT_NAMES = (KILL, PAUSE, *(kind.value for kind in Kind))
+
+DEFAULT_NODES = 3
+DEFAULT_SHARDS = 3
+DEFAULT_DURATION_S = 30.0
+DEFAULT_TIMEOUT_S = 60.0
+DURATION_S_MAX = 12 * 3600.0
+DEFAULT_AMOUNT_S: Mapping[str, float] = {
+    Kind.LATENCY: 0.08,
+    Kind.SLOW_DISK: 0.05,
+    Kind.CLOCK: 300.0,
+    Kind.SLOW: 0.5,
+    Kind.STALE_READS: 1.0,
+}
+"""The delay, staleness or skew of a fault that does not state one."""
+
+NODE_NAME = re.compile(r"n[1-9][0-9]*")
+
+
+class NodeChoice(StrEnum):
+    """A target that stands for a node, which is chosen when the fault starts."""
+
+    RANDOM = "random"
+    LEADER = "leader"
+    BUSIEST = "busiest"
+
+
+class Scope(StrEnum):
+    """What kind of thing a fault aims at."""
+
+    NODE = "node"
+    PROCESS = "process"
+    SERVICE = "service"
+
+
+class Until(StrEnum):
+    """What ends the faults while long-running processes are alive."""
+
+    COMMAND = "command"
+    DURATION = "duration"
+
+
+@dataclass(frozen=True)
+class Fault:
+    """An entry of `faults` or `timeline`. docs/experiment-files.md describes the fields."""
+
+    kind: str
+    target: str = ""
+    at_s: float = 0.0
+    for_s: float | None = None
+    every_s: float | None = None
+    peers: tuple[str, ...] = ()
+    direction: Direction = Direction.BOTH
+    amount_s: float | None = None
+    """`by`, or the `skew` of a clock."""
+    jitter_s: float = 0.0
+    op: str = ""
+    resource: str = ""
+    rate: float = 1.0
+    first: int | None = None
+    skip: int = 0
+    positions: tuple[int, ...] = ()
+    writes_only: bool = False
+
+    @property
+    def scope(self) -> Scope:
+        if self.kind in ENDPOINT_KINDS:
+            return Scope.SERVICE
+        is_node = not self.target or is_node_target(self.target)
+        return Scope.PROCESS if self.kind in (KILL, PAUSE) and not is_node else Scope.NODE
+
+    @property
+    def effective_amount_s(self) -> float:
+        return DEFAULT_AMOUNT_S.get(self.kind, 0.0) if self.amount_s is None else self.amount_s
+
+    @property
+    def restarts_at_once(self) -> bool:
+        """Whether this kills a process without keeping it down."""
+        return self.kind == KILL and self.scope is Scope.PROCESS and self.for_s is None
+
+    @property
+    def label(self) -> str:
+        """The fault as `--faults` names it, followed by its operation and resource."""
+        name = f"{self.kind}:{self.target}" if self.target else self.kind
+        return " ".join(filter(None, (name, self.op, self.resource)))
+
+    def services(self) -> list[str]:
+        """Return the services that an endpoint fault aims at. Without a target, those are all that support it."""
+        if self.target:
+            return [self.target]
+        return [service for service in TARGETS if _supports(service, Kind(self.kind), self.op)]
+
+    def to_rule(self, target: str, duration_s: float, seed: int = 0) -> Rule:
+        """Return the rule that applies this fault to one node or service. Raises InvalidArgument."""
+        kind = Kind(self.kind)
+        is_endpoint = kind in ENDPOINT_KINDS
+        return Rule(
+            kind,
+            nodes=() if is_endpoint else (target,),
+            protocol=target if is_endpoint else "",
+            peers=self.peers,
+            direction=self.direction,
+            amount_s=self.effective_amount_s,
+            jitter_s=self.jitter_s,
+            op=self.op,
+            resource=self.resource,
+            rate=self.rate,
+            first=self.first,
+            skip=self.skip,
+            positions=self.positions,
+            writes_only=self.writes_only,
+            seed=seed if self.rate < 1 else None,
+            duration_s=duration_s,
+        )
+
+
+@dataclass(frozen=True)
+class Process:
+    """A long-running process, such as a worker."""
+
+    command: Command
+    replicas: int = 1
+    env: Mapping[str, str] = field(default_factory=dict)
+    ready: Command | None = None
+    wait: bool = False
+
+
+@dataclass(frozen=True)
+class Experiment:
+    """Everything that determines a run. docs/experiment-files.md describes the fields."""
+
+    name: str
+    directory: Path
+    seed: int
+    nodes: int = DEFAULT_NODES
+    shards: int = DEFAULT_SHARDS
+    replicas: int | None = None
+    env: Mapping[str, str] = field(default_factory=dict)
+    arguments: tuple[str, ...] = ()
+    """The positional parameters of the shell commands."""
+    setup: Command | None = None
+    processes: Mapping[str, Process] = field(default_factory=dict)
+    command: Command | None = None
+    drain: Command | None = None
+    check: Command | None = None
+    faults: tuple[Fault, ...] = ()
+    faults_are_optional: bool = False
+    """Set for the default faults, which the user did not ask for by name. One of them is then enough."""
+    timeline: tuple[Fault, ...] = ()
+    duration_s: float = DEFAULT_DURATION_S
+    until: Until = Until.DURATION
+    timeout_s: float = DEFAULT_TIMEOUT_S
+
+    @property
+    def node_names(self) -> list[str]:
+        """The nodes of a fresh cluster."""
+        return [f"n{number}" for number in range(1, self.nodes + 1)]
+
+    def commands(self) -> list[Command]:
+        """Return all the commands that the experiment may run."""
+        commands = [self.setup, self.command, self.drain, self.check]
+        for process in self.processes.values():
+            commands += [process.command, process.ready]
+        return [command for command in commands if command is not None]
+
+    def with_timeline(self, timeline: Iterable[Fault]) -> Experiment:
+        """Return this experiment with no faults but those of `timeline`."""
+        return replace(self, faults=(), faults_are_optional=False, timeline=tuple(timeline))
+
+
+def is_node_target(target: str) -> bool:
+    return target in tuple(NodeChoice) or NODE_NAME.fullmatch(target) is not None
+
+
+def _supports(service: str, kind: Kind, op: str) -> bool:
+    try:
+        check_target(kind, service, op)
+    except TenfoldError:
+        return False
+    return True
+
+
+def describe_unknown(word: str, what: str, choices: Iterable[str]) -> str:
+    """Return a message about a word that is not among `choices`, with the closest choice if there is one."""
+    names = list(choices)
+    closest = difflib.get_close_matches(word.lower(), names, n=1)
+    suggestion = f" (did you mean {closest[0]}?)" if closest else ""
+    return f"{word!r} is not {what}{suggestion}; choose from {', '.join(names)}"
+
+
+def parse_fault_name(text: str) -> Fault:
+    """Parse `NAME` or `NAME:TARGET`. Raises InvalidArgument."""
+    kind, _, target = text.strip().partition(":")
+    if kind not in FAULT_NAMES:
+        raise invalid("fault", describe_unknown(kind, "a fault", FAULT_NAMES))
+    return Fault(kind, target.strip())
+
+
+def check_fault(fault: Fault, nodes: list[str], processes: Mapping[str, Process]) -> None:
+    """Raise InvalidArgument unless the fault can be injected with these nodes and processes."""
+    if fault.scope is Scope.SERVICE:
+        if not fault.services():
+            raise invalid(
+                "op", f"no service has a {fault.kind} fault for {fault.op!r}; add a target to see its choices"
+            )
+        for service in fault.services():
+            fault.to_rule(service, DEFAULT_DURATION_S)
+        return
+    targets = [*nodes, *NodeChoice]
+    if fault.kind in (KILL, PAUSE):
+        for name, process in processes.items():
+            targets += [name, *(f"{name}.{number}" for number in range(1, process.replicas + 1))]
+    if fault.target and fault.target not in targets:
+        raise invalid("target", describe_unknown(fault.target, f"a target of {fault.kind}", targets))
+    if unknown := [peer for peer in fault.peers if peer not in nodes]:
+        raise invalid("peers", describe_unknown(unknown[0], "a node", nodes))
+    if fault.kind in (KILL, PAUSE):
+        return
+    other_nodes = [node for node in nodes if node not in fault.peers]
+    if not other_nodes or (fault.kind in (Kind.PARTITION, Kind.LATENCY) and len(nodes) == 1):
+        raise invalid("fault", f"{fault.kind} needs a node on each side, and the cluster has too few")
+    fault.to_rule(fault.target if fault.target in nodes else other_nodes[0], DEFAULT_DURATION_S)
+
+
+def check_duration(name: str, seconds: float) -> float:
+    """Return `seconds` if it is a usable length of time. Raises InvalidArgument for the field `name`."""
+    if not 0 < seconds <= DURATION_S_MAX:
+        raise invalid(name, f"{seconds:g} s, must be above 0 and at most {DURATION_S_MAX / 3600:g} hours")
+    return seconds
+
+
+def check_variable(name: str, value: str) -> None:
+    """Raise InvalidArgument unless this can be an environment variable."""
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", name):
+        raise invalid("env", f"{name!r} is not the name of a variable; use letters, digits and underscores")
+    if "\0" in value:
+        raise invalid("env", f"the value of {name} contains a NUL character")

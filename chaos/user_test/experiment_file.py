@@ -1,0 +1,340 @@
+"""Read and write experiment files. docs/experiment-files.md describes the format."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import yaml
+
+from tenfold.chaos.user_test.experiment import (
+    DEFAULT_DURATION_S,
+    DEFAULT_NODES,
+    DEFAULT_SHARDS,
+    DEFAULT_TIMEOUT_S,
+    DURATION_S_MAX,
+    FAULT_NAMES,
+    KILL,
+    PAUSE,
+    Command,
+    Experiment,
+    Fault,
+    Process,
+    Until,
+    check_duration,
+    check_fault,
+    check_variable,
+    is_node_target,
+    parse_fault_name,
+)
+from tenfold.chaos.user_test.yaml_fields import Value, read_yaml
+from tenfold.cluster.faults.durations import format_seconds
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
+from tenfold.cluster.faults.rule import INTEGER_MAX
+from tenfold.cluster.local.cluster_file import check_settings
+
+SUFFIXES = (".yaml", ".yml")
+STEP_KEYS = ("setup", "command", "drain", "check")
+EXPERIMENT_KEYS = (
+    *("name", "cluster", "env", "arguments", "directory", *STEP_KEYS, "processes"),
+    *("faults", "timeline", "seed", "duration", "until", "timeout"),
+)
+PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait")
+TIMING_KEYS = ("at", "every")
+REQUEST_KEYS = ("skip", "first", "rate", "positions", "writes_only")
+"""The keys that choose requests. They and TIMING_KEYS are for the timeline, because the seed decides for `faults`."""
+OPTION_KEYS: Mapping[str, tuple[str, ...]] = {
+    KILL: (),
+    PAUSE: (),
+    Kind.PARTITION: ("direction", "peers"),
+    Kind.LATENCY: ("by", "jitter", "direction", "peers"),
+    Kind.SLOW_DISK: ("by", "jitter"),
+    Kind.DISK_FULL: (),
+    Kind.CLOCK: ("skew",),
+    Kind.THROTTLE: ("op", "resource"),
+    Kind.ERROR: ("op", "resource"),
+    Kind.LOSE_REPLY: ("op", "resource"),
+    Kind.DUPLICATE: ("op", "resource"),
+    Kind.SLOW: ("op", "resource", "by", "jitter"),
+    Kind.STALE_READS: ("op", "resource", "by"),
+}
+PROCESS_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
+REPLICAS_MAX = 64
+INTERVAL_S_MIN = 0.05
+DEFAULT_REPLICAS = 3
+LINE_WIDTH = 1000
+
+
+@dataclass(frozen=True)
+class Overrides:
+    """The command line's values that decide whether a file's faults are valid. None keeps the file's value."""
+
+    nodes: int | None = None
+    node_names: list[str] | None = None
+    """The nodes of the existing cluster that the run uses."""
+    duration_s: float | None = None
+
+
+# -- reading -----------------------------------------------------------------------------------------------------------
+
+
+def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Experiment:
+    """Return the experiment in a file. Raises InvalidArgument with the line of the first mistake."""
+    document = read_yaml(path)
+    fields = document.fields("an experiment", EXPERIMENT_KEYS)
+    processes = _read_processes(fields["processes"]) if "processes" in fields else {}
+    if "command" not in fields and not processes:
+        raise document.error("the experiment needs a `command` or `processes`")
+    steps = {key: _read_command(fields[key]) for key in STEP_KEYS if key in fields}
+    experiment = Experiment(
+        name=fields["name"].text() if "name" in fields else _default_name(path),
+        directory=_read_directory(path, fields.get("directory")),
+        seed=fields["seed"].integer(0, INTEGER_MAX) if "seed" in fields else default_seed,
+        env=_read_env(fields.get("env")),
+        arguments=tuple(word.text() for word in fields["arguments"].items()) if "arguments" in fields else (),
+        setup=steps.get("setup"),
+        processes=processes,
+        command=steps.get("command"),
+        drain=steps.get("drain"),
+        check=steps.get("check"),
+        until=Until(fields["until"].choice("an end of the faults", Until)) if "until" in fields else Until.DURATION,
+        timeout_s=_read_duration(fields["timeout"]) if "timeout" in fields else DEFAULT_TIMEOUT_S,
+    )
+    if "cluster" in fields:
+        experiment = _read_cluster(fields["cluster"], experiment)
+    if overrides.nodes is not None:
+        experiment = replace(experiment, nodes=overrides.nodes)
+    return _read_schedule(fields, experiment, overrides)
+
+
+def _default_name(path: Path) -> str:
+    """Return the file's name, or its directory's name if the file is just called `experiment`."""
+    return (path.absolute().parent.name if path.stem == "experiment" else "") or path.stem
+
+
+def _read_directory(path: Path, value: Value | None) -> Path:
+    directory = path.absolute().parent
+    if value is None:
+        return directory
+    directory /= value.text()
+    if not os.path.isdir(directory):
+        raise value.error(f"{directory} is not a directory")
+    return directory.resolve()
+
+
+def _read_command(value: Value) -> Command:
+    command = tuple(word.text() for word in value.items()) if value.is_list else value.text().strip()
+    if not command or not command[0]:
+        raise value.error("the command is empty")
+    return command
+
+
+def _read_duration(value: Value) -> float:
+    seconds = value.seconds()
+    with value.locating_errors():
+        return check_duration(value.key, seconds)
+
+
+def _read_env(value: Value | None) -> dict[str, str]:
+    variables = {}
+    for name, entry in (value.entries() if value else {}).items():
+        variables[name] = entry.text()
+        with entry.locating_errors():
+            check_variable(name, variables[name])
+    return variables
+
+
+def _read_cluster(value: Value, experiment: Experiment) -> Experiment:
+    fields = value.fields("the cluster", ("nodes", "shards", "replicas"))
+    counts = {key: count.integer(1, INTEGER_MAX) for key, count in fields.items()}
+    nodes = counts.get("nodes", DEFAULT_NODES)
+    shards = counts.get("shards", DEFAULT_SHARDS)
+    with value.locating_errors():
+        check_settings(nodes, counts.get("replicas", min(nodes, DEFAULT_REPLICAS)), shards, [])
+    return replace(experiment, nodes=nodes, shards=shards, replicas=counts.get("replicas"))
+
+
+def _read_processes(value: Value) -> dict[str, Process]:
+    processes = {}
+    for name, entry in value.entries().items():
+        if not PROCESS_NAME.fullmatch(name):
+            raise entry.error("the name of a process is a letter and up to 63 letters, digits, dashes and underscores")
+        if is_node_target(name):
+            raise entry.error("this name stands for a node; choose another for the process")
+        processes[name] = _read_process(entry) if entry.is_mapping else Process(_read_command(entry))
+    return processes
+
+
+def _read_process(value: Value) -> Process:
+    fields = value.fields("a process", PROCESS_KEYS)
+    if "command" not in fields:
+        raise value.error("the process needs a `command`")
+    return Process(
+        command=_read_command(fields["command"]),
+        replicas=fields["replicas"].integer(1, REPLICAS_MAX) if "replicas" in fields else 1,
+        env=_read_env(fields.get("env")),
+        ready=_read_command(fields["ready"]) if "ready" in fields else None,
+        wait="wait" in fields and fields["wait"].boolean(),
+    )
+
+
+def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, overrides: Overrides) -> Experiment:
+    """Add the random faults, the timeline and the duration to the experiment."""
+    nodes = overrides.node_names or experiment.node_names
+
+    def read_checked(entry: Value, is_timed: bool) -> Fault:
+        fault = _read_fault(entry, is_timed)
+        with entry.locating_errors():
+            check_fault(fault, nodes, experiment.processes)
+        return fault
+
+    random_entries = fields["faults"].words() if "faults" in fields else []
+    timed_entries = fields["timeline"].items() if "timeline" in fields else []
+    faults = tuple(read_checked(entry, is_timed=False) for entry in random_entries)
+    timeline = tuple(read_checked(entry, is_timed=True) for entry in timed_entries)
+    duration_s = max([DEFAULT_DURATION_S, *(fault.at_s + (fault.for_s or 1.0) for fault in timeline)])
+    if "duration" in fields:
+        duration_s = _read_duration(fields["duration"])
+    duration_s = min(overrides.duration_s or duration_s, DURATION_S_MAX)
+    for entry, fault in zip(timed_entries, timeline, strict=True):
+        if fault.at_s >= duration_s:
+            raise entry.error(f"at {fault.at_s:g} s is not within the duration of {duration_s:g} s")
+    return replace(experiment, faults=faults, timeline=timeline, duration_s=duration_s)
+
+
+def _read_fault(value: Value, is_timed: bool) -> Fault:
+    """Read an entry of `timeline` if `is_timed`, and otherwise one of `faults`."""
+    if not value.is_mapping and not is_timed:
+        name = value.text()
+        with value.locating_errors():
+            return parse_fault_name(name)
+    entries = value.entries()
+    if "fault" not in entries:
+        raise value.error("the entry needs the key `fault`, as in {fault: kill, target: n1}")
+    kind = entries["fault"].choice("a fault", FAULT_NAMES)
+    fields = value.fields(f"a {kind} fault", _keys_of_fault(kind, is_timed, entries))
+    amount = fields.get("by") or fields.get("skew")
+    fault = Fault(
+        kind,
+        target=fields["target"].text() if "target" in fields else "",
+        peers=tuple(peer.text() for peer in fields["peers"].words()) if "peers" in fields else (),
+        direction=Direction(fields["direction"].choice("a direction", Direction) if "direction" in fields else "both"),
+        amount_s=amount.seconds() if amount else None,
+        jitter_s=fields["jitter"].seconds() if "jitter" in fields else 0.0,
+        op=fields["op"].text() if "op" in fields else "",
+        resource=fields["resource"].text() if "resource" in fields else "",
+        rate=fields["rate"].number() if "rate" in fields else 1.0,
+        first=fields["first"].integer(1, INTEGER_MAX) if "first" in fields else None,
+        skip=fields["skip"].integer(0, INTEGER_MAX) if "skip" in fields else 0,
+        writes_only="writes_only" in fields and fields["writes_only"].boolean(),
+    )
+    if "positions" in fields:
+        fault = replace(fault, positions=tuple(word.integer(1, INTEGER_MAX) for word in fields["positions"].words()))
+    return _read_timing(fields, fault)
+
+
+def _keys_of_fault(kind: str, is_timed: bool, entries: Mapping[str, Value]) -> list[str]:
+    """Return the keys that an entry may have. Raises InvalidArgument if a random fault has one for the timeline."""
+    timeline_keys = [*TIMING_KEYS, "for", *REQUEST_KEYS] if kind in ENDPOINT_KINDS else [*TIMING_KEYS]
+    keys = ["fault", "target", *OPTION_KEYS[kind]]
+    if kind not in ENDPOINT_KINDS:
+        keys.append("for")
+    if is_timed:
+        return keys + timeline_keys
+    if misplaced := [key for key in timeline_keys if key in entries]:
+        raise entries[misplaced[0]].error("the seed decides this for a random fault; move the entry to `timeline`")
+    return keys
+
+
+def _read_timing(fields: Mapping[str, Value], fault: Fault) -> Fault:
+    at_s = fields["at"].seconds() if "at" in fields else 0.0
+    if at_s < 0:
+        raise fields["at"].error("must not be negative")
+    for_s = _read_duration(fields["for"]) if "for" in fields else None
+    every_s = _read_duration(fields["every"]) if "every" in fields else None
+    fault = replace(fault, at_s=at_s, for_s=for_s, every_s=every_s)
+    if every_s is not None:
+        if for_s is None and not fault.restarts_at_once:
+            raise fields["every"].error("a fault that repeats needs `for`")
+        if every_s < max(INTERVAL_S_MIN, for_s or 0.0):
+            raise fields["every"].error(f"must be at least {format_seconds(INTERVAL_S_MIN)}, and at least `for`")
+    return fault
+
+
+# -- writing -----------------------------------------------------------------------------------------------------------
+
+
+def format_experiment(experiment: Experiment, location: Path) -> str:
+    """Return the text of an experiment file that will be stored in the directory `location`."""
+    document: dict[str, object] = {
+        "name": experiment.name,
+        "directory": os.path.relpath(experiment.directory.resolve(), location.resolve()),
+        "cluster": _without_empty(
+            {"nodes": experiment.nodes, "shards": experiment.shards, "replicas": experiment.replicas}
+        ),
+        "env": dict(experiment.env),
+        "arguments": list(experiment.arguments),
+        "setup": experiment.setup,
+        "processes": {name: _process_document(process) for name, process in experiment.processes.items()},
+        "command": experiment.command,
+        "drain": experiment.drain,
+        "check": experiment.check,
+        "seed": experiment.seed,
+        "duration": format_seconds(experiment.duration_s),
+        "until": experiment.until.value if experiment.until is not Until.DURATION else None,
+        "timeout": format_seconds(experiment.timeout_s),
+        "faults": [_fault_document(fault) for fault in experiment.faults],
+        "timeline": [_fault_document(fault) for fault in experiment.timeline],
+    }
+    document = _without_empty(document)
+    return yaml.safe_dump(document, sort_keys=False, default_flow_style=None, allow_unicode=True, width=LINE_WIDTH)
+
+
+def format_timeline_entry(fault: Fault) -> str:
+    """Return a fault as one line of YAML."""
+    return yaml.safe_dump(_fault_document(fault), sort_keys=False, default_flow_style=True, width=LINE_WIDTH).strip()
+
+
+def _process_document(process: Process) -> dict[str, object]:
+    return _without_empty(
+        {
+            "command": process.command,
+            "replicas": process.replicas,
+            "env": dict(process.env),
+            "ready": process.ready,
+            "wait": process.wait or None,
+        }
+    )
+
+
+def _fault_document(fault: Fault) -> dict[str, object]:
+    def duration(seconds: float | None) -> str | None:
+        return format_seconds(seconds) if seconds else None
+
+    return _without_empty(
+        {
+            "at": duration(fault.at_s),
+            "for": duration(fault.for_s),
+            "every": duration(fault.every_s),
+            "fault": str(fault.kind),
+            "target": str(fault.target),
+            "peers": ",".join(fault.peers),
+            "direction": fault.direction.value if fault.direction is not Direction.BOTH else None,
+            "skew" if fault.kind == Kind.CLOCK else "by": duration(fault.amount_s),
+            "jitter": duration(fault.jitter_s),
+            "op": fault.op,
+            "resource": fault.resource,
+            "rate": fault.rate if fault.rate != 1 else None,
+            "skip": fault.skip or None,
+            "first": fault.first,
+            "positions": list(fault.positions),
+            "writes_only": fault.writes_only or None,
+        }
+    )
+
+
+def _without_empty(document: Mapping[str, object]) -> dict[str, object]:
+    return {key: value for key, value in document.items() if value not in (None, "", [], {})}

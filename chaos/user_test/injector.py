@@ -1,0 +1,306 @@
+"""Injects the faults of an experiment into the cluster and the user's processes, and records what it did."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+
+import psutil
+
+from tenfold.chaos.faults.convergence import wait_until_converged
+from tenfold.chaos.faults.steps import RecoveryError
+from tenfold.chaos.user_test import schedule
+from tenfold.chaos.user_test.commands import Commands
+from tenfold.chaos.user_test.experiment import KILL, PAUSE, Experiment, Fault, NodeChoice, Scope
+from tenfold.chaos.user_test.processes import Replica
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.faults.hits import Hit
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+EXPIRY_MARGIN_S = 30.0
+"""How long a rule lasts beyond its planned end if nobody removes it. It covers the start-up of the program."""
+OPENING_STEP_S = 0.25
+"""In the opening, how long a partition or a pause lasts before the next fault joins it."""
+RECOVERY_TIMEOUT_S = 30.0
+
+
+@dataclass
+class Injected:
+    """One fault that took effect. Times are Unix times."""
+
+    request: Fault
+    """The entry of `faults` or `timeline` that caused it."""
+    entry: Fault
+    """A timeline entry that injects it again."""
+    target: str
+    """The node, replica or service that it affected."""
+    start_s: float
+    end_s: float | None = None
+    rule_id: str = ""
+    hits: list[Hit] = field(default_factory=list)
+
+    @property
+    def counts(self) -> bool:
+        """Whether it tested anything. An endpoint fault does so only if it hit a request."""
+        return self.entry.scope is not Scope.SERVICE or bool(self.hits)
+
+
+class Injector:
+    """Call `arm` before the program starts, `start` once it has, and `stop` when the faults are to end.
+
+    `stop` does not undo the faults of the cluster. The caller heals it.
+    """
+
+    def __init__(
+        self, experiment: Experiment, cluster: LocalCluster, commands: Commands, replicas: Mapping[str, list[Replica]]
+    ) -> None:
+        self.injected: list[Injected] = []
+        self.problems: list[str] = []
+        """Why faults could not be injected."""
+        self._experiment = experiment
+        self._cluster = cluster
+        self._commands = commands
+        self._replicas = replicas
+        self._clock_start_s: float | None = None
+        self._armed: list[tuple[Injected, Handle]] = []
+        self._tasks: list[asyncio.Task[None]] = []
+        self._replica_decks: dict[str, Iterator[Replica]] = {}
+        self._random_nodes = schedule.deal(cluster.nodes, schedule.random_for(experiment.seed, "random nodes"))
+
+    def _requests(self, scope: Scope) -> list[Fault]:
+        return [request for request in self._experiment.faults if request.scope is scope]
+
+    def _elapsed_s(self) -> float:
+        return 0.0 if self._clock_start_s is None else time.monotonic() - self._clock_start_s
+
+    # -- the phases ----------------------------------------------------------------------------------------------------
+
+    async def arm(self) -> None:
+        """Put the endpoint faults in place that apply from the first request."""
+        entries = [(entry, entry) for entry in self._experiment.timeline if _is_armed_early(entry)]
+        entries += schedule.aim_at_requests(self._requests(Scope.SERVICE), self._experiment.seed)
+        for entry, request in entries:
+            self._armed += await self._add_endpoint_rules(entry, request)
+
+    def start(self) -> None:
+        """Start the clock, the timeline and the random faults."""
+        self._clock_start_s = time.monotonic()
+        work = [self._follow_entry(entry) for entry in self._experiment.timeline]
+        work += [self._disarm_later(injected, handle) for injected, handle in self._armed]
+        work.append(self._disturb_nodes(self._requests(Scope.NODE)))
+        for name in self._replicas:
+            requests = [request for request in self._requests(Scope.PROCESS) if _process_name(request) == name]
+            work.append(self._disturb_process(name, requests))
+        self._tasks = [asyncio.create_task(coroutine) for coroutine in work]
+
+    async def stop(self) -> None:
+        """Inject nothing more, and let the user's processes run again. Raises the error of a task that crashed."""
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        outcomes = await asyncio.gather(*tasks, return_exceptions=True)
+        for injected in self.injected:
+            injected.end_s = injected.end_s or time.time()
+        for outcome in outcomes:
+            if isinstance(outcome, Exception):
+                raise outcome
+
+    async def collect_hits(self) -> None:
+        by_rule = {injected.rule_id: injected for injected in self.injected}
+        for hit in await self._cluster.faults.hits():
+            if hit.rule in by_rule:
+                by_rule[hit.rule].hits.append(hit)
+
+    # -- the timeline --------------------------------------------------------------------------------------------------
+
+    async def _follow_entry(self, entry: Fault) -> None:
+        """Inject a timeline entry at each of its times."""
+        times_s = itertools.count(entry.at_s, entry.every_s) if entry.every_s else [entry.at_s]
+        for at_s in times_s:
+            was_armed = at_s == 0 and _is_armed_early(entry)
+            is_overtaken = entry.every_s is not None and self._elapsed_s() > at_s + entry.every_s
+            if not was_armed and not is_overtaken:
+                await asyncio.sleep(at_s - self._elapsed_s())
+                await self._inject(entry, entry)
+
+    async def _disarm_later(self, injected: Injected, handle: Handle) -> None:
+        if injected.entry.for_s is not None:
+            await asyncio.sleep(injected.entry.for_s)
+            injected.end_s = time.time()
+            await handle.remove()
+
+    async def _inject(self, fault: Fault, request: Fault) -> None:
+        """Inject a fault and end it after its time."""
+        with self._noting_problem(request):
+            if fault.scope is Scope.SERVICE:
+                rules = await self._add_endpoint_rules(fault, request)
+                await asyncio.gather(*(self._disarm_later(injected, handle) for injected, handle in rules))
+            elif fault.scope is Scope.PROCESS:
+                await self._inject_into_process(fault, request)
+            else:
+                async with self._node_fault(fault, request, await self._choose_node(fault)):
+                    await asyncio.sleep(fault.for_s or self._experiment.duration_s)
+
+    @contextmanager
+    def _noting_problem(self, request: Fault) -> Iterator[None]:
+        """Go on with the run if one fault cannot be injected, for example because its node is already down."""
+        try:
+            yield
+        except TenfoldError as error:
+            self.problems.append(f"{request.label} at {self._elapsed_s():.1f} s: {error.message}")
+
+    def _record(self, fault: Fault, request: Fault, target: str) -> Injected:
+        entry = replace(fault, at_s=round(self._elapsed_s(), 2), every_s=None)
+        injected = Injected(request, entry, target, time.time())
+        self.injected.append(injected)
+        return injected
+
+    def _expiry_s(self, fault: Fault) -> float:
+        return (fault.for_s or max(0.0, self._experiment.duration_s - self._elapsed_s())) + EXPIRY_MARGIN_S
+
+    # -- services ------------------------------------------------------------------------------------------------------
+
+    async def _add_endpoint_rules(self, fault: Fault, request: Fault) -> list[tuple[Injected, Handle]]:
+        rules: list[tuple[Injected, Handle]] = []
+        for service in fault.services():
+            rule = fault.to_rule(service, self._expiry_s(fault), self._experiment.seed)
+            handle = await self._cluster.faults.add(rule)
+            injected = self._record(replace(fault, target=service), request, service)
+            injected.rule_id = handle.id
+            rules.append((injected, handle))
+        return rules
+
+    # -- nodes ---------------------------------------------------------------------------------------------------------
+
+    async def _disturb_nodes(self, requests: Sequence[Fault]) -> None:
+        """Inject random faults into one node at a time. The cluster recovers in between."""
+        if opening := schedule.opening_node_faults(requests):
+            await self._inject_opening(opening)
+            await self._wait_for_recovery()
+        for turn in schedule.node_turns(requests, self._experiment.seed):
+            await asyncio.sleep(turn.gap_s)
+            await self._inject(turn.fault, turn.request)
+            await self._wait_for_recovery()
+
+    async def _inject_opening(self, requests: Sequence[Fault]) -> None:
+        """Add one fault after another to the busiest node, which stalls the program, and end them together."""
+        hold_s = schedule.draw_node_hold(schedule.random_for(self._experiment.seed, "opening"))
+        hold_s = max(request.for_s or hold_s for request in requests)
+        faults = [replace(request, target=NodeChoice.BUSIEST.value, for_s=hold_s) for request in requests]
+        with self._noting_problem(requests[0]):
+            node = await self._choose_node(faults[0])
+            async with AsyncExitStack() as stack:
+                for fault, request in zip(faults, requests, strict=True):
+                    await stack.enter_async_context(self._node_fault(fault, request, node))
+                    if fault.kind in (Kind.PARTITION, PAUSE) and fault is not faults[-1]:
+                        await asyncio.sleep(OPENING_STEP_S)
+                await asyncio.sleep(hold_s)
+
+    async def _wait_for_recovery(self) -> None:
+        """Wait until the cluster can lose another node. A fault of the timeline may prevent that for a long time."""
+        while True:
+            with suppress(RecoveryError, TenfoldError):
+                return await wait_until_converged(self._cluster, RECOVERY_TIMEOUT_S)
+            await asyncio.sleep(OPENING_STEP_S)
+
+    @asynccontextmanager
+    async def _node_fault(self, fault: Fault, request: Fault, node: str) -> AsyncIterator[None]:
+        """Keep a fault on a node during the block. If the block is cancelled, the fault is left for the final heal."""
+        faults = self._cluster.faults
+        handle: Handle
+        if fault.kind in (KILL, PAUSE):
+            self._cluster.launcher.running([node])  # Raises if the node is down.
+            # The program may exit as soon as the signal is sent, so the record comes first.
+            injected = self._record(fault, request, node)
+            handle = await (faults.kill(node) if fault.kind == KILL else faults.pause(node))
+        else:
+            handle = await faults.add(fault.to_rule(node, self._expiry_s(fault)))
+            injected = self._record(fault, request, node)
+        try:
+            yield
+        except TenfoldError:
+            await handle.remove()
+            raise
+        injected.end_s = time.time()
+        await handle.remove()
+        if fault.kind == Kind.DISK_FULL:  # A node may exit when its disk is full.
+            await self._cluster.launcher.start([node])
+
+    async def _choose_node(self, fault: Fault) -> str:
+        """Return the node that a fault's target stands for at this moment. It is never one of the fault's peers."""
+        if fault.target and fault.target not in tuple(NodeChoice):
+            return fault.target
+        preferences: list[str] = []
+        if fault.target == NodeChoice.BUSIEST:
+            preferences = self._nodes_by_connections()
+        if fault.target in (NodeChoice.BUSIEST, NodeChoice.LEADER) and not preferences:
+            leaders = await self._cluster.leaders()
+            preferences = [node for node, _ in Counter(leaders.values()).most_common()]
+        return next(node for node in itertools.chain(preferences, self._random_nodes) if node not in fault.peers)
+
+    def _nodes_by_connections(self) -> list[str]:
+        """Return the nodes to which the user's commands have TCP connections, the one with the most first."""
+        clients = [process for command in self._commands.running() for process in command.processes()]
+        client_ends = {ports for process in clients for ports in _tcp_connections(process)}
+        counts = Counter[str]()
+        for node, process in self._cluster.launcher.processes(self._cluster.nodes).items():
+            counts[node] = sum((remote, local) in client_ends for local, remote in _tcp_connections(process))
+        return [node for node, count in counts.most_common() if count]
+
+    # -- the user's processes ------------------------------------------------------------------------------------------
+
+    async def _disturb_process(self, name: str, requests: Sequence[Fault]) -> None:
+        """Inject random faults into one replica of a process at a time. Each gets some work done in between."""
+        replicas = self._replicas[name]
+        for turn in schedule.process_turns(requests, self._experiment.seed, name):
+            if not any([await replica.wait_until_working() for replica in replicas]):
+                return
+            await asyncio.sleep(turn.gap_s)
+            await self._inject(turn.fault, turn.request)
+
+    async def _inject_into_process(self, fault: Fault, request: Fault) -> None:
+        replica = self._choose_replica(fault)
+        if replica is None or not await replica.wait_until_working():
+            return
+        injected = self._record(replace(fault, target=replica.name), request, replica.name)
+        effect: AbstractAsyncContextManager[None] = replica.killed() if fault.kind == KILL else replica.paused()
+        async with effect:
+            if not fault.restarts_at_once:
+                await asyncio.sleep(fault.for_s or self._experiment.duration_s)
+        injected.end_s = time.time()
+
+    def _choose_replica(self, fault: Fault) -> Replica | None:
+        """Return the replica that a fault names, or the next one that has not finished."""
+        name = _process_name(fault)
+        replicas = self._replicas[name]
+        if fault.target != name:
+            return next(replica for replica in replicas if replica.name == fault.target)
+        if all(replica.has_ended for replica in replicas):
+            return None
+        generator = schedule.random_for(self._experiment.seed, f"replicas of {name}")
+        deck = self._replica_decks.setdefault(name, schedule.deal(replicas, generator))
+        return next(replica for replica in deck if not replica.has_ended)
+
+
+def _is_armed_early(entry: Fault) -> bool:
+    return entry.scope is Scope.SERVICE and entry.at_s == 0
+
+
+def _process_name(fault: Fault) -> str:
+    return fault.target.partition(".")[0]
+
+
+def _tcp_connections(process: psutil.Process) -> list[tuple[int, int]]:
+    """Return the local and the remote port of each TCP connection of a process."""
+    try:
+        connections = process.net_connections("tcp")
+    except psutil.Error:
+        return []
+    return [(link.laddr.port, link.raddr.port) for link in connections if link.laddr and link.raddr]

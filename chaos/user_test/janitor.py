@@ -1,0 +1,82 @@
+"""Cleans up after a runner that was killed with SIGKILL.
+
+The user's commands are ended by their keepers, and the nodes of a temporary cluster die with the runner. What remains
+is that cluster's directory, or the faults in an existing cluster: a paused or killed node never recovers by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from enum import StrEnum
+from pathlib import Path
+
+import psutil
+
+from tenfold.cluster.local import process as processes
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+WAIT_THEN_EXECUTE = 'read dismissal || exec "$@"'
+"""A shell waits in the janitor's place, because it starts at once and needs almost no memory."""
+DELETE_ATTEMPTS = 20
+DELETE_RETRY_S = 0.25
+
+
+class Chore(StrEnum):
+    """What to do with the directory."""
+
+    HEAL = "heal"
+    DELETE = "delete"
+
+
+@contextlib.contextmanager
+def janitor(chore: Chore, directory: Path) -> Iterator[None]:
+    """Have another process do the chore if this one dies within the block."""
+    command = [sys.executable, "-P", "-m", __name__, chore, str(directory.absolute())]
+    waiter = subprocess.Popen(
+        ["/bin/sh", "-c", WAIT_THEN_EXECUTE, "janitor", *command],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        cwd="/",
+        env=processes.environment(),
+        start_new_session=True,
+    )
+    try:
+        yield
+    finally:
+        waiter.communicate(b"dismissed\n")
+
+
+async def _heal(directory: Path) -> None:
+    cluster = LocalCluster.at(directory)
+    try:
+        await cluster.faults.heal()
+    finally:
+        await cluster.close()
+
+
+def _delete(directory: Path) -> None:
+    """Delete a temporary directory. Processes that are still exiting may write to it, so try several times."""
+    for process in psutil.process_iter(["cwd", "status"]):
+        is_ours = process.info["cwd"] and Path(process.info["cwd"]).is_relative_to(directory)
+        if is_ours and process.info["status"] == psutil.STATUS_STOPPED:
+            processes.send(process, signal.SIGCONT)  # A node's Postgres exits with the node, but not while paused.
+    for _ in range(DELETE_ATTEMPTS):
+        shutil.rmtree(directory, ignore_errors=True)
+        time.sleep(DELETE_RETRY_S)
+        if not directory.exists():
+            return
+
+
+if __name__ == "__main__":
+    if Chore(sys.argv[1]) is Chore.HEAL:
+        asyncio.run(_heal(Path(sys.argv[2])))
+    else:
+        _delete(Path(sys.argv[2]))

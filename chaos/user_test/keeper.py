@@ -1,0 +1,115 @@
+"""A script that runs one command and makes sure that none of its processes outlives the test.
+
+Usage: keeper.py COMMAND...
+
+Standard input is a pipe that only the runner holds open. When it closes, because the runner closed it or was killed,
+the keeper kills all its descendants. It is a child subreaper (see prctl(2)), so a process that daemonises stays its
+descendant. The command's exit code is written to standard output as one line. The command's own output goes to standard
+error. This script runs with `python -I -S` and may use only the standard library.
+"""
+
+import ctypes
+import os
+import select
+import signal
+import sys
+
+PR_SET_CHILD_SUBREAPER = 36
+EXIT_CANNOT_EXECUTE = 127  # What a shell returns for a command that it cannot find.
+STDIN_FD = 0
+STDOUT_FD = 1
+STDERR_FD = 2
+READ_BYTES = 4096
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
+
+def main() -> None:
+    """Run the command, and return once it and all its descendants are gone."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    signals_fd, wakeup_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(wakeup_fd)
+    for signal_number in (signal.SIGCHLD, *STOP_SIGNALS):
+        signal.signal(signal_number, lambda *_: None)  # The signal's number arrives at `signals_fd`.
+    try:
+        command_pid = _spawn(sys.argv[1:])
+    except OSError as error:
+        os.write(STDERR_FD, os.fsencode(f"{sys.argv[1]}: {error.strerror}\n"))
+        _report(EXIT_CANNOT_EXECUTE)
+        return
+    try:
+        while _reap_children(command_pid):
+            readable, _, _ = select.select([STDIN_FD, signals_fd], [], [])
+            if STDIN_FD in readable or set(os.read(signals_fd, READ_BYTES)) & set(STOP_SIGNALS):
+                break
+    finally:
+        _kill_descendants()
+
+
+def _spawn(command: list[str]) -> int:
+    """Start the command in a process group of its own, so that its `kill 0` spares the keeper. Return its pid."""
+    return os.posix_spawnp(
+        command[0],
+        command,
+        os.environ,
+        file_actions=[
+            (os.POSIX_SPAWN_OPEN, STDIN_FD, os.devnull, os.O_RDONLY, 0),
+            (os.POSIX_SPAWN_DUP2, STDERR_FD, STDOUT_FD),
+        ],
+        setpgroup=0,
+        setsigdef=(signal.SIGPIPE, signal.SIGXFSZ),  # Python ignores these two.
+    )
+
+
+def _report(exit_code: int) -> None:
+    os.write(STDOUT_FD, b"%d\n" % exit_code)
+
+
+def _reap_children(command_pid: int) -> bool:
+    """Collect the children that have exited, and report the command's exit code. Return whether any child remains."""
+    while True:
+        try:
+            pid, status = os.waitpid(-1, os.WNOHANG)
+        except ChildProcessError:
+            return False
+        if pid == 0:
+            return True
+        if pid == command_pid:
+            _report(os.waitstatus_to_exitcode(status))
+
+
+def _kill_descendants() -> None:
+    """Kill the children until none is left. The orphans of a killed child become children and are killed next."""
+    while children := _children():
+        killed = [pid for pid in children if _kill(pid)]
+        if not killed:
+            return
+        for pid in killed:
+            os.waitpid(pid, 0)
+
+
+def _kill(pid: int) -> bool:
+    """Kill a child, and its process group if it leads one. Return False if it now belongs to another user."""
+    try:
+        os.kill(-pid if os.getpgid(pid) == pid else pid, signal.SIGKILL)
+    except PermissionError:
+        return False
+    return True
+
+
+def _children() -> list[int]:
+    """Return the pids of the direct children. They cannot be reused until this process collects them."""
+    own_pid = os.getpid()
+    children = []
+    for name in filter(str.isdecimal, os.listdir("/proc")):
+        try:
+            with open(f"/proc/{name}/stat", "rb") as file:
+                _state, parent_pid, *_ = file.read().rpartition(b")")[2].split()
+        except (OSError, ValueError):  # The process has just exited.
+            continue
+        if int(parent_pid) == own_pid:
+            children.append(int(name))
+    return children
+
+
+if __name__ == "__main__":
+    main()

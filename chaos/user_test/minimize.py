@@ -1,0 +1,82 @@
+"""Shrink a failing run to the few faults that matter, with Zeller and Hildebrandt's delta debugging (ddmin)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Generic, NamedTuple, TypeVar
+
+from tenfold.chaos.user_test.experiment import Fault
+from tenfold.chaos.user_test.injector import Injected
+
+T = TypeVar("T")
+
+RUNS_MAX = 30
+
+
+class Reduction(NamedTuple, Generic[T]):
+    """The result of a search."""
+
+    parts: list[T] | None
+    """The smallest subset that failed, or None if none did, not even the whole."""
+    runs: int
+    is_complete: bool
+    """False if the limit on runs ended the search."""
+
+
+def split_into_parts(injected_faults: Sequence[Injected]) -> list[Fault]:
+    """Return timeline entries that repeat the faults of a run, with one for each hit request where that is possible."""
+    parts = []
+    for injected in injected_faults:
+        entry = injected.entry
+        if entry.positions:
+            parts += [replace(entry, op=hit.operation, positions=(hit.position,)) for hit in injected.hits]
+        elif injected.hits and all(hit.position for hit in injected.hits):
+            parts += [replace(entry, skip=hit.position - 1, first=1, rate=1.0) for hit in injected.hits]
+        else:
+            parts.append(entry)
+    return list(dict.fromkeys(parts))
+
+
+async def find_minimal_failure(
+    parts: Sequence[T], fails: Callable[[list[T]], Awaitable[bool]], runs_max: int = RUNS_MAX
+) -> Reduction[T]:
+    """Return a subset of `parts` that fails, and that passed whenever one more part was removed.
+
+    Every result has been seen to fail by itself, so a failure that depends on timing yields a larger result, but not
+    a wrong one.
+    """
+    results: dict[tuple[int, ...], bool] = {}
+
+    async def subset_fails(indexes: list[int]) -> bool:
+        key = tuple(indexes)
+        if key not in results and len(results) < runs_max:
+            results[key] = await fails([parts[index] for index in indexes])
+        return results.get(key, False)
+
+    if await subset_fails([]):
+        return Reduction([], len(results), True)
+    current = list(range(len(parts)))
+    if not await subset_fails(current):
+        return Reduction(None, len(results), True)
+    granularity = 2
+    while len(current) > 1 and len(results) < runs_max:
+        chunks = _split(current, granularity)
+        complements = [[index for index in current if index not in chunk] for chunk in chunks]
+        for candidate in (*chunks, *complements):
+            if await subset_fails(candidate):
+                granularity = 2 if candidate in chunks else max(2, granularity - 1)
+                current = candidate
+                break
+        else:
+            if granularity >= len(current):
+                break
+            granularity = min(len(current), 2 * granularity)
+    is_complete = len(current) == 1 or len(results) < runs_max
+    return Reduction([parts[index] for index in current], len(results), is_complete)
+
+
+def _split(indexes: list[int], count: int) -> list[list[int]]:
+    """Split a list into at most `count` consecutive chunks of nearly equal size."""
+    chunks = (indexes[len(indexes) * number // count : len(indexes) * (number + 1) // count] for number in range(count))
+    return [chunk for chunk in chunks if chunk]

@@ -1,0 +1,163 @@
+"""Turn the command line of `tenfold chaos test` into an experiment. Every mistake is found before anything starts."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import shlex
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from tenfold.chaos.user_test.commands import search_path
+from tenfold.chaos.user_test.experiment import (
+    DEFAULT_DURATION_S,
+    DEFAULT_NODES,
+    KILL,
+    Experiment,
+    Fault,
+    check_duration,
+    check_fault,
+    check_variable,
+    parse_fault_name,
+)
+from tenfold.chaos.user_test.experiment_file import DEFAULT_REPLICAS, SUFFIXES, Overrides, read_experiment
+from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.faults.durations import to_seconds
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.local.cluster_file import check_settings
+
+DEFAULT_FAULTS = (Fault(KILL), Fault(Kind.PARTITION.value), Fault(Kind.LOSE_REPLY.value))
+NO_FAULTS = "none"
+SEEDS = 1_000_000
+POSITIONAL_PARAMETER = re.compile(r"\$\{?[@*1-9]")
+
+
+@dataclass(frozen=True)
+class Options:
+    """The options as they were typed. None means that one was not."""
+
+    words: Sequence[str]
+    """An experiment file and its arguments, or a command."""
+    faults: str | None = None
+    duration: str | None = None
+    timeout: str | None = None
+    seed: int | None = None
+    setup: str | None = None
+    check: str | None = None
+    env: Sequence[str] = ()
+    nodes: int | None = None
+    shards: int | None = None
+    directory: Path | None = None
+
+    @property
+    def file(self) -> Path | None:
+        return Path(self.words[0]) if self.words and self.words[0].lower().endswith(SUFFIXES) else None
+
+    def repeat_command(self, seed: int) -> str:
+        """Return the command line that runs the same experiment with this seed."""
+        values = [
+            *(("--faults", self.faults), ("--duration", self.duration), ("--timeout", self.timeout)),
+            *(("--setup", self.setup), ("--check", self.check)),
+            *(("--env", assignment) for assignment in self.env),
+            *(("--nodes", self.nodes), ("--shards", self.shards), ("--dir", self.directory), ("--seed", seed)),
+        ]
+        options = [word for name, value in values if value is not None for word in (name, str(value))]
+        file, trailing = (self.words[:1], self.words[1:]) if self.file else ([], self.words)
+        return shlex.join(["tenfold", "chaos", "test", *file, *options, *(["--", *trailing] if trailing else [])])
+
+
+def build_experiment(options: Options, existing_nodes: list[str] | None) -> Experiment:
+    """Return the experiment to run. `existing_nodes` are those of the cluster in `--dir`. Raises InvalidArgument."""
+    if not options.words:
+        raise invalid("COMMAND", "is missing; end the line with `-- python my_program.py`, or name an experiment file")
+    duration_s = _parse_duration("duration", options.duration)
+    seed = secrets.randbelow(SEEDS)
+    if options.nodes is not None:
+        check_settings(options.nodes, 1, 1, [])
+    if options.file is not None:
+        experiment = read_experiment(options.file, seed, Overrides(options.nodes, existing_nodes, duration_s))
+        experiment = _with_arguments(experiment, options.words[1:])
+    else:
+        experiment = Experiment(
+            name=_name_of_command(options.words),
+            directory=Path.cwd(),
+            seed=seed,
+            nodes=options.nodes or DEFAULT_NODES,
+            command=tuple(options.words),
+            faults=DEFAULT_FAULTS,
+            faults_are_optional=True,
+            duration_s=duration_s or DEFAULT_DURATION_S,
+        )
+    experiment = _with_options(experiment, options)
+    if options.faults is not None:
+        experiment = _with_faults(experiment, options.faults, existing_nodes or experiment.node_names)
+    replicas = experiment.replicas or min(experiment.nodes, DEFAULT_REPLICAS)
+    check_settings(experiment.nodes, replicas, experiment.shards, [])
+    if options.file is None:
+        _check_program(options.words[0], experiment)
+    return experiment
+
+
+def _parse_duration(name: str, text: str | None) -> float | None:
+    return None if text is None else check_duration(name, to_seconds(name, text))
+
+
+def _name_of_command(words: Sequence[str]) -> str:
+    """Name a run after its script, such as `count` for `python count.py`, or else after its program."""
+    scripts = [word for word in words[1:] if re.fullmatch(r"[\w./-]+\.[a-z]{1,4}", word)]
+    return Path(scripts[0] if scripts else words[0]).stem
+
+
+def _with_arguments(experiment: Experiment, arguments: Sequence[str]) -> Experiment:
+    """Apply the words after the file's name. They would have no effect unless a command uses them."""
+    if not arguments:
+        return experiment
+    shell_commands = [command for command in experiment.commands() if isinstance(command, str)]
+    if not any(map(POSITIONAL_PARAMETER.search, shell_commands)):
+        raise invalid(shlex.join(arguments), 'no command in the file takes arguments; add "$@" to those that should')
+    return replace(experiment, arguments=tuple(arguments))
+
+
+def _with_options(experiment: Experiment, options: Options) -> Experiment:
+    variables = dict(experiment.env)
+    for assignment in options.env:
+        name, separator, value = assignment.partition("=")
+        if not separator:
+            raise invalid("env", f"{assignment!r} must have the form NAME=VALUE")
+        check_variable(name, value)
+        variables[name] = value
+    for name, command in (("setup", options.setup), ("check", options.check)):
+        if command is not None and not command.strip():
+            raise invalid(name, "the command is empty")
+    return replace(
+        experiment,
+        env=variables,
+        seed=experiment.seed if options.seed is None else options.seed,
+        shards=options.shards or experiment.shards,
+        setup=options.setup or experiment.setup,
+        check=options.check or experiment.check,
+        timeout_s=_parse_duration("timeout", options.timeout) or experiment.timeout_s,
+    )
+
+
+def _with_faults(experiment: Experiment, text: str, nodes: list[str]) -> Experiment:
+    """Apply `--faults`."""
+    if text.strip() == NO_FAULTS:
+        return experiment.with_timeline([])
+    try:
+        faults = tuple(dict.fromkeys(parse_fault_name(name) for name in text.split(",")))
+        for fault in faults:
+            check_fault(fault, nodes, experiment.processes)
+    except TenfoldError as error:
+        raise invalid("faults", error.message.partition(": ")[2]) from None
+    return replace(experiment, faults=faults, faults_are_optional=False)
+
+
+def _check_program(program: str, experiment: Experiment) -> None:
+    """Refuse a program that does not exist, unless the setup may be going to build it."""
+    may_be_built = experiment.setup is not None and "/" in program
+    if not may_be_built and shutil.which(program, path=experiment.env.get("PATH", search_path())) is None:
+        advice = "; for a shell command, write `-- sh -c COMMAND`" if " " in program else ""
+        raise invalid("COMMAND", f"{program!r} was not found, or is not executable{advice}")

@@ -1,0 +1,105 @@
+"""How a run ended, and the verdict that follows from it."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import NamedTuple
+
+from tenfold.chaos.report.user_test import ProcessRun
+from tenfold.chaos.user_test.experiment import Experiment, Fault, Scope
+from tenfold.chaos.user_test.injector import Injected
+from tenfold.client.cli.output import Exit
+from tenfold.cluster.telemetry.samples import Sample
+
+
+class Verdict(StrEnum):
+    """The values are those of `tenfold chaos run`."""
+
+    OK = "ok"
+    VIOLATION = "violation"
+    UNKNOWN = "unknown"
+
+
+class Failure(NamedTuple):
+    """A command of the user's that failed the run."""
+
+    run: ProcessRun
+    reason: str
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """A finished run. Times are Unix times."""
+
+    experiment: Experiment
+    started_s: float
+    ended_s: float
+    injected: Sequence[Injected] = ()
+    """The faults that took effect, oldest first. Endpoint faults that hit nothing are not among them."""
+    runs: Sequence[ProcessRun] = ()
+    samples: Sequence[Sample] = ()
+    failures: Sequence[Failure] = ()
+    recovery_error: str = ""
+    """Why the cluster did not become healthy after the faults."""
+    notes: Sequence[str] = ()
+
+    @property
+    def missed(self) -> list[Fault]:
+        """The requested faults that were never injected or never hit a request."""
+        experiment = self.experiment
+        if experiment.faults_are_optional and self.injected:
+            return []
+        served = {injected.request for injected in self.injected}
+        return [request for request in (*experiment.faults, *experiment.timeline) if request not in served]
+
+    @property
+    def failed_step(self) -> str:
+        """The name of the first command that failed, without the number of a replica, or ""."""
+        return self.failures[0].run.name.partition(".")[0] if self.failures else ""
+
+    @property
+    def verdict(self) -> Verdict:
+        if self.recovery_error or self.failed_step == "setup":
+            return Verdict.UNKNOWN
+        if self.failures:
+            return Verdict.VIOLATION
+        return Verdict.UNKNOWN if self.missed else Verdict.OK
+
+    @property
+    def exit_code(self) -> Exit:
+        if self.recovery_error:
+            return Exit.NEVER_HEALED
+        if self.failures:
+            return Exit.FAILED
+        return Exit.UNKNOWN if self.missed else Exit.OK
+
+    @property
+    def reason(self) -> str:
+        """The cause of the verdict, as a sentence without a capital and a full stop."""
+        if self.recovery_error:
+            return f"the cluster did not recover: {self.recovery_error}"
+        if self.failures:
+            return ", and ".join(failure.reason for failure in self.failures)
+        if self.missed:
+            return "; ".join(map(_explain_miss, self.missed))
+        if self.experiment.check is None:
+            return "the program succeeded, and there is no check of its data"
+        return "the program and the check succeeded"
+
+
+def _explain_miss(request: Fault) -> str:
+    if request.scope is Scope.SERVICE:
+        return f"{request.label} never hit a request, because the program sent too few that it applies to"
+    return f"{request.label} was never injected, because the program or the duration ended first"
+
+
+def describe_ending(run: ProcessRun) -> str:
+    """Return how a command ended, such as "exited with code 1"."""
+    if run.exit_code is None:
+        return f"did not finish in time and was killed after {run.end_s - run.start_s:.0f} s"
+    if run.exit_code < 0:
+        return f"was ended by signal {-run.exit_code} ({signal.strsignal(-run.exit_code)})"
+    return f"exited with code {run.exit_code}"

@@ -1,0 +1,231 @@
+"""Present an outcome: as a short summary for the terminal, and as JSON, Markdown and HTML files."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from tenfold.chaos.report.user_test import InjectedFault, RequestHit, UserTest
+from tenfold.chaos.report.user_test_page import write_user_test_report
+from tenfold.chaos.user_test.experiment import Scope
+from tenfold.chaos.user_test.experiment_file import format_experiment
+from tenfold.chaos.user_test.injector import Injected
+from tenfold.chaos.user_test.outcome import Outcome, Verdict
+from tenfold.client.cli.output import format_count
+from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.faults.durations import format_seconds
+from tenfold.cluster.faults.hits import Hit
+
+HTML_REPORT = "report.html"
+HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
+    Verdict.OK: "passed",
+    Verdict.VIOLATION: "failed",
+    Verdict.UNKNOWN: "inconclusive",
+}
+CONTROL_CHARACTERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+LINE_LENGTH_MAX = 300
+
+
+@dataclass(frozen=True)
+class Detail:
+    """How much a text shows."""
+
+    faults: int
+    hits_per_fault: int
+    output_lines: int
+
+
+TERMINAL_DETAIL = Detail(faults=12, hits_per_fault=5, output_lines=12)
+FILE_DETAIL = Detail(faults=1000, hits_per_fault=200, output_lines=200)
+
+
+class Report:
+    """The results of a run whose files are in `directory`. `repeat_command` runs it again."""
+
+    def __init__(self, outcome: Outcome, directory: Path, repeat_command: str) -> None:
+        self._outcome = outcome
+        self._directory = directory
+        self._repeat_command = repeat_command
+
+    def write_files(self) -> None:
+        """Write the experiment and the three reports."""
+        experiment = format_experiment(self._outcome.experiment, self._directory)
+        files = {
+            "experiment.yaml": experiment,
+            "report.json": json.dumps(self.document(), indent=2) + "\n",
+            "report.md": self._markdown(),
+        }
+        for name, text in files.items():
+            (self._directory / name).write_text(text, encoding="utf-8", errors="replace")
+        write_user_test_report(self._directory / HTML_REPORT, self._html_input(experiment))
+
+    def _since_start(self, time_s: float) -> float:
+        return round(time_s - self._outcome.started_s, 3)
+
+    # -- JSON ----------------------------------------------------------------------------------------------------------
+
+    def document(self) -> JsonObject:
+        """Return what `--json` prints. Times are seconds since the start of the run."""
+        outcome = self._outcome
+        return {
+            "verdict": outcome.verdict.value,
+            "reason": outcome.reason,
+            "seed": outcome.experiment.seed,
+            "faults": [self._fault_document(injected) for injected in outcome.injected],
+            "faults_not_run": [request.label for request in outcome.missed],
+            "failures": [
+                {"name": run.name, "exit_code": run.exit_code, "output": run.output, "log": run.log}
+                for run, _ in outcome.failures
+            ],
+            "notes": list(outcome.notes),
+            "repeat": self._repeat_command,
+            "report": str(self._directory.absolute() / HTML_REPORT),
+        }
+
+    def _fault_document(self, injected: Injected) -> JsonObject:
+        return {
+            "kind": injected.entry.kind,
+            "target": injected.target,
+            "start_s": self._since_start(injected.start_s),
+            "end_s": self._since_start(injected.end_s or injected.start_s),
+            "hits": len(injected.hits),
+            "requests": [
+                {
+                    "time_s": self._since_start(hit.time),
+                    "op": hit.operation,
+                    "position": hit.position or None,
+                    "resource": hit.resource,
+                    "request": hit.request,
+                    "node": hit.node,
+                }
+                for hit in injected.hits[: FILE_DETAIL.hits_per_fault]
+            ],
+        }
+
+    # -- text ----------------------------------------------------------------------------------------------------------
+
+    def summary(self) -> str:
+        """Return the text for the terminal."""
+        outcome = self._outcome
+        lines = ["faults:", *_indent(self._fault_lines(TERMINAL_DETAIL))] if outcome.injected else ["faults: none"]
+        lines += [f"note: {_printable(note)}" for note in outcome.notes[: TERMINAL_DETAIL.faults]]
+        for run, _ in outcome.failures:
+            lines += [f"last output of {run.name}:", *_indent(_last_lines(run.output, TERMINAL_DETAIL))]
+        lines += [
+            f"verdict: {outcome.verdict}: {outcome.reason}",
+            f"repeat:  {self._repeat_command}",
+            f"report:  {self._directory / HTML_REPORT}",
+        ]
+        return "\n".join(lines)
+
+    def _markdown(self) -> str:
+        """Return report.md. Text from the user's program is indented as code, so that it is never read as markup."""
+        outcome = self._outcome
+        sections = {
+            "Why": [outcome.reason, *outcome.notes],
+            "Faults": self._fault_lines(FILE_DETAIL) or ["none"],
+            **{f"Output of `{run.name}`": _last_lines(run.output, FILE_DETAIL) for run, _ in outcome.failures},
+            "To repeat this run": self._repeat_command.splitlines(),
+        }
+        lines = [f"# Verdict: {outcome.verdict}", "", f"The seed was {outcome.experiment.seed}.", ""]
+        for heading, body in sections.items():
+            lines += [f"## {heading}", "", *(f"    {CONTROL_CHARACTERS.sub('', line)}" for line in body), ""]
+        return "\n".join(lines)
+
+    def _fault_lines(self, detail: Detail) -> list[str]:
+        """Describe each fault, with the requests that it hit below it. Endpoint faults come first."""
+        faults = sorted(self._outcome.injected, key=lambda injected: not injected.hits)
+        lines = []
+        for injected in faults[: detail.faults]:
+            lines.append(self._describe_fault(injected))
+            lines += _indent([self._describe_hit(hit) for hit in injected.hits[: detail.hits_per_fault]])
+            if len(injected.hits) > detail.hits_per_fault:
+                lines.append(f"  and {len(injected.hits) - detail.hits_per_fault} more")
+        if len(faults) > detail.faults:
+            lines.append(f"and {len(faults) - detail.faults} more")
+        return lines
+
+    def _describe_fault(self, injected: Injected) -> str:
+        name = f"{injected.entry.kind} {injected.target}"
+        if options := _describe_options(injected):
+            name += f" ({options})"
+        if injected.hits:
+            return f"{name} hit {format_count(len(injected.hits), 'request', 'requests')}:"
+        start = f"{name} at {self._since_start(injected.start_s):.1f} s"
+        if injected.entry.restarts_at_once:
+            return f"{start}, restarted at once"
+        return f"{start} for {(injected.end_s or injected.start_s) - injected.start_s:.1f} s"
+
+    def _describe_hit(self, hit: Hit) -> str:
+        operation = f"{hit.operation} #{hit.position}" if hit.position else hit.operation
+        request = " ".join(filter(None, (operation, hit.resource, hit.request)))
+        return f"{self._since_start(hit.time):.2f} s  {request}"
+
+    # -- HTML ----------------------------------------------------------------------------------------------------------
+
+    def _html_input(self, experiment_text: str) -> UserTest:
+        outcome = self._outcome
+        nodes = len(outcome.samples[-1].nodes) if outcome.samples else outcome.experiment.nodes
+        return UserTest(
+            name=outcome.experiment.name,
+            verdict=HTML_VERDICTS[outcome.verdict],
+            reason=f"{outcome.reason[0].upper()}{outcome.reason[1:]}.",
+            seed=outcome.experiment.seed,
+            started_s=outcome.started_s,
+            ended_s=outcome.ended_s,
+            repeat_command=self._repeat_command,
+            failed_step=outcome.failures[0].run.name if outcome.failures else "",
+            faults=[_html_fault(injected) for injected in outcome.injected],
+            processes=outcome.runs,
+            samples=outcome.samples,
+            notes=outcome.notes,
+            settings=[("cluster", format_count(nodes, "node", "nodes"))],
+            experiment=experiment_text,
+        )
+
+
+def _html_fault(injected: Injected) -> InjectedFault:
+    return InjectedFault(
+        kind=injected.entry.kind,
+        target=injected.target,
+        start_s=injected.start_s,
+        end_s=injected.end_s or injected.start_s,
+        options=_describe_options(injected),
+        on_process=injected.entry.scope is Scope.PROCESS,
+        hit_count=len(injected.hits),
+        hits=[
+            RequestHit(hit.time, hit.protocol, hit.operation, hit.resource, hit.node, hit.request)
+            for hit in injected.hits[: FILE_DETAIL.hits_per_fault]
+        ],
+    )
+
+
+def _describe_options(injected: Injected) -> str:
+    """Return the options that the list of hits does not show, such as "by 80ms"."""
+    entry = injected.entry
+    amount_s = entry.effective_amount_s
+    options = {
+        f"by {format_seconds(amount_s)}": amount_s != 0,
+        f"direction {entry.direction}": entry.direction != "both",
+        f"from {','.join(entry.peers)}": bool(entry.peers),
+    }
+    return ", ".join(text for text, applies in options.items() if applies)
+
+
+def _last_lines(output: str, detail: Detail) -> list[str]:
+    lines = output.strip("\n").splitlines()[-detail.output_lines :]
+    return [_printable(line) for line in lines] or ["(nothing)"]
+
+
+def _printable(line: str) -> str:
+    """Remove terminal control sequences from a line of a program's output, and shorten it."""
+    text = CONTROL_CHARACTERS.sub("", line)
+    return text if len(text) <= LINE_LENGTH_MAX else f"{text[:LINE_LENGTH_MAX]}..."
+
+
+def _indent(lines: Sequence[str]) -> list[str]:
+    return [f"  {line}" for line in lines]

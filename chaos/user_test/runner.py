@@ -1,0 +1,299 @@
+"""Run one experiment: set up, run the program under faults, heal, check, and stop everything."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+from tenfold.chaos.faults.convergence import wait_until_converged
+from tenfold.chaos.faults.steps import RecoveryError
+from tenfold.chaos.user_test.commands import Commands, RunningCommand
+from tenfold.chaos.user_test.experiment import Command, Experiment, Process, Until
+from tenfold.chaos.user_test.injector import Injector
+from tenfold.chaos.user_test.janitor import Chore, janitor
+from tenfold.chaos.user_test.outcome import Failure, Outcome, describe_ending
+from tenfold.chaos.user_test.processes import Replica, wait_until_started
+from tenfold.client.cli.output import format_count
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.process import descendants, is_alive
+from tenfold.cluster.telemetry.sampler import Sampler
+from tenfold.cluster.telemetry.samples import Sample
+
+Progress = Callable[[str], None]
+
+HEAL_TIMEOUT_S = 60.0
+POLL_S = 0.02
+READY_POLL_S = 0.1
+SAMPLE_INTERVAL_S = 0.25
+SAMPLES_PER_DURATION = 1200
+"""A long run is sampled less often, so that its report stays small."""
+
+
+@asynccontextmanager
+async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator[LocalCluster]:
+    """Run a fresh cluster during the block. Afterwards, copy its nodes' logs to `logs` and delete it."""
+    cluster = LocalCluster(experiment.nodes, experiment.replicas, experiment.shards)
+    with janitor(Chore.DELETE, cluster.layout.root):
+        async with cluster:
+            try:
+                yield cluster
+            finally:
+                await _kill_nodes(cluster)
+                _copy_node_logs(cluster, logs)
+
+
+async def _kill_nodes(cluster: LocalCluster) -> None:
+    """Kill the nodes, which is faster than stopping them, and wait until their Postgres servers have followed."""
+    nodes = cluster.launcher.processes(cluster.nodes)
+    children = [child for node in nodes.values() for child in descendants(node)]
+    await cluster.kill(*nodes)
+    with suppress(TenfoldError):
+        await poll_until(lambda: not any(map(is_alive, children)), KILL_GRACE_S, "")
+
+
+def _copy_node_logs(cluster: LocalCluster, logs: Path) -> None:
+    logs.mkdir(parents=True, exist_ok=True)
+    for node in cluster.nodes:
+        with suppress(FileNotFoundError):
+            shutil.copyfile(cluster.layout.log_path(node), logs / f"{node}.log")
+
+
+@asynccontextmanager
+async def borrowed_cluster(cluster: LocalCluster) -> AsyncIterator[LocalCluster]:
+    """Use a running cluster during the block, and leave it healed however the block ends."""
+    with janitor(Chore.HEAL, cluster.layout.root):
+        try:
+            yield cluster
+        finally:
+            await cluster.faults.heal()
+            await cluster.wait_ready()
+
+
+async def run_experiment(experiment: Experiment, cluster: LocalCluster, out: Path, progress: Progress) -> Outcome:
+    """Run an experiment on a running cluster. The commands' output goes to `out`/logs.
+
+    No command is left running when this returns or is cancelled. After a cancellation, the cluster may have faults.
+    """
+    started_s = time.time()
+    commands = _prepare_commands(experiment, cluster, out)
+    async with AsyncExitStack() as stack:
+        interval_s = max(SAMPLE_INTERVAL_S, experiment.duration_s / SAMPLES_PER_DURATION)
+        samples = await stack.enter_async_context(_sampling(cluster, interval_s))
+        stack.push_async_callback(commands.stop_all)
+        run = _Run(experiment, cluster, commands, progress)
+        stack.push_async_callback(run.stop)
+        await run.perform()
+    await run.injector.collect_hits()
+    return Outcome(
+        experiment,
+        started_s,
+        time.time(),
+        injected=[injected for injected in run.injector.injected if injected.counts],
+        runs=[command.record() for command in commands.started],
+        samples=samples,
+        failures=run.failures,
+        recovery_error=run.recovery_error,
+        notes=[*run.injector.problems, *run.describe_crashes()],
+    )
+
+
+def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path) -> Commands:
+    """Create the directories and the environment that the user's commands get."""
+    logs = out / "logs"
+    scratch = out.absolute() / "scratch"
+    logs.mkdir(parents=True, exist_ok=True)
+    scratch.mkdir()
+    variables = {
+        **cluster.env(),
+        "TENFOLD_DIR": str(cluster.layout.root),
+        "TENFOLD_SEED": str(experiment.seed),
+        "TENFOLD_SCRATCH": str(scratch),
+        **experiment.env,
+    }
+    return Commands(experiment.directory, variables, experiment.arguments, logs)
+
+
+@asynccontextmanager
+async def _sampling(cluster: LocalCluster, interval_s: float) -> AsyncIterator[list[Sample]]:
+    """Fill a list with samples of the cluster during the block."""
+    samples: list[Sample] = []
+
+    async def sample_forever(sampler: Sampler) -> None:
+        async for sample in sampler.samples(interval_s):
+            samples.append(sample)
+
+    async with Sampler(lambda: cluster.addresses) as sampler:
+        task = asyncio.create_task(sample_forever(sampler))
+        try:
+            yield samples
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+        samples.append(await sampler.sample())
+
+
+class _Run:
+    """The steps of one run, and what went wrong in them."""
+
+    def __init__(self, experiment: Experiment, cluster: LocalCluster, commands: Commands, progress: Progress) -> None:
+        self.failures: list[Failure] = []
+        self.recovery_error = ""
+        self._experiment = experiment
+        self._cluster = cluster
+        self._commands = commands
+        self._progress = progress
+        self._replicas_by_name: dict[str, list[Replica]] = {}
+        self._command: RunningCommand | None = None
+        self.injector = Injector(experiment, cluster, commands, self._replicas_by_name)
+
+    @property
+    def _replicas(self) -> list[Replica]:
+        return [replica for replicas in self._replicas_by_name.values() for replica in replicas]
+
+    async def perform(self) -> None:
+        if not await self._run_step("setup", self._experiment.setup) or not await self._start_program():
+            return
+        self.injector.start()
+        await self._wait_for_end_of_faults()
+        await self.injector.stop()
+        await self._heal()
+        if self.recovery_error:
+            return
+        await self._wait_for_program()
+        await self._run_step("drain", self._experiment.drain)
+        await self._run_step("check", self._experiment.check)
+
+    async def stop(self) -> None:
+        """Stop injecting faults and restarting processes."""
+        for replica in self._replicas:
+            replica.stop_restarting()
+        await self.injector.stop()
+
+    def _fail(self, command: RunningCommand, problem: str = "") -> None:
+        run = command.record()
+        subject = run.name if "." in run.name else f"the {run.name}"
+        self.failures.append(Failure(run, f"{subject} {problem or describe_ending(run)}"))
+
+    async def _run_step(self, name: str, command: Command | None) -> bool:
+        """Run a command without faults, if the experiment has it. Return False if it failed."""
+        if command is None:
+            return True
+        self._progress(f"running the {name}")
+        step = self._commands.start(name, command)
+        if not await step.finish(self._experiment.timeout_s):
+            self._fail(step)
+        return step.succeeded
+
+    # -- under faults --------------------------------------------------------------------------------------------------
+
+    async def _start_program(self) -> bool:
+        """Start the processes and the command, and wait until they are past their start-up. Return False on failure.
+
+        The endpoint faults are armed as early as possible without hitting a `ready` command.
+        """
+        processes = list(self._experiment.processes.items())
+        unfaulted = max((index + 1 for index, (_, process) in enumerate(processes) if process.ready), default=0)
+        for name, process in processes[:unfaulted]:
+            self._start_process(name, process)
+            if process.ready is not None and not await self._wait_until_ready(name, process.ready):
+                return False
+        await self.injector.arm()
+        self._progress("running the program under faults")
+        for name, process in processes[unfaulted:]:
+            self._start_process(name, process)
+        if self._experiment.command is None:
+            await wait_until_started([replica.current for replica in self._replicas])
+            return True
+        await asyncio.gather(*(wait_until_started([replica.current]) for replica in self._replicas))
+        self._command = self._commands.start("command", self._experiment.command)
+        await wait_until_started([self._command])
+        return True
+
+    def _start_process(self, name: str, process: Process) -> None:
+        numbers = range(1, process.replicas + 1)
+        self._replicas_by_name[name] = [Replica(name, number, process, self._commands) for number in numbers]
+
+    async def _wait_until_ready(self, name: str, ready: Command) -> bool:
+        """Repeat a process's `ready` command until it succeeds. Return False if it does not within the timeout."""
+        deadline_s = time.monotonic() + self._experiment.timeout_s
+        replicas = self._replicas_by_name[name]
+        for replica in replicas:
+            replica.limit_crashes()
+        while True:
+            probe = self._commands.start(f"{name}.ready", ready)
+            if await probe.finish(max(READY_POLL_S, deadline_s - time.monotonic())):
+                break
+            if broken := next((replica for replica in replicas if replica.is_broken), None):
+                self._fail(broken.current)
+                return False
+            if time.monotonic() >= deadline_s:
+                self._fail(probe, f"did not succeed within {self._experiment.timeout_s:g} s")
+                return False
+            await self._commands.discard(probe)
+            await asyncio.sleep(READY_POLL_S)
+        for replica in replicas:
+            replica.allow_crashes()
+        return True
+
+    async def _wait_for_end_of_faults(self) -> None:
+        deadline_s = time.monotonic() + self._experiment.duration_s
+        while not self._is_program_over() and time.monotonic() < deadline_s:
+            await asyncio.sleep(POLL_S)
+
+    def _is_program_over(self) -> bool:
+        """Return whether more faults would be pointless, because the program has finished or failed."""
+        if any(replica.is_broken for replica in self._replicas):
+            return True
+        if self._command is not None and not self._command.succeeded:
+            return self._command.ending is not None
+        awaited = self._replicas
+        if self._experiment.until is Until.COMMAND:
+            awaited = [replica for replica in awaited if replica.process.wait]
+        return all(replica.has_ended for replica in awaited)
+
+    # -- after the faults ----------------------------------------------------------------------------------------------
+
+    async def _heal(self) -> None:
+        try:
+            await self._cluster.faults.heal()
+            await wait_until_converged(self._cluster, HEAL_TIMEOUT_S)
+        except (RecoveryError, TenfoldError) as error:
+            self.recovery_error = str(error)
+
+    async def _wait_for_program(self) -> None:
+        """Wait until the command and the processes with `wait` have ended, and the other processes are working."""
+        for replica in self._replicas:
+            replica.limit_crashes()
+        if self._command is not None and self._command.ending is None:
+            self._progress(f"the faults have ended; waiting up to {self._experiment.timeout_s:g} s for the command")
+        if self._command is not None and not await self._command.finish(self._experiment.timeout_s):
+            self._fail(self._command)
+            return
+        for replica in self._replicas:
+            condition = replica.wait_until_ended() if replica.process.wait else replica.wait_until_working()
+            try:
+                await asyncio.wait_for(condition, self._experiment.timeout_s)
+            except TimeoutError:
+                replica.stop_restarting()
+                await replica.current.kill("timed out")
+                self._fail(replica.current)
+                return
+            if replica.is_broken:
+                self._fail(replica.current)
+                return
+
+    def describe_crashes(self) -> list[str]:
+        """Return a line for each replica that exited with an error, with the last line of its output."""
+        lines = []
+        for replica in self._replicas:
+            if replica.crashes:
+                last_words = replica.crashes[-1].output().strip().rpartition("\n")[2]
+                count = format_count(len(replica.crashes), "time", "times")
+                lines.append(f"{replica.name} crashed {count}; its last output was: {last_words or 'nothing'}")
+        return lines

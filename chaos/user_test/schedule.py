@@ -1,0 +1,136 @@
+"""The seeded choices behind random faults. Nothing here does I/O or reads a clock."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import NamedTuple, TypeVar
+
+from tenfold.chaos.user_test.experiment import KILL, PAUSE, Fault, NodeChoice
+from tenfold.cluster.faults.kinds import Kind
+
+T = TypeVar("T")
+
+POSITIONS_PER_RUN = 200
+"""Enough for about 200,000 requests of one operation."""
+SPARED_REQUESTS_MIN = 3
+"""How many requests pass after a hit, at least. The retry of a client that sends one request at a time is the next."""
+GAP_SPREAD_MAX = 400
+FAILING_KINDS = (Kind.LOSE_REPLY, Kind.ERROR, Kind.THROTTLE)
+"""The kinds that use up one of the client's attempts."""
+SQS_WRITES = ("SendMessage", "SendMessageBatch", "DeleteMessage", "DeleteMessageBatch")
+"""Losing the reply to ReceiveMessage would hide messages for their visibility timeout, which may outlast the run."""
+
+NODE_HOLD_S = (1.0, 2.5)
+"""Long enough for an election, and well below the time after which an endpoint gives up on a request."""
+NODE_GAP_S = (0.2, 1.0)
+PROCESS_PAUSE_S = (1.0, 3.0)
+PROCESS_GAP_S = (0.1, 0.6)
+
+
+class Turn(NamedTuple):
+    """The next random fault of a node or process: wait for `gap_s`, then inject `fault`, which came from `request`."""
+
+    gap_s: float
+    fault: Fault
+    request: Fault
+
+
+def random_for(seed: int, purpose: str) -> random.Random:
+    """Return a generator of its own for each purpose, so that timing cannot change which numbers each one gets."""
+    return random.Random(f"{seed} {purpose}")
+
+
+def deal(choices: Sequence[T], generator: random.Random) -> Iterator[T]:
+    """Yield the choices in random order, over and over. Each comes once before any comes again."""
+    while choices:
+        yield from generator.sample(choices, len(choices))
+
+
+def draw_positions(generator: random.Random) -> list[int]:
+    """Return which requests of an operation get a fault, counted from 1.
+
+    The first request always does, so that the shortest program is hit. The gaps then grow. With a constant rate, a
+    long run would eventually hit every attempt of some request, and a correct program would fail.
+    """
+    positions = [1]
+    while len(positions) < POSITIONS_PER_RUN:
+        last = positions[-1]
+        spread = 4 + min(last // 2, GAP_SPREAD_MAX) + last // 15
+        positions.append(last + 1 + SPARED_REQUESTS_MIN + generator.randint(0, spread))
+    return positions
+
+
+def aim_at_requests(requests: Sequence[Fault], seed: int) -> list[tuple[Fault, Fault]]:
+    """Turn random endpoint faults into timeline entries. Return each entry with the request that it came from.
+
+    Failing faults that can hit the same request take turns on one sequence of positions, so that they cannot add up.
+    """
+    entries = []
+    for service in dict.fromkeys(service for request in requests for service in request.services()):
+        applicable = [request for request in requests if service in request.services()]
+        failing = [request for kind in FAILING_KINDS for request in applicable if request.kind == kind]
+        shared_positions = draw_positions(random_for(seed, service))
+        for request in applicable:
+            if request in failing:
+                rivals = [other for other in failing if _may_overlap(request, other)]
+                positions = shared_positions[rivals.index(request) :: len(rivals)]
+            elif request.kind == Kind.STALE_READS:
+                positions = []  # Replication lag affects every read, and it uses up no attempts.
+            else:
+                positions = draw_positions(random_for(seed, f"{service} {request.kind}"))
+            entry = replace(request, target=service, positions=tuple(positions))
+            entries += [(narrowed, request) for narrowed in _narrow_to_writes(entry)]
+    return entries
+
+
+def _may_overlap(first: Fault, second: Fault) -> bool:
+    return not first.op or not second.op or first.op.lower() == second.op.lower()
+
+
+def _narrow_to_writes(entry: Fault) -> list[Fault]:
+    """Aim lose-reply at writes, unless the user has named an operation."""
+    if entry.kind != Kind.LOSE_REPLY or entry.op:
+        return [entry]
+    if entry.target == "sqs":
+        return [replace(entry, op=op) for op in SQS_WRITES]
+    return [replace(entry, writes_only=True)]
+
+
+def opening_node_faults(requests: Sequence[Fault]) -> list[Fault]:
+    """Return the faults that start together on the busiest node, in order, so that a short program meets every kind.
+
+    A node must be running to accept a rule, and alive to be paused. That gives the order.
+    """
+    untargeted = [request for request in requests if not request.target and not request.peers]
+    first_of_each_kind = {request.kind: request for request in reversed(untargeted)}
+    order = [*(kind for kind in Kind if kind != Kind.PARTITION), Kind.PARTITION, PAUSE, KILL]
+    return [first_of_each_kind[kind] for kind in order if kind in first_of_each_kind]
+
+
+def node_turns(requests: Sequence[Fault], seed: int) -> Iterator[Turn]:
+    """Yield random faults of nodes without end. Those that the opening left out come first."""
+    generator = random_for(seed, "nodes")
+    opening = opening_node_faults(requests)
+    waiting = [request for request in requests if request not in opening]
+    deck = deal(requests, generator)
+    while requests:
+        gap_s = 0.0 if waiting else generator.uniform(*NODE_GAP_S)
+        request = waiting.pop(0) if waiting else next(deck)
+        target = request.target or generator.choice(tuple(NodeChoice)).value
+        yield Turn(gap_s, replace(request, target=target, for_s=request.for_s or draw_node_hold(generator)), request)
+
+
+def draw_node_hold(generator: random.Random) -> float:
+    return round(generator.uniform(*NODE_HOLD_S), 2)
+
+
+def process_turns(requests: Sequence[Fault], seed: int, process: str) -> Iterator[Turn]:
+    """Yield random faults of one process without end."""
+    generator = random_for(seed, f"process {process}")
+    for request in deal(requests, generator):
+        for_s = request.for_s
+        if for_s is None and request.kind == PAUSE:
+            for_s = round(generator.uniform(*PROCESS_PAUSE_S), 2)
+        yield Turn(generator.uniform(*PROCESS_GAP_S), replace(request, for_s=for_s), request)

@@ -1,0 +1,110 @@
+"""What `tenfold chaos test` does: one run with its reports, and then the runs of `--minimize`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import shutil
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from tenfold.chaos.run_directory import create_run_directory
+from tenfold.chaos.user_test.experiment import Experiment, Fault
+from tenfold.chaos.user_test.experiment_file import format_experiment, format_timeline_entry
+from tenfold.chaos.user_test.minimize import find_minimal_failure, split_into_parts
+from tenfold.chaos.user_test.options import Options, build_experiment
+from tenfold.chaos.user_test.outcome import Outcome, Verdict
+from tenfold.chaos.user_test.reports import Report
+from tenfold.chaos.user_test.runner import Progress, borrowed_cluster, run_experiment, temporary_cluster
+from tenfold.client.cli.output import Exit, Output, fail, format_count, note
+from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+MINIMAL_EXPERIMENT = "minimal.yaml"
+MINIMAL_RUN = "minimal"
+NAME_LENGTH_MAX = 60
+
+
+async def run_session(options: Options, out: Path | None, minimize: bool, output: Output) -> Exit:
+    """Run the test, print its result and return the exit code. Raises InvalidArgument before anything starts."""
+    async with AsyncExitStack() as stack:
+        existing = None
+        if options.directory is not None:
+            existing = _open_running_cluster(options, minimize)
+            stack.push_async_callback(existing.close)
+        experiment = build_experiment(options, existing.nodes if existing else None)
+        name = re.sub(r"[^\w.-]+", "-", experiment.name)[:NAME_LENGTH_MAX]
+        directory = create_run_directory(out, f"test-{name}-{experiment.seed}")
+        if existing is None:
+            note(f"starting {format_count(experiment.nodes, 'node', 'nodes')}; seed {experiment.seed}")
+            outcome = await _run_on_fresh_cluster(experiment, directory, note)
+        else:
+            note(f"using the cluster in {existing.layout.root}; seed {experiment.seed}")
+            async with borrowed_cluster(existing):
+                outcome = await run_experiment(experiment, existing, directory, note)
+    report = Report(outcome, directory, options.repeat_command(experiment.seed))
+    report.write_files()
+    document = report.document()
+    text = report.summary()
+    if minimize and outcome.verdict is Verdict.VIOLATION:
+        fields, lines = await _minimize(outcome, directory)
+        document |= fields
+        text = "\n".join([text, *lines])
+    output.result(document, text)
+    if output.json_wanted and outcome.exit_code is not Exit.OK:
+        note(f"error: verdict {outcome.verdict}: {outcome.reason}")
+    return outcome.exit_code
+
+
+def _open_running_cluster(options: Options, minimize: bool) -> LocalCluster:
+    """Return the cluster in `--dir`, after refusing the options that need a fresh one."""
+    assert options.directory is not None
+    if minimize:
+        raise invalid("minimize", "each of its runs needs an empty cluster, so it cannot be combined with --dir")
+    for name, value in (("nodes", options.nodes), ("shards", options.shards)):
+        if value is not None:
+            raise invalid(name, "sets the size of a fresh cluster, so it cannot be combined with --dir")
+    cluster = LocalCluster.at(options.directory)
+    if not cluster.launcher.processes(cluster.nodes):
+        root = cluster.layout.root
+        fail(Exit.USAGE, f"--dir: the cluster in {root} is down; start it with `tenfold up --dir {root}`")
+    return cluster
+
+
+async def _run_on_fresh_cluster(experiment: Experiment, directory: Path, progress: Progress) -> Outcome:
+    async with temporary_cluster(experiment, directory / "logs") as cluster:
+        return await run_experiment(experiment, cluster, directory, progress)
+
+
+async def _minimize(failed: Outcome, directory: Path) -> tuple[JsonObject, list[str]]:
+    """Write the smallest failing schedule to a file. Return JSON fields and lines of text about it."""
+    path = directory / MINIMAL_EXPERIMENT
+    repeat_command = shlex.join(["tenfold", "chaos", "test", str(path)])
+    trial_directory = directory / "trial"
+    parts = split_into_parts(failed.injected)
+    note(f"{failed.reason}; minimizing {format_count(len(parts), 'fault', 'faults')}")
+
+    async def fails(timeline: list[Fault]) -> bool:
+        """Run with only these faults. A failure is kept at once, so that an interrupted search leaves its best."""
+        experiment = failed.experiment.with_timeline(timeline)
+        outcome = await _run_on_fresh_cluster(experiment, trial_directory, lambda _: None)
+        is_same_failure = outcome.verdict is Verdict.VIOLATION and outcome.failed_step == failed.failed_step
+        note(f"with {format_count(len(timeline), 'fault', 'faults')}: {outcome.reason}")
+        if is_same_failure:
+            path.write_text(format_experiment(experiment, directory), encoding="utf-8")
+            shutil.rmtree(directory / MINIMAL_RUN, ignore_errors=True)
+            Report(outcome, trial_directory.rename(directory / MINIMAL_RUN), repeat_command).write_files()
+        shutil.rmtree(trial_directory, ignore_errors=True)
+        return is_same_failure
+
+    reduction = await find_minimal_failure(parts, fails)
+    if reduction.parts is None:
+        return {"minimal": None}, ["minimal: the same faults did not fail again, so the failure depends on timing"]
+    if reduction.parts:
+        limit = "" if reduction.is_complete else f" (the search ended after {reduction.runs} runs)"
+        heading = f"minimal: it still fails with {len(reduction.parts)} of {len(parts)} faults{limit}:"
+    else:
+        heading = "minimal: it also fails without any fault"
+    entries = [f"  {format_timeline_entry(entry)}" for entry in reduction.parts]
+    return {"minimal": str(path.absolute())}, [heading, *entries, f"repeat:  {repeat_command}"]

@@ -1,0 +1,193 @@
+"""Typed access to the values of a YAML file, with errors that name the file, the line and the key.
+
+Values are read from YAML's node tree and not from constructed objects. That keeps their lines, and it keeps text such
+as `no` or `010` as it was written.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import yaml
+
+from tenfold.chaos.user_test.experiment import describe_unknown
+from tenfold.client.cli.loading.errors import BadLine
+from tenfold.client.cli.loading.text_files import read_text_lines
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.durations import to_seconds
+
+FILE_BYTES_MAX = 1 << 20
+NULL_TAG = "tag:yaml.org,2002:null"
+MERGE_TAG = "tag:yaml.org,2002:merge"
+STANDARD_TAG_PREFIX = "tag:yaml.org,2002:"
+BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+
+
+@dataclass(frozen=True)
+class Value:
+    """The value of `key` on a line of a file. The methods raise InvalidArgument if it has another type."""
+
+    path: Path
+    line: int
+    key: str
+    node: yaml.Node
+
+    def error(self, problem: str) -> TenfoldError:
+        return _error_at(self.path, self.line, f"{self.key}: {problem}" if self.key else problem)
+
+    @contextmanager
+    def locating_errors(self) -> Iterator[None]:
+        """Add the line to an error of the form `field: problem`. For a key of this mapping, that is the key's line."""
+        try:
+            yield
+        except TenfoldError as error:
+            field = error.message.partition(": ")[0]
+            culprit = self.entries().get(field, self) if self.is_mapping else self
+            raise _error_at(self.path, culprit.line, error.message) from None
+
+    @property
+    def is_mapping(self) -> bool:
+        return isinstance(self.node, yaml.MappingNode)
+
+    @property
+    def is_list(self) -> bool:
+        return isinstance(self.node, yaml.SequenceNode)
+
+    @property
+    def is_null(self) -> bool:
+        return self.node.tag == NULL_TAG
+
+    def text(self) -> str:
+        if not isinstance(self.node, yaml.ScalarNode):
+            raise self.error("must be a single value; put text that contains `: ` or starts with `[` or `{` in quotes")
+        if not self.node.tag.startswith(STANDARD_TAG_PREFIX):
+            raise self.error(f"YAML reads {self.node.tag} as a tag; put the text in quotes")
+        if "\0" in self.node.value:
+            raise self.error("contains a NUL character")
+        return str(self.node.value)
+
+    def choice(self, what: str, choices: Iterable[str]) -> str:
+        names = list(choices)
+        if self.text() not in names:
+            raise self.error(describe_unknown(self.text(), what, names))
+        return self.text()
+
+    def boolean(self) -> bool:
+        if self.text().lower() not in BOOLEANS:
+            raise self.error(f"{self.text()!r} must be true or false")
+        return BOOLEANS[self.text().lower()]
+
+    def integer(self, minimum: int, maximum: int) -> int:
+        try:
+            number = int(self.text())
+        except ValueError:
+            number = minimum - 1
+        if not minimum <= number <= maximum:
+            raise self.error(f"{self.text()!r} must be a whole number from {minimum} to {maximum}")
+        return number
+
+    def number(self) -> float:
+        try:
+            number = float(self.text())
+        except ValueError:
+            number = math.nan
+        if not math.isfinite(number):
+            raise self.error(f"{self.text()!r} must be a number, such as 0.25")
+        return number
+
+    def seconds(self) -> float:
+        text = self.text()
+        with self.locating_errors():
+            return to_seconds(self.key, text)
+
+    def items(self) -> list[Value]:
+        """Return the items of a list."""
+        if not self.is_list:
+            raise self.error("must be a list; start each item with `- `")
+        return [Value(self.path, node.start_mark.line + 1, self.key, node) for node in self.node.value]
+
+    def words(self) -> list[Value]:
+        """Return the items of a list, or the comma-separated parts of a single value."""
+        if self.is_list:
+            return self.items()
+        nodes = (yaml.ScalarNode(self.node.tag, part.strip()) for part in self.text().split(","))
+        return [Value(self.path, self.line, self.key, node) for node in nodes]
+
+    def entries(self, allow_merge: bool = True) -> dict[str, Value]:
+        """Return the entries of a mapping by key, including those that `<<` merges in from another mapping."""
+        if not self.is_mapping:
+            raise self.error("must be a mapping of `key: value` entries")
+        merged: dict[str, Value] = {}
+        own: dict[str, Value] = {}
+        for key_node, value_node in self.node.value:
+            line = key_node.start_mark.line + 1
+            key = Value(self.path, line, self.key, key_node).text()
+            value = Value(self.path, line, key, value_node)
+            if key in own:
+                raise value.error(f"is already set on line {own[key].line}")
+            if key_node.tag != MERGE_TAG:
+                own[key] = value
+            elif allow_merge:
+                merged |= value.entries(allow_merge=False)
+            else:
+                raise value.error("a mapping that is merged into another cannot use `<<` itself")
+        return merged | own
+
+    def fields(self, what: str, keys: Iterable[str]) -> dict[str, Value]:
+        """Return the entries of a mapping that may have only these keys. An entry without a value is an error."""
+        names = list(keys)
+        entries = self.entries()
+        for key, value in entries.items():
+            if key not in names:
+                raise _error_at(self.path, value.line, describe_unknown(key, f"a key of {what}", names))
+            if value.is_null:
+                raise value.error("has no value; add one or remove the key")
+        return entries
+
+
+def read_yaml(path: Path) -> Value:
+    """Return the top-level value of a file. Raises InvalidArgument if it cannot be read or is not YAML."""
+    text = _read_text(path)
+    try:
+        node = yaml.compose(text, yaml.SafeLoader)
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark or error.context_mark
+        problem = ", ".join(filter(None, (error.context, error.problem)))
+        if error.context_mark is not None and mark is not None and error.context_mark.line != mark.line:
+            problem += f" (see also line {error.context_mark.line + 1})"
+        advice = "; use spaces instead of tabs" if "'\\t'" in problem else ""
+        raise _error_at(path, mark.line + 1 if mark else 1, f"not YAML: {problem}{advice}") from None
+    except yaml.reader.ReaderError as error:
+        line = text.count("\n", 0, error.position) + 1
+        raise _error_at(path, line, f"not YAML: it contains the character U+{error.character:04X}") from None
+    except RecursionError:
+        raise _error_at(path, 1, "the values are nested too deeply") from None
+    if node is None:
+        raise _error_at(path, 1, "the file is empty")
+    return Value(path, node.start_mark.line + 1, "", node)
+
+
+def _read_text(path: Path) -> str:
+    """Return a file's text, in any encoding and with any line endings that editors use."""
+    lines = []
+    size = 0
+    try:
+        with path.open("rb") as file:
+            for _, line in read_text_lines(file, FILE_BYTES_MAX):
+                lines.append(line.rstrip("\r\n") + "\n")
+                size += len(line)
+                if size > FILE_BYTES_MAX:
+                    raise invalid(str(path), f"larger than {FILE_BYTES_MAX} bytes, the limit for an experiment file")
+    except OSError as error:
+        raise invalid(str(path), error.strerror or "cannot be read") from None
+    except BadLine as error:
+        raise invalid(str(path), str(error)) from None
+    return "".join(lines)
+
+
+def _error_at(path: Path, line: int, problem: str) -> TenfoldError:
+    return TenfoldError(Code.INVALID_ARGUMENT, f"{path}: line {line}: {problem}")

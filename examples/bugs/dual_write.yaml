@@ -1,0 +1,8 @@
+setup: python dual_write.py setup
+processes:
+  shop:
+    command: python dual_write.py work "$@"
+    wait: true
+check: python dual_write.py check
+faults: [kill:shop]
+duration: 3s

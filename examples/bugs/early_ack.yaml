@@ -1,0 +1,8 @@
+setup: python early_ack.py setup
+processes:
+  worker:
+    command: python early_ack.py work "$@"
+    wait: true
+check: python early_ack.py check
+faults: [kill:worker]
+duration: 3s

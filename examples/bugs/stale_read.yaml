@@ -1,0 +1,4 @@
+setup: python stale_read.py setup
+command: python stale_read.py run "$@"
+check: python stale_read.py check
+faults: [stale-reads]

@@ -1,0 +1,173 @@
+"""`tenfold chaos test` on real clusters: its verdicts, the five example bugs, and what it leaves behind."""
+
+import json
+import os
+import shlex
+import signal
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+import yaml
+
+from tests.process.command import (
+    LIMIT_S,
+    REPOSITORY,
+    cluster_pids,
+    is_alive,
+    run_json,
+    run_text,
+    running_cluster,
+    start_command,
+    tenfold,
+    wait_until,
+)
+
+EXAMPLES = REPOSITORY / "examples" / "bugs"
+SEEDS = range(1, 6)
+HANGING = """
+command: |
+  echo "$TENFOLD_DIR" > directory
+  (setsid sh -c 'echo $$ > pid.new; mv pid.new pid; exec sleep 600' &)
+  sleep 600
+duration: 10m
+timeline:
+  - {fault: error, target: sqs}
+  - {fault: pause, target: n2}
+"""
+INCREMENT = """
+import os, redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+database = redis.Redis.from_url(os.environ["REDIS_URL"], retry=Retry(NoBackoff(), 2))
+database.set("unrelated", 1)
+database.incr("count")
+"""
+PUT_OBJECTS = """
+import boto3
+s3 = boto3.client("s3")
+s3.create_bucket(Bucket="short")
+for number in range(100):
+    s3.put_object(Bucket="short", Key=str(number), Body=b"x")
+"""
+CHECK_COUNT = "import os, redis; assert redis.Redis.from_url(os.environ['REDIS_URL']).get('count') == b'1'"
+
+
+@pytest.fixture(autouse=True)
+def this_python_first(monkeypatch):
+    monkeypatch.setenv("PATH", sys.executable.rpartition("/")[0], prepend=":")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with running_cluster(3, tmp_path_factory.mktemp("chaos-test") / "cluster", "--shards", 2) as directory:
+        yield directory
+
+
+def chaos_test(out, *arguments):
+    """Return the exit code and the JSON document of a run."""
+    process = tenfold("chaos", "test", "--json", "--out", out / "run", *arguments)
+    assert process.stdout, process.stderr.decode()
+    return process.returncode, json.loads(process.stdout)
+
+
+def is_healed(directory):
+    """Return whether the three nodes are running and have no fault rules."""
+    nodes = [psutil.Process(pid) for pid in cluster_pids(directory / "n")]
+    if len(nodes) != 3 or any(node.status() == psutil.STATUS_STOPPED for node in nodes):
+        return False
+    return not run_json(directory, "fault", "list")["faults"]
+
+
+def is_paused(directory, node):
+    return any(psutil.Process(pid).status() == psutil.STATUS_STOPPED for pid in cluster_pids(directory / node))
+
+
+def test_a_fault_that_hits_nothing_gives_exit_code_2_and_spares_the_setup_and_the_check(cluster, tmp_path):
+    put = 'tenfold kv put spared yes --dir "$TENFOLD_DIR"'
+    options = ["--dir", cluster, "--faults", "error:native", "--setup", put, "--check", put, "--seed", 5]
+    code, result = chaos_test(tmp_path, *options, "--", "true")
+    assert (code, result["verdict"], result["seed"], result["faults"]) == (2, "unknown", 5, [])
+    assert result["faults_not_run"] == ["error:native"]
+    assert Path(result["report"]) == tmp_path / "run" / "report.html" and Path(result["report"]).exists()
+
+
+def test_a_hanging_command_fails_with_its_last_output(cluster, tmp_path):
+    options = ["--dir", cluster, "--out", tmp_path, "--faults", "latency", "--duration", "100ms", "--timeout", "100ms"]
+    process = tenfold("chaos", "test", *options, "--", "sh", "-c", "echo waiting for ever; sleep 600")
+    assert process.returncode == 1
+    assert "last output of command:\n  waiting for ever\n" in process.stdout.decode()
+    assert "the command did not finish in time" in process.stdout.decode()
+    assert is_healed(cluster)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_an_interrupted_run_leaves_no_process_and_heals_an_existing_cluster(cluster, tmp_path, ending):
+    (tmp_path / "hang.yaml").write_text(HANGING)
+    with start_command("chaos", "test", tmp_path / "hang.yaml", "--dir", cluster, "--out", tmp_path / "run") as runner:
+        wait_until(lambda: (tmp_path / "pid").exists() and is_paused(cluster, "n2"), "the faults did not start")
+        os.killpg(runner.pid, ending)
+        assert runner.wait(LIMIT_S) != 0
+        wait_until(lambda: not is_alive(int((tmp_path / "pid").read_text())), "the daemon is still running")
+        wait_until(lambda: is_healed(cluster), "the cluster still has faults")
+
+
+@pytest.mark.long
+def test_a_killed_run_leaves_nothing_of_its_own_cluster(tmp_path):
+    (tmp_path / "hang.yaml").write_text(HANGING)
+    with start_command("chaos", "test", tmp_path / "hang.yaml", "--out", tmp_path / "run") as runner:
+        wait_until((tmp_path / "pid").exists, "the command did not start")
+        directory = Path((tmp_path / "directory").read_text().strip())
+        wait_until(lambda: is_paused(directory, "n2"), "the faults did not start")
+        runner.kill()
+        wait_until(lambda: not directory.exists() and not cluster_pids(directory), "the cluster is still there")
+
+
+@pytest.mark.long
+def test_a_short_correct_program_meets_every_kind_of_fault_and_passes(cluster, tmp_path):
+    (tmp_path / "puts.py").write_text(PUT_OBJECTS)
+    faults = ["kill", "pause", "partition", "lose-reply"]
+    options = ["--dir", cluster, "--faults", ",".join(faults), "--duration", "5s", "--seed", 1]
+    code, result = chaos_test(tmp_path, *options, "--", "python", tmp_path / "puts.py")
+    assert (code, {fault["kind"] for fault in result["faults"]}) == (0, set(faults)), result
+    assert is_healed(cluster)
+
+
+@pytest.mark.long
+def test_minimize_finds_the_one_request_that_matters(tmp_path):
+    options = ["--nodes", 1, "--shards", 1, "--faults", "lose-reply", "--minimize"]
+    check = shlex.join(["python", "-c", CHECK_COUNT])
+    code, result = chaos_test(tmp_path, *options, "--check", check, "--", "python", "-c", INCREMENT)
+    assert (code, [request["op"] for request in result["faults"][0]["requests"]]) == (1, ["SET", "INCRBY"])
+    (entry,) = yaml.safe_load(Path(result["minimal"]).read_text())["timeline"]
+    assert (entry["fault"], entry["op"], entry["positions"]) == ("lose-reply", "INCRBY", [1])
+    assert chaos_test(tmp_path, result["minimal"])[0] == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "complaint"),
+    [
+        ("retry", "50 views were counted as"),
+        ("stale_read", "left a balance of"),
+        ("fencing", "issued twice"),
+        ("early_ack", "have no result"),
+        ("dual_write", "never announced"),
+    ],
+)
+def test_a_classic_bug_is_found_and_its_fix_passes(cluster, tmp_path, name, complaint):
+    def run(seed, *arguments):
+        run_text(cluster, "reset", "--yes")
+        return chaos_test(tmp_path, EXAMPLES / f"{name}.yaml", "--dir", cluster, "--seed", seed, "--", *arguments)
+
+    for seed in SEEDS:  # Whether a signal arrives within the critical section depends on timing.
+        code, result = run(seed, "--naive")
+        if code != 0:
+            break
+    assert (code, result["verdict"]) == (1, "violation"), result
+    assert [failure["name"] for failure in result["failures"]] == ["check"], result
+    assert complaint in result["failures"][0]["output"]
+    code, result = run(seed)
+    assert (code, result["verdict"]) == (0, "ok"), result
