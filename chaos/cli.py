@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import typer
 
 from tenfold.chaos.run_directory import create_run_directory
-from tenfold.chaos.user_test import cli as user_test
+from tenfold.chaos.user_test import command_line as user_test
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
 from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.output import Exit, Output, fail, note
