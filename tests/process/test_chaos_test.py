@@ -1,5 +1,6 @@
 """`tenfold chaos test` on real clusters: its verdicts, the five example bugs, and what it leaves behind."""
 
+import asyncio
 import json
 import os
 import shlex
@@ -11,12 +12,12 @@ import psutil
 import pytest
 import yaml
 
+from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.process.command import (
     LIMIT_S,
     REPOSITORY,
     cluster_pids,
     is_alive,
-    run_json,
     run_text,
     running_cluster,
     start_command,
@@ -77,7 +78,12 @@ def is_healed(directory):
     nodes = [psutil.Process(pid) for pid in cluster_pids(directory / "n")]
     if len(nodes) != 3 or any(node.status() == psutil.STATUS_STOPPED for node in nodes):
         return False
-    return not run_json(directory, "fault", "list")["faults"]
+    return not asyncio.run(active_faults(directory))
+
+
+async def active_faults(directory):
+    async with LocalCluster.at(directory).faults as faults:
+        return await faults.list()
 
 
 def is_paused(directory, node):
