@@ -94,7 +94,7 @@ class Limits:
     inflight_bytes_max: int = limit(8 * MIB, 512, 8 * KIB)
     log_entries_kept_max: int = limit(10_000, 4, 32)  # applied entries kept in memory for followers that lag
     log_bytes_kept_max: int = limit(4 * MIB, 512, 8 * KIB)
-    # Replaces `log_bytes_kept_max` while a follower catches up from a snapshot.
+    # The writes that a shard accepts at full speed while a follower catches up. After that, writers are slowed.
     log_bytes_held_max: int = limit(32 * MIB, 4 * KIB, 64 * KIB)
     inbox_messages_max: int = limit(4096, 16, 128)  # per shard
     # peers
@@ -150,6 +150,11 @@ class Limits:
         """Return the limit for the key of a database operation. An item's encoded key has a terminator of two bytes."""
         return self.key_bytes_max + 2 if service == "items" else self.key_bytes_max
 
+    @property
+    def log_bytes_retained_max(self) -> int:
+        """The most log that a leader keeps for a follower that catches up. Writers are slowed long before."""
+        return 8 * self.log_bytes_held_max + 2 * self.proposal_bytes_pending_max
+
 
 DEFAULT = Limits()
 
@@ -187,7 +192,7 @@ def check(limits: Limits) -> None:
         "two node heartbeats fit an election timeout"
     )
     assert limits.log_bytes_held_max <= limits.log_bytes_kept_max + limits.proposal_bytes_pending_max, (
-        "the log that a deposed leader still holds must not look like the backlog of a stalled follower"
+        "writers are slowed before a follower lags by more than the recent and the pending entries together"
     )
     assert 0 < limits.lease_drift_percent < 50, "a read lease ends before an election timeout"
     assert limits.snapshot_chunk_bytes < limits.message_bytes_max, "a chunk fits a grpc message"

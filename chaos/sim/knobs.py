@@ -41,11 +41,6 @@ FLOORS = {
     "client_backoff_ms_max": 200,
 }
 """The lowest values drawn. Below them the workload stalls, or heartbeats and futile retries dominate the run."""
-SNAPSHOT_BYTES_PER_S_MIN = 1 << 20
-"""The floor for shards with databases, whose snapshots are large from the start.
-
-At a lower rate the workload writes more during each snapshot than the log retains, so a follower never catches up.
-"""
 
 DRAWN_SHARE = 0.6
 """The probability that a limit is drawn instead of keeping its default."""
@@ -74,14 +69,11 @@ def draw_limits(
     prefix: str = "",
     limits: Limits = DEFAULT,
     ranges: LimitRanges = NO_RANGES,
-    *,
-    databases: bool = False,
 ) -> Limits:
     """Return `limits` with a random subset of the fields drawn log-uniformly from their test ranges.
 
     Only fields whose names start with `prefix` are drawn. A field in `ranges` is always drawn, from that range.
-    A value that would violate a relation between limits is discarded. Set `databases` if the workload uses shard
-    databases; see `SNAPSHOT_BYTES_PER_S_MIN`.
+    A value that would violate a relation between limits is discarded.
     """
     limit_fields = [field for field in fields(Limits) if field.name.startswith(prefix)]
     rng.shuffle(limit_fields)
@@ -93,8 +85,6 @@ def draw_limits(
         drawn = round(low * (high / low) ** rng.random())
         if rng.random() < _probability_of_drawing(field.name) or field.name in ranges:
             limits = _if_valid(replace(limits, **{field.name: drawn}), limits)
-    if databases and limits.snapshot_bytes_per_s < SNAPSHOT_BYTES_PER_S_MIN:
-        return replace(limits, snapshot_bytes_per_s=SNAPSHOT_BYTES_PER_S_MIN)
     return limits
 
 

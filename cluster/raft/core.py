@@ -301,6 +301,10 @@ class RaftCore(State):
         if self.role is Role.LEADER:
             replication.snapshot_finished(self, replica, index, ok)
 
+    def stop_retaining(self, replica: int) -> None:
+        """Let compaction pass a follower that has stopped catching up. It will then need a snapshot."""
+        self.progress[replica].retain_after = 0
+
     # Outputs.
 
     has_ready = output.has_ready

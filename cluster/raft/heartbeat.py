@@ -9,7 +9,10 @@ from __future__ import annotations
 from tenfold.cluster.raft import quorum
 from tenfold.cluster.raft.messages import Message
 from tenfold.cluster.raft.progress import Progress
-from tenfold.cluster.raft.state import HEARTBEAT, STAMP_SHIFT, State, become_follower, send_as_leader
+from tenfold.cluster.raft.state import HEARTBEAT, NEVER, STAMP_SHIFT, State, become_follower, send_as_leader
+
+BULK_TIMEOUTS = 5
+"""How many election timeouts a leader waits for a quorum while it replicates large entries."""
 
 
 def send_heartbeat(state: State, peer: int, *, quiesce: bool = False) -> None:
@@ -36,7 +39,12 @@ def catch_up_index(state: State) -> int:
 
     This is the commit index. Before the term's first commit it is the term's first entry, since everything that earlier
     leaders acknowledged precedes that.
+
+    Return NEVER if the quorum is overdue. Another leader may have acknowledged writes by then, so followers must not
+    conclude from this message that their state is recent.
     """
+    if is_quorum_overdue(state):
+        return NEVER
     return max(state.commit_index, state.term_start)
 
 
@@ -72,8 +80,16 @@ def answered_lately(state: State, progress: Progress) -> bool:
     return progress.acked > 0 and (progress.acked >> STAMP_SHIFT) + state.settings.election_ticks_min >= state.clock
 
 
+def is_quorum_overdue(state: State) -> bool:
+    """Return whether, as of the last tick, no quorum has answered a message sent within the election timeout."""
+    return state.clock - state.quorum_floor >= state.settings.election_ticks_min
+
+
 def check_quorum(state: State, ticks: int) -> bool:
     """Step down if no quorum has answered for an election timeout (thesis, section 6.2).
+
+    Heartbeats queue behind large appends, so the leader waits up to BULK_TIMEOUTS while it has such entries, and for
+    one timeout after that. An election would only make the next leader send them again.
 
     Return whether this replica is still the leader.
     """
@@ -81,7 +97,12 @@ def check_quorum(state: State, ticks: int) -> bool:
     # A stall of this process says nothing about the followers, whose replies may be waiting in the inbox.
     stall_ticks = max(0, ticks - settings.heartbeat_ticks)
     state.quorum_floor = max(quorum_stamp(state) >> STAMP_SHIFT, state.quorum_floor) + stall_ticks
-    if state.clock - state.quorum_floor < settings.election_ticks_min:
+    if state.log.bytes - state.kept_bytes >= settings.bulk_bytes:  # the size of the unapplied entries
+        state.bulk_until = state.clock + settings.election_ticks_min
+    elif state.clock - ticks < state.bulk_until:
+        state.bulk_until += stall_ticks
+    timeouts = BULK_TIMEOUTS if state.clock < state.bulk_until else 1
+    if state.clock - state.quorum_floor < timeouts * settings.election_ticks_min:
         return True
     become_follower(state, state.term, 0)
     return False

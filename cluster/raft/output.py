@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from tenfold.cluster.raft import appends, heartbeat, replication
 from tenfold.cluster.raft.messages import HardState, Ready
-from tenfold.cluster.raft.progress import ProgressState
 from tenfold.cluster.raft.state import State
 from tenfold.cluster.types import Role
 
@@ -142,8 +141,8 @@ def compaction_point(state: State) -> int:
     """Return the index up to which the log should be compacted, or the base index if it is within its limits.
 
     Compacting costs time linear in the log's length, so it frees a quarter of the limit at once. Entries that a
-    follower will need after its snapshot are kept, up to `log_bytes_held_max`. Otherwise it would need another snapshot
-    under load.
+    follower needs to catch up are kept, up to `log_bytes_retained_max`. Otherwise it would need one snapshot after
+    another under load.
     """
     log = state.log
     settings = state.settings
@@ -163,12 +162,11 @@ def compaction_point(state: State) -> int:
 
 
 def _retention_limit(state: State) -> int:
-    """Return the highest index that may be compacted without hurting a follower that catches up from a snapshot."""
+    """Return the highest index that may be compacted without hurting a follower that is catching up."""
     index = state.applied_index
-    if state.role is not Role.LEADER or state.kept_bytes > state.settings.log_bytes_held_max:
+    if state.role is not Role.LEADER or state.kept_bytes > state.settings.log_bytes_retained_max:
         return index
     for progress in state.progress.values():
-        is_catching_up = progress.state is ProgressState.SNAPSHOT or heartbeat.answered_lately(state, progress)
-        if is_catching_up and progress.retain_after and state.log.base_index <= progress.retain_after < index:
+        if progress.retain_after and state.log.base_index <= progress.retain_after < index:
             index = progress.retain_after
     return index

@@ -29,6 +29,7 @@ class Progress:
 
     __slots__ = (
         "acked",
+        "acknowledged_bytes",
         "append_stamp",
         "inflight",
         "inflight_bytes",
@@ -48,7 +49,8 @@ class Progress:
         self.state = ProgressState.PROBE
         self.paused = False  # a probe is in flight, or sending one is pointless before the next reply
         self.snapshot = 0  # the snapshot's index while in SNAPSHOT
-        self.retain_after = 0  # While it catches up from a snapshot, entries after this index are kept. Otherwise 0.
+        self.retain_after = 0  # While it catches up, entries after this index are kept. Otherwise 0.
+        self.acknowledged_bytes = 0  # the total size of the entries that it acknowledged while catching up
         self.acked = 0  # the stamp of the latest message that it answered
         self.sent_stamp = 0  # the stamp of the latest message sent to it
         self.append_stamp = 0  # the stamp of the latest append sent to it
@@ -101,8 +103,6 @@ class Progress:
         if index <= self.match:
             return False
         self.match = index
-        if self.retain_after:
-            self.retain_after = max(self.retain_after, index)
         if self.next <= index:
             self.next = index + 1
         return True

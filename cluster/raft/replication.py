@@ -60,8 +60,8 @@ def on_append_reply(state: State, message: Message) -> None:
             progress.become_replicate()
     elif progress.state is ProgressState.SNAPSHOT and progress.match >= state.log.base_index:
         progress.become_replicate()
-    if progress.retain_after and state.log.last_index - progress.match <= state.settings.append_entries_max:
-        progress.retain_after = 0  # It has caught up from its snapshot, so compaction need not wait for it.
+    if progress.state is ProgressState.REPLICATE:
+        _update_retention(state, progress)
     if match_advanced:
         thrift.score_race(state)
         maybe_commit(state)
@@ -71,6 +71,29 @@ def on_append_reply(state: State, message: Message) -> None:
             transfer.maybe_send_timeout_now(state)
     if _is_append_due(state, message.sender, progress):
         state.replicate_due = True
+
+
+def _update_retention(state: State, progress: Progress) -> None:
+    """Retain the log for a follower that answers but lags, and release it once the follower has caught up."""
+    log = state.log
+    match = progress.match
+    if log.base_index <= progress.retain_after < match and progress.retain_after:
+        progress.acknowledged_bytes += log.size_of(progress.retain_after + 1, match + 1)
+    if progress.next > log.base_index and _is_near_compaction(state, match):
+        progress.retain_after = max(match, log.base_index)  # Entries up to the base are already on their way.
+    else:
+        progress.retain_after = 0
+
+
+def _is_near_compaction(state: State, index: int) -> bool:
+    """Return whether the applied entries after `index` exceed half of what the log normally keeps."""
+    settings = state.settings
+    count = state.applied_index - index
+    if count <= 0:
+        return False
+    if index < state.log.base_index or count > settings.log_entries_kept_max // 2:
+        return True
+    return state.log.size_of(index + 1, state.applied_index + 1) > settings.log_bytes_kept_max // 2
 
 
 def _is_append_due(state: State, peer: int, progress: Progress) -> bool:

@@ -22,7 +22,7 @@ class RaftSettings:
     lease_drift_percent: int
     log_entries_kept_max: int
     log_bytes_kept_max: int
-    log_bytes_held_max: int
+    log_bytes_retained_max: int
 
     def __post_init__(self) -> None:
         assert 0 < self.heartbeat_ticks < self.election_ticks_min < self.election_ticks_max
@@ -39,6 +39,11 @@ class RaftSettings:
         is then reduced by the allowed clock drift.
         """
         return (self.election_ticks_min - 1) * (100 - self.lease_drift_percent) // 100
+
+    @property
+    def bulk_bytes(self) -> int:
+        """The size from which entries may delay the heartbeats behind them noticeably, if the CPU is scarce."""
+        return max(1, self.append_bytes_max // 4)
 
     @classmethod
     def from_limits(cls, limits: Limits) -> RaftSettings:

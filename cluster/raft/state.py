@@ -93,6 +93,7 @@ class State:
     idle_elapsed: int = 0  # ticks without work, which lead to quiescence
     lease_floor: int = 0  # the lowest stamp that can support the lease
     quorum_floor: int = 0  # the tick from which check-quorum counts
+    bulk_until: int = 0  # until this tick, large entries may delay heartbeats, so check-quorum waits longer
     replicate_due: bool = False  # the next Ready must build appends
     round_due: bool = False  # every follower gets something in the next Ready, a heartbeat if nothing else
     order: tuple[int, ...] = ()  # followers in order of preference (see `thrift.py`)

@@ -2,6 +2,9 @@
 
 Queued proposals are batched into as few entries as possible. No two requests in one entry write the same key, because
 a key's version is the entry's index and must identify a single write.
+
+The queue is also the shard's admission control. It has hard limits on count and bytes. Long before those, a congested
+shard takes large writes one at a time and refuses the others, so that small writes and heartbeats still get through.
 """
 
 from __future__ import annotations
@@ -11,19 +14,33 @@ from collections import deque
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.raft.core import RaftCore
+from tenfold.cluster.raft.log import entry_bytes
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.types import EntryKind
+from tenfold.node.replication.catch_up import CatchUpThrottle
 from tenfold.node.replication.executor import LeaderExecutor
+from tenfold.node.replication.resends import Resends
 from tenfold.node.replication.shard_clock import ShardClock
 from tenfold.node.replication.state_machine.applier import Outcome, ParsedEntry
-from tenfold.node.replication.tickets import Proposal
+from tenfold.node.replication.tickets import Latch, Proposal
 from tenfold.proto.gen.entry_pb2 import EntryPayload
+
+LARGE_WRITE_BYTES = 64 * 1024
+"""A congested shard refuses a client's write of this size if as many bytes are pending already."""
 
 
 class ProposalQueue:
-    """The unresolved proposals of one replica. Each is in `queued`, in the executor's queue, or in `in_log`."""
+    """The unresolved proposals of one replica. Each is in `queued`, the executor, `in_log` or `resends`."""
 
-    def __init__(self, core: RaftCore, clock: ShardClock, executor: LeaderExecutor, limits: Limits) -> None:
+    def __init__(
+        self,
+        core: RaftCore,
+        clock: ShardClock,
+        executor: LeaderExecutor,
+        resends: Resends,
+        throttle: CatchUpThrottle,
+        limits: Limits,
+    ) -> None:
         self.queued: deque[Proposal] = deque()
         self.in_log: dict[int, list[Proposal]] = {}  # By the index of their entry.
         self.accepted_count = 0  # Since the start, for the metrics.
@@ -32,7 +49,41 @@ class ProposalQueue:
         self._core = core
         self._clock = clock
         self._executor = executor
+        self._resends = resends
+        self._throttle = throttle
         self._limits = limits
+        self._appended_at: dict[int, int] = {}  # The core's tick at which each entry of `in_log` was appended.
+        self._shed_call: Latch | None = None  # The latch of the last call that had a write refused for congestion.
+
+    def refusal(self, proposal: Proposal) -> str:
+        """Return why the shard is too busy to queue `proposal`, or "" if it is not.
+
+        Only clients' writes are refused for congestion. A call's later writes are then refused too, so that they do not
+        overtake the refused one.
+        """
+        limits = self._limits
+        if (
+            self.pending_count >= limits.proposals_pending_max
+            or self.pending_bytes + proposal.size > limits.proposal_bytes_pending_max
+        ):
+            return "too many proposals are waiting"
+        if proposal.latch is self._shed_call:
+            return "an earlier write of the same call was refused"
+        if proposal.size < LARGE_WRITE_BYTES or self.pending_bytes < LARGE_WRITE_BYTES or not proposal.request.session:
+            return ""
+        if self._throttle.credit <= 0:
+            reason = "writes are slowed while a replica catches up"
+        elif self._is_commit_slow():
+            reason = "earlier writes are slow to commit"
+        else:
+            return ""
+        self._shed_call = proposal.latch
+        return reason
+
+    def _is_commit_slow(self) -> bool:
+        """Return whether the oldest unapplied proposal has been in the log for an election timeout."""
+        now = self._core.clock
+        return now - next(iter(self._appended_at.values()), now) >= self._limits.election_ticks_min
 
     def add(self, proposal: Proposal) -> None:
         """Queue a proposal for the next step."""
@@ -45,17 +96,22 @@ class ProposalQueue:
             self.queued.append(proposal)
 
     def propose_queued(self, now: float) -> None:
-        """Batch all queued proposals into entries and hand them to the core, unless leadership is being transferred."""
+        """Batch queued proposals into entries and hand them to the core, as far as the catch-up throttle allows.
+
+        Nothing is proposed while leadership is being transferred.
+        """
         if self._core.transferring:
             return
         self._clock.advance(now)
         batches: list[list[Proposal]] = []
         entries: list[Entry] = []
-        while self.queued:
-            batch = self._take_batch()
+        while self.queued and (credit := self._throttle.credit) > 0:
+            index = self._core.log.last_index + 1 + len(entries)
+            batch = self._take_batch(index, min(credit, self._limits.entry_bytes_max))
             if batch:
                 batches.append(batch)
                 entries.append(self._build_entry(batch))
+                self._throttle.spend(entry_bytes(entries[-1]))
         if entries:
             for index, batch in enumerate(batches, self._core.propose(entries)):
                 self._track(index, batch)
@@ -63,11 +119,15 @@ class ProposalQueue:
     def propose_executed(self, payload: EntryPayload, batch: list[Proposal]) -> None:
         """Propose the entry that the executor has built for `batch`."""
         parsed = ParsedEntry(payload, [None] * len(payload.requests))
-        index = self._core.propose([Entry(0, 0, EntryKind.NORMAL, payload.SerializeToString(), parsed)])
+        entry = Entry(0, 0, EntryKind.NORMAL, payload.SerializeToString(), parsed)
+        index = self._core.propose([entry])
+        self._throttle.spend(entry_bytes(entry))
+        for proposal in batch:
+            self._resends.track(proposal.request, index)
         self._track(index, batch)
 
-    def _take_batch(self) -> list[Proposal]:
-        """Remove and return the longest run of queued proposals that can share an entry.
+    def _take_batch(self, index: int, bytes_max: float) -> list[Proposal]:
+        """Remove and return the longest run of queued proposals that can share the entry at `index`.
 
         An entry is limited in bytes and in requests. A proposal whose write set is unknown gets an entry to itself.
         """
@@ -78,15 +138,15 @@ class ProposalQueue:
         batch_bytes = 0
         while queued and len(batch) < limits.entry_requests_max:
             proposal = queued[0]
-            if proposal.outcome is not None:  # Its deadline passed while it was queued.
+            # Its deadline may have passed while it was queued, or an earlier copy may have been queued before it.
+            if proposal.outcome is not None or self._resends.absorb(proposal):
                 self.release([queued.popleft()])
                 continue
             keys = proposal.writes
-            if batch and (
-                batch_bytes + proposal.size > limits.entry_bytes_max or keys is None or not batch_keys.isdisjoint(keys)
-            ):
+            if batch and (batch_bytes + proposal.size > bytes_max or keys is None or not batch_keys.isdisjoint(keys)):
                 break
             batch.append(queued.popleft())
+            self._resends.track(proposal.request, index)
             if keys is None:
                 break
             batch_keys.update(keys)
@@ -103,15 +163,17 @@ class ProposalQueue:
     def _track(self, index: int, batch: list[Proposal]) -> None:
         """Record that `batch` is in the log entry at `index`."""
         self.in_log[index] = batch
+        self._appended_at[index] = self._core.clock
         for proposal in batch:
             proposal.index = index
 
-    def resolve(self, batch: list[Proposal], outcomes: list[Outcome]) -> None:
-        """Resolve the proposals of an applied entry.
+    def resolve(self, index: int, batch: list[Proposal], outcomes: list[Outcome]) -> None:
+        """Resolve the proposals of the applied entry at `index`.
 
         There can be more outcomes than proposals: the executor appends a transaction's writes to other services.
         """
         assert len(outcomes) >= len(batch), "one outcome per batched request"
+        self._appended_at.pop(index, None)
         self.release(batch)
         for proposal, outcome in zip(batch, outcomes, strict=False):
             proposal.resolve(outcome)
@@ -140,7 +202,9 @@ class ProposalQueue:
         proposals = [proposal for batch in self.in_log.values() for proposal in batch]
         proposals.extend(self.queued)
         proposals.extend(self._executor.take_queued())
+        proposals.extend(self._resends.take_all())
         self.in_log = {}
+        self._appended_at = {}
         self.queued.clear()
         self.pending_count = 0
         self.pending_bytes = 0

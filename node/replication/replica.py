@@ -22,12 +22,15 @@ from tenfold.cluster.limits import Limits
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import Entry, Message, MessageKind, Ready
+from tenfold.cluster.raft.state import NEVER
 from tenfold.cluster.ring.shard_map import voters
 from tenfold.cluster.types import META_SHARD, EntryKind, Role
+from tenfold.node.replication.catch_up import CatchUpThrottle
 from tenfold.node.replication.executor import RUN_SLICES, LeaderExecutor
 from tenfold.node.replication.freshness import Freshness
 from tenfold.node.replication.proposal_queue import ProposalQueue
 from tenfold.node.replication.read_queue import ReadQueue
+from tenfold.node.replication.resends import Resends
 from tenfold.node.replication.shard_clock import ShardClock
 from tenfold.node.replication.state_machine.applier import Applier
 from tenfold.node.replication.tickets import Proposal, Read
@@ -77,10 +80,13 @@ class Replica:
         self.closed = False  # The replica was removed from this node, or the node is stopping.
         self.previous_terms: dict[int, int] = {}  # For each recent term led here, the term of the leader before it.
         self.dropped_messages = 0
+        self.refused_writes = 0
 
         self.clock = ShardClock(limits.tick_ms * limits.election_ticks_min)
         self.executor = LeaderExecutor(applier, state, limits)
-        self.proposals = ProposalQueue(core, self.clock, self.executor, limits)
+        self.resends = Resends(core, applier)
+        self.throttle = CatchUpThrottle(core, limits, now)
+        self.proposals = ProposalQueue(core, self.clock, self.executor, self.resends, self.throttle, limits)
         self.reads = ReadQueue(core, applier, limits, now, self.mark_dirty)
         self.freshness = Freshness(core, limits)
         self.to_apply: deque[Entry] = deque()  # Committed, but not applied yet.
@@ -161,6 +167,9 @@ class Replica:
         self.executor.reset()
         if was_leading:
             self._fail_all_requests(Code.NOT_LEADER)
+        self.throttle.reset()
+        if self.leading:
+            self.resends.track_inherited()
         self.wake_watchers()
 
     def _remember_previous_term(self, leader_term: int) -> None:
@@ -173,16 +182,17 @@ class Replica:
 
     def receive(self, message: Message) -> None:
         """Queue a Raft message for the next step, or drop it if this replica is overloaded."""
+        core = self.core
         limits = self.limits
-        # The log grows this large only while the state engine stalls. The leader will resend a dropped append.
+        # The unapplied entries grow this large only while the state engine stalls. The leader resends an append.
         if len(self._inbox) >= limits.inbox_messages_max or (
             message.kind == MessageKind.APPEND
-            and self.core.log.bytes > limits.log_bytes_kept_max + 2 * limits.proposal_bytes_pending_max
+            and core.log.bytes - core.kept_bytes > limits.log_bytes_kept_max + 2 * limits.proposal_bytes_pending_max
         ):
             self.dropped_messages += 1
             return
         self._inbox.append(message)
-        if len(self._inbox) > DEFERRED_MESSAGES_MAX or not self.core.may_wait(message):
+        if len(self._inbox) > DEFERRED_MESSAGES_MAX or not core.may_wait(message):
             self.mark_dirty()
 
     def note_leader_heartbeat(self, now: float) -> None:
@@ -197,12 +207,12 @@ class Replica:
         if core.role is not Role.LEADER or core.transferring or self.closed:
             proposal.fail(Code.NOT_LEADER)
             return
+        if self.resends.absorb(proposal):
+            return
         proposals = self.proposals
-        if (
-            proposals.pending_count >= self.limits.proposals_pending_max
-            or proposals.pending_bytes + proposal.size > self.limits.proposal_bytes_pending_max
-        ):
-            proposal.fail(Code.OVERLOADED, f"shard {self.shard}: too many proposals are waiting; try again later")
+        if refusal := proposals.refusal(proposal):
+            self.refused_writes += 1
+            proposal.fail(Code.OVERLOADED, f"shard {self.shard}: {refusal}; try again later")
             return
         for listener in self.listeners:
             listener(proposal)
@@ -286,7 +296,9 @@ class Replica:
         inbox, self._inbox = self._inbox, []
         for message in inbox:
             core.step(message)
-            if message.kind in LEADER_MESSAGE_KINDS and message.sender == core.leader and message.term == core.term:
+            is_from_leader = message.sender == core.leader and message.term == core.term
+            # A leader whose quorum is overdue reports NEVER, which says nothing about this replica's age.
+            if message.kind in LEADER_MESSAGE_KINDS and is_from_leader and message.hint_index != NEVER:
                 self.freshness.latest_report = (message.term, message.hint_index, now)
 
     def _execute_and_propose(self, now: float) -> None:
@@ -295,6 +307,8 @@ class Replica:
         The shard clock starts once the entries of all earlier leaders are applied. Before that, nothing may run.
         """
         if self.core.transferring or not self.clock.running or self.executor.is_backlogged:
+            return
+        if self.throttle.credit <= 0:
             return
         self.clock.advance(now)
         deadline = now + RUN_SLICES * self.limits.apply_slice_ms / 1000
@@ -326,10 +340,22 @@ class Replica:
             if core.has_ready():
                 self.mark_dirty()
         if self.leading:
+            if not core.quiescent:
+                self._tick_throttle(ticks)
             self.clock.advance(now)
             if not self._pulse_proposed and self.clock.running and self.applier.pulse_due(self.clock.time_ms):
                 self._pulse_due = True
                 self.mark_dirty()
+
+    def _tick_throttle(self, ticks: int) -> None:
+        """Refill the catch-up throttle, resume the writes that waited for it, and free log that it has released."""
+        was_retaining = self.throttle.is_active
+        self.throttle.tick(ticks * self.limits.tick_ms / 1000)
+        if not was_retaining:
+            return
+        if (self.proposals.queued or self.executor) and self.throttle.credit > 0:
+            self.mark_dirty()
+        self._compact_log()
 
     @property
     def apply_is_urgent(self) -> bool:
@@ -345,6 +371,7 @@ class Replica:
             self.state.set_configuration(Configuration.decode(entry.payload))
         self.state.set_applied(entry.index, entry.term, self.applier.time_ms)
         core.applied(entry.index)
+        entry.parsed = None  # The entry may be retained for long, and this holds its data twice more.
         if entry.kind == EntryKind.PULSE:
             self._pulse_proposed = False
         elif self.leading and not self.clock.running and entry.term == core.term:
@@ -357,15 +384,20 @@ class Replica:
             if self.executor:
                 self.mark_dirty()
             assert outcomes is not None
-            self.proposals.resolve(batch, outcomes)
+            self.proposals.resolve(entry.index, batch, outcomes)
+        if self.leading:
+            self.resends.on_applied(entry.index)
 
     def after_apply(self) -> None:
         """Finish a slice of `apply` calls: answer the reads that waited for it, wake watchers, compact the log."""
-        core = self.core
         self.freshness.update()
         self.reads.answer_confirmed()
         self._wake_change_waiters()
         self.watches.wake_changed()
+        self._compact_log()
+
+    def _compact_log(self) -> None:
+        core = self.core
         index = core.compaction_point()
         if index > core.log.base_index:
             core.compact(index)

@@ -152,6 +152,7 @@ class SnapshotSender:
         )
         source = replica.state.snapshot()
         source.check = lambda: self._check_still_needed(replica, message)
+        source.on_chunk = lambda size: replica.throttle.note_snapshot_chunk(message.receiver, size)
         return FrozenSnapshot(header, source)
 
     def _check_still_leader(self, replica: Replica, message: Message) -> None:
@@ -225,6 +226,7 @@ class SnapshotSender:
             del self._requests[replica.shard, message.receiver]
             if message.receiver in replica.core.progress:
                 replica.core.snapshot_finished(message.receiver, message.index, ok)
+                replica.throttle.note_snapshot_ended(message.receiver)
         replica.mark_dirty()
 
     # -- tasks ---------------------------------------------------------------------------------------------------------

@@ -77,12 +77,14 @@ class SnapshotSource:
 
     `applied_index`, `applied_term` and `time_ms` describe the copy. `number` is the next chunk to read, and `settled`
     is the first unacknowledged one. `check` is called before each chunk and may raise to abort the transfer.
+    `on_chunk` is called with the size of each chunk that was read.
     """
 
     def __init__(self, frozen: StateSnapshot, shard: int, chunk_bytes: int) -> None:
         self.number = 0
         self.settled = 0
         self.check: Callable[[], None] = lambda: None
+        self.on_chunk: Callable[[int], None] = lambda size: None
         self._frozen = frozen
         self._chunk_bytes = chunk_bytes
         self.generation = 0
@@ -139,6 +141,7 @@ class SnapshotSource:
         self.number += 1
         start = self._lookahead[0] if self._lookahead is not None else prefix_end(self._prefix)
         self._starts[self.number] = (start, self._digest.copy())
+        self.on_chunk(len(chunk))
         return chunk
 
     async def _build_chunk(self, pairs: Iterator[tuple[bytes, bytes]]) -> bytes:

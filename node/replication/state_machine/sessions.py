@@ -122,6 +122,11 @@ class Sessions:
 
     # -- requests ------------------------------------------------------------------------------------------------------
 
+    def has_result(self, session_id: int, sequence: int) -> bool:
+        """Return whether the request has been applied and its result is still stored."""
+        session = self._sessions.get(session_id)
+        return session is not None and sequence in session.result_sizes
+
     def admit(self, session_id: int, sequence: int, low_water: int, index: int, view: View) -> Outcome | None:
         """Return None if the request should be applied, or else its stored result or an error. Changes nothing."""
         session = self._sessions.get(session_id)

@@ -26,7 +26,7 @@ def drawn_limits(rng):
         "inflight_bytes_max": rng.choice([1, 60, 4096]),
         "log_entries_kept_max": rng.randrange(1, 7),
         "log_bytes_kept_max": rng.choice([1, 200, 4096]),
-        "log_bytes_held_max": rng.choice([1, 400, 9999]),
+        "log_bytes_retained_max": rng.choice([1, 400, 9999]),
     }
 
 

@@ -172,7 +172,7 @@ def test_entries_after_a_snapshot_are_kept_until_the_follower_catches_up():
 
 
 def test_retention_for_a_snapshot_is_bounded():
-    solo, load = led(log_bytes_held_max=20 * 136)
+    solo, load = led(log_bytes_retained_max=20 * 136)
     assert load(15) == 7
     assert load(10) > 20
     assert solo.core.kept_bytes <= 4 * 136

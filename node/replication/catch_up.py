@@ -1,0 +1,138 @@
+"""Slows a shard's writers while a follower catches up, so that it never needs a second snapshot.
+
+A leader retains its log for a follower that receives a snapshot or lags (`Progress.retain_after`). That log is in
+memory, so it must not grow faster than the follower can use it. Each such follower has a token bucket of *credit*, in
+bytes. New entries spend credit, and writes wait in their queue while a bucket is empty.
+
+A bucket starts with `log_bytes_held_max`, so a short catch-up slows nobody. It is refilled in three ways:
+
+- A chunk of the snapshot adds a share of its size. The share shrinks as the transfer goes on, so the retained log
+  grows only with the logarithm of the snapshot's size.
+- Entries that the follower acknowledges add half their size, so its lag shrinks.
+- An empty bucket refills at a minimum rate, so that a very slow follower cannot stop the writers.
+
+A follower that makes no progress slows nobody. The log is retained for it a little longer, and at most up to
+`Limits.log_bytes_retained_max`. After that it needs a new snapshot.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from tenfold.cluster.limits import Limits
+from tenfold.cluster.raft.core import RaftCore
+from tenfold.cluster.raft.progress import Progress, ProgressState
+
+ACKNOWLEDGED_SHARE = 0.5
+"""The credit for each byte of log that a follower acknowledges."""
+
+MINIMUM_RATE_DIVISOR = 64
+"""Writers always get `snapshot_bytes_per_s` divided by this number."""
+
+STUCK_TIMEOUTS = 2
+"""After this many election timeouts without progress, a follower no longer slows the writers."""
+
+ABANDON_TIMEOUTS = 10
+"""After this many, the log is no longer retained for it. A snapshot transfer has timeouts of its own instead."""
+
+
+@dataclass(slots=True)
+class _Bucket:
+    """The credit that one follower has granted to the writers."""
+
+    credit: float
+    progress_at: float  # When the follower last made progress, in monotonic seconds.
+    acknowledged_bytes: int  # `Progress.acknowledged_bytes` at that time.
+    snapshot_bytes: int = 0
+    is_stuck: bool = False
+
+
+class CatchUpThrottle:
+    """Decides how many bytes a leader may append, given the followers that are catching up."""
+
+    def __init__(self, core: RaftCore, limits: Limits, now: Callable[[], float]) -> None:
+        self._now = now
+        self._core = core
+        self._limits = limits
+        self._election_timeout_s = limits.tick_ms * limits.election_ticks_min / 1000
+        self._buckets: dict[int, _Bucket] = {}  # By replica id.
+
+    @property
+    def is_active(self) -> bool:
+        """Whether any follower was catching up at the last tick."""
+        return bool(self._buckets)
+
+    @property
+    def credit(self) -> float:
+        """The bytes that may be appended now. One request may overdraw it. Infinite if nobody is catching up."""
+        if not self._buckets:
+            return math.inf
+        return min((bucket.credit for bucket in self._buckets.values() if not bucket.is_stuck), default=math.inf)
+
+    def is_slowed_by(self, follower: int) -> bool:
+        """Return whether the follower has used up half of its initial credit, so that writers wait or soon will."""
+        bucket = self._buckets.get(follower)
+        return bucket is not None and not bucket.is_stuck and bucket.credit < self._limits.log_bytes_held_max / 2
+
+    def is_stuck(self, follower: int) -> bool:
+        """Return whether the follower is catching up but has stopped making progress."""
+        bucket = self._buckets.get(follower)
+        return bucket is not None and bucket.is_stuck
+
+    def spend(self, size: int) -> None:
+        """Record that `size` bytes were appended. A stuck follower's bucket runs up no debt."""
+        for bucket in self._buckets.values():
+            bucket.credit -= min(size, max(0.0, bucket.credit)) if bucket.is_stuck else size
+
+    def note_snapshot_chunk(self, follower: int, size: int) -> None:
+        """Record that a chunk of `size` bytes is about to be sent to the follower."""
+        bucket = self._buckets.get(follower)
+        if bucket is None:
+            return
+        limits = self._limits
+        bucket.snapshot_bytes += size
+        bucket.credit += size * limits.log_bytes_held_max / (limits.log_bytes_held_max + bucket.snapshot_bytes)
+        # The node's own rate limit may delay the next chunk by this much, which is not the follower's fault.
+        rate_limited_s = 2 * size * limits.snapshots_sending_max / limits.snapshot_bytes_per_s
+        bucket.progress_at = max(bucket.progress_at, self._now() + rate_limited_s)
+
+    def tick(self, elapsed_s: float) -> None:
+        """Open, refill and close the buckets. Call this on every tick of a leader."""
+        core = self._core
+        buckets: dict[int, _Bucket] = {}
+        for follower, progress in core.progress.items():
+            if not progress.retain_after or progress.retain_after < core.log.base_index:
+                continue
+            now = self._now()
+            bucket = self._buckets.get(follower)
+            if bucket is None:
+                bucket = _Bucket(self._limits.log_bytes_held_max, now, progress.acknowledged_bytes)
+            self._refill(bucket, progress, elapsed_s, now)
+            idle_timeouts = (now - bucket.progress_at) / self._election_timeout_s
+            bucket.is_stuck = idle_timeouts >= STUCK_TIMEOUTS
+            if idle_timeouts >= ABANDON_TIMEOUTS and progress.state is not ProgressState.SNAPSHOT:
+                core.stop_retaining(follower)
+            else:
+                buckets[follower] = bucket
+        self._buckets = buckets
+
+    def _refill(self, bucket: _Bucket, progress: Progress, elapsed_s: float, now: float) -> None:
+        """Add the credit for newly acknowledged entries, and the minimum rate if the bucket is empty."""
+        acknowledged = progress.acknowledged_bytes - bucket.acknowledged_bytes
+        if acknowledged > 0:
+            bucket.acknowledged_bytes = progress.acknowledged_bytes
+            bucket.credit += ACKNOWLEDGED_SHARE * acknowledged
+            bucket.progress_at = max(bucket.progress_at, now)
+        if bucket.credit <= 0:
+            bucket.credit += elapsed_s * self._limits.snapshot_bytes_per_s / MINIMUM_RATE_DIVISOR
+
+    def note_snapshot_ended(self, follower: int) -> None:
+        """Record the end of a transfer. It counts as progress, however long the installation took."""
+        if (bucket := self._buckets.get(follower)) is not None:
+            bucket.progress_at = self._now()
+
+    def reset(self) -> None:
+        """Forget all followers, because leadership has changed."""
+        self._buckets = {}

@@ -1,0 +1,91 @@
+"""Keeps resent requests out of the log.
+
+A client resends a write whose attempt timed out. On an overloaded shard the first copy is usually still in the log, and
+a second copy would add to the load that delayed the first. The resend therefore waits until the first copy is applied.
+
+Invariant: a resend is answered only by the session table, from applied entries. It gets the same answer as if it had
+been appended right after its first copy. This module only decides when to ask, so exactly-once never depends on it.
+"""
+
+from __future__ import annotations
+
+from tenfold.cluster.errors import Code
+from tenfold.cluster.raft.core import RaftCore
+from tenfold.cluster.types import EntryKind
+from tenfold.node.replication.state_machine.applier import Applier, Outcome
+from tenfold.node.replication.tickets import Proposal
+from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
+
+RequestId = tuple[int, int]
+"""A session and a sequence number."""
+
+
+class Resends:
+    """A leader's index of the requests in its unapplied entries, and the resends that wait for them."""
+
+    def __init__(self, core: RaftCore, applier: Applier) -> None:
+        self.absorbed = 0  # How many resends were kept out of the log.
+        self._core = core
+        self._applier = applier
+        self._index_of: dict[RequestId, int] = {}
+        self._requests_at: dict[int, list[RequestId]] = {}  # By log index.
+        self._waiting_at: dict[int, list[Proposal]] = {}  # By the log index of their first copies.
+
+    def track(self, request: Request, index: int) -> None:
+        """Record that `request` is in the entry at `index`, unless it has no session or an earlier copy."""
+        request_id = (request.session, request.sequence)
+        if request_id[0] and request_id not in self._index_of:
+            self._index_of[request_id] = index
+            self._requests_at.setdefault(index, []).append(request_id)
+
+    def track_inherited(self) -> None:
+        """Record the requests in the unapplied entries that a new leader has from its predecessors."""
+        log = self._core.log
+        for index in range(self._core.applied_index + 1, log.last_index + 1):
+            entry = log.entry_at(index)
+            if entry.kind == EntryKind.NORMAL:
+                for request in EntryPayload.FromString(entry.payload).requests:
+                    self.track(request, index)
+
+    def absorb(self, proposal: Proposal) -> bool:
+        """Take over `proposal` and return True if an earlier copy is in the log or has been applied."""
+        request = proposal.request
+        session = request.session
+        if not session:
+            return False
+        index = self._index_of.get((session, request.sequence))
+        if index is not None:
+            proposal.index = index  # From now on its outcome is as uncertain as that of the first copy.
+            still_waiting = [waiting for waiting in self._waiting_at.get(index, ()) if waiting.outcome is None]
+            self._waiting_at[index] = [*still_waiting, proposal]
+        elif self._applier.sessions.has_result(session, request.sequence) and (outcome := self._look_up(request)):
+            proposal.resolve(outcome)
+        else:
+            return False
+        self.absorbed += 1
+        return True
+
+    def on_applied(self, index: int) -> None:
+        """Forget the requests of an applied entry, and answer their resends."""
+        for request_id in self._requests_at.pop(index, ()):
+            del self._index_of[request_id]
+        for proposal in self._waiting_at.pop(index, ()):
+            outcome = self._look_up(proposal.request)
+            if outcome is not None:
+                proposal.resolve(outcome)
+            else:  # The first copy was beyond the session's window, and this one is not.
+                proposal.fail(Code.OVERLOADED, "an earlier attempt was not applied; try again")
+
+    def _look_up(self, request: Request) -> Outcome | None:
+        """Return the session table's answer to a request, or None if the request has yet to be applied."""
+        applier = self._applier
+        index = self._core.applied_index
+        return applier.sessions.admit(request.session, request.sequence, request.low_water, index, applier.session_view)
+
+    def take_all(self) -> list[Proposal]:
+        """Forget the log, and return the waiting resends without resolving them."""
+        proposals = [proposal for waiting in self._waiting_at.values() for proposal in waiting]
+        self._index_of = {}
+        self._requests_at = {}
+        self._waiting_at = {}
+        return proposals
