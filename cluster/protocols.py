@@ -41,7 +41,7 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     note: str = ""
     """A remark that is printed beside the protocol's address."""
     outlives_node: bool = msgspec.field(default=False, name="lasts")
-    """Whether requests in progress can finish after the node has stopped. The process then waits for them."""
+    """Whether it can finish its requests or stop its server after the node has stopped. The process waits for that."""
     name: str = ""
     """The protocol's name, if it differs from `folder`."""
     folder: str = ""

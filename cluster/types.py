@@ -46,6 +46,15 @@ class EntryKind(IntEnum):
     EMPTY = 4  # the entry a new leader appends to commit its term (Raft thesis, section 6.4)
 
 
+class CatchUpPhase(StrEnum):
+    """What a replica that lags is doing, as its leader sees it. The values appear in `tenfold status --json`."""
+
+    WAITING = "waiting"  # It needs a snapshot, and none is being sent.
+    SNAPSHOT = "snapshot"
+    LOG = "log"  # It receives entries that the leader retains for it.
+    STUCK = "stuck"  # It has stopped making progress with the snapshot or the log.
+
+
 class Role(StrEnum):
     """The Raft role of a replica."""
 

@@ -207,7 +207,9 @@ class Router:
                 self.note_not_leader(shard, node, "")
 
     def _mark_avoided(self, node: str, seconds: float) -> None:
-        self._avoid_until[node] = self._clock.monotonic() + seconds
+        """Avoid `node` for at least `seconds`. A longer avoidance that is still running stays."""
+        until = self._clock.monotonic() + seconds
+        self._avoid_until[node] = max(until, self._avoid_until.get(node, until))
 
     def _is_avoided(self, node: str) -> bool:
         return self._clock.monotonic() < self._avoid_until.get(node, 0.0)

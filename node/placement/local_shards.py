@@ -300,7 +300,14 @@ def _replica_status(replica: Replica, digests: bool) -> node_pb2.ReplicaStatus:
         configuration_version=configuration.version,
         configuration_applied=core.configuration_index <= core.applied_index,
         progress=[
-            node_pb2.PeerProgress(replica=peer, match_index=progress.match, state=progress.state)
+            node_pb2.PeerProgress(
+                replica=peer,
+                match_index=progress.match,
+                state=progress.state,
+                node=replica.node_of.get(peer, ""),
+                catch_up=replica.throttle.phase_of(peer),
+                slows_writes=replica.throttle.is_slowed_by(peer),
+            )
             for peer, progress in core.progress.items()
             if peer != core.replica
         ],

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.progress import Progress, ProgressState
+from tenfold.cluster.types import CatchUpPhase
 
 ACKNOWLEDGED_SHARE = 0.5
 """The credit for each byte of log that a follower acknowledges."""
@@ -76,10 +77,17 @@ class CatchUpThrottle:
         bucket = self._buckets.get(follower)
         return bucket is not None and not bucket.is_stuck and bucket.credit < self._limits.log_bytes_held_max / 2
 
-    def is_stuck(self, follower: int) -> bool:
-        """Return whether the follower is catching up but has stopped making progress."""
+    def phase_of(self, follower: int) -> CatchUpPhase | None:
+        """Return how the follower is catching up, or None if it keeps up."""
+        progress = self._core.progress[follower]
         bucket = self._buckets.get(follower)
-        return bucket is not None and bucket.is_stuck
+        if bucket is not None and bucket.is_stuck:
+            return CatchUpPhase.STUCK
+        if progress.state is ProgressState.SNAPSHOT:
+            return CatchUpPhase.SNAPSHOT
+        if progress.next <= self._core.log.base_index:
+            return CatchUpPhase.WAITING
+        return CatchUpPhase.LOG if bucket is not None else None
 
     def spend(self, size: int) -> None:
         """Record that `size` bytes were appended. A stuck follower's bucket runs up no debt."""

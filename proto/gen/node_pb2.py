@@ -26,7 +26,7 @@ from tenfold.proto.gen import entry_pb2 as tenfold_dot_proto_dot_gen_dot_entry__
 from tenfold.proto.gen import meta_pb2 as tenfold_dot_proto_dot_gen_dot_meta__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ctenfold/proto/gen/node.proto\x12\ntenfold.v1\x1a\x1dtenfold/proto/gen/entry.proto\x1a\x1ctenfold/proto/gen/meta.proto\"\xfb\x01\n\nSubRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x15\n\rshard_version\x18\x02 \x01(\x04\x12\x12\n\ncapability\x18\x03 \x01(\t\x12\x1e\n\x04mode\x18\x04 \x01(\x0e\x32\x10.tenfold.v1.Mode\x12,\n\x0b\x63onsistency\x18\x05 \x01(\x0e\x32\x17.tenfold.v1.Consistency\x12\x0f\n\x07session\x18\x06 \x01(\x04\x12\x10\n\x08sequence\x18\x07 \x01(\x04\x12\x11\n\tlow_water\x18\x08 \x01(\x04\x12\x0c\n\x04\x62ody\x18\t \x01(\x0c\x12!\n\x06\x66\x65nces\x18\n \x03(\x0b\x32\x11.tenfold.v1.Fence\"s\n\x0b\x43\x61llRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x03 \x01(\r\x12(\n\x08requests\x18\x04 \x03(\x0b\x32\x16.tenfold.v1.SubRequest\"y\n\x08SubReply\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\r\n\x05index\x18\x04 \x01(\x04\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12\x10\n\x08stale_ms\x18\x06 \x01(\x04\x12\x0f\n\x07session\x18\x07 \x01(\x04\"A\n\tCallReply\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12%\n\x07replies\x18\x02 \x03(\x0b\x32\x14.tenfold.v1.SubReply\"\x9f\x01\n\x0cWatchRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\r\n\x05shard\x18\x02 \x01(\r\x12\x15\n\rshard_version\x18\x03 \x01(\x04\x12\r\n\x05start\x18\x04 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x0c\x12\x13\n\x0b\x61\x66ter_index\x18\x06 \x01(\x04\x12\x10\n\x08\x66rom_now\x18\x07 \x01(\x08\x12\x12\n\ncapability\x18\x08 \x01(\t\"i\n\nWatchReply\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\r\n\x05index\x18\x03 \x01(\x04\x12\r\n\x05\x66loor\x18\x04 \x01(\x04\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12\x0e\n\x06\x65vents\x18\x06 \x03(\x0c\"!\n\nMapRequest\x12\x13\n\x0b\x61\x62ove_epoch\x18\x01 \x01(\x04\" \n\rStatusRequest\x12\x0f\n\x07\x64igests\x18\x01 \x01(\x08\"C\n\x0cPeerProgress\x12\x0f\n\x07replica\x18\x01 \x01(\x04\x12\x13\n\x0bmatch_index\x18\x02 \x01(\x04\x12\r\n\x05state\x18\x03 \x01(\t\"\x92\x03\n\rReplicaStatus\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0f\n\x07replica\x18\x02 \x01(\x04\x12\x0c\n\x04role\x18\x03 \x01(\t\x12\x0e\n\x06leader\x18\x04 \x01(\t\x12\x0c\n\x04term\x18\x05 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x06 \x01(\x04\x12\x15\n\rapplied_index\x18\x07 \x01(\x04\x12\x12\n\nlast_index\x18\x08 \x01(\x04\x12\x12\n\nquarantine\x18\t \x01(\t\x12\x12\n\nbase_index\x18\n \x01(\x04\x12\x0e\n\x06\x64igest\x18\x0b \x01(\x04\x12\x0c\n\x04idle\x18\x0c \x01(\x08\x12\x0e\n\x06voters\x18\r \x03(\x04\x12\x10\n\x08learners\x18\x0e \x03(\x04\x12\x10\n\x08outgoing\x18\x0f \x03(\x04\x12\x1d\n\x15\x63onfiguration_version\x18\x10 \x01(\x04\x12\x1d\n\x15\x63onfiguration_applied\x18\x11 \x01(\x08\x12*\n\x08progress\x18\x12 \x03(\x0b\x32\x18.tenfold.v1.PeerProgress\x12\x10\n\x08unusable\x18\x13 \x01(\t\"\xf3\x02\n\x0bStatusReply\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x0b\n\x03pid\x18\x05 \x01(\r\x12+\n\x08replicas\x18\x06 \x03(\x0b\x32\x19.tenfold.v1.ReplicaStatus\x12\x10\n\x08peers_up\x18\x07 \x03(\t\x12\x11\n\tlog_bytes\x18\x08 \x01(\x04\x12\x16\n\x0eresident_bytes\x18\t \x01(\x04\x12\x13\n\x0b\x63pu_seconds\x18\n \x01(\x01\x12\x37\n\x08\x63ounters\x18\x0b \x03(\x0b\x32%.tenfold.v1.StatusReply.CountersEntry\x12\x0c\n\x04lost\x18\x0c \x01(\x08\x12\r\n\x05\x66iles\x18\r \x01(\x04\x12\x0e\n\x06\x62\x65hind\x18\x0e \x03(\t\x1a/\n\rCountersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\r\n\x0bStopRequest\"\x0b\n\tStopReply\"S\n\x0bJoinRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\"\n\x06member\x18\x02 \x01(\x0b\x32\x12.tenfold.v1.Member\x12\x0c\n\x04lost\x18\x03 \x01(\x08\"=\n\tJoinReply\x12!\n\x03map\x18\x01 \x01(\x0b\x32\x14.tenfold.v1.ShardMap\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"*\n\x0c\x44rainRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0c\n\x04undo\x18\x02 \x01(\x08\"\x1d\n\rRemoveRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"#\n\x10RebalanceRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\"\x1b\n\nAdminReply\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\"<\n\x04Move\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04\x66rom\x18\x02 \x01(\t\x12\n\n\x02to\x18\x03 \x01(\t\x12\x0b\n\x03why\x18\x04 \x01(\t\"C\n\x0eRebalanceReply\x12\x1f\n\x05moves\x18\x01 \x03(\x0b\x32\x10.tenfold.v1.Move\x12\x10\n\x08replicas\x18\x02 \x01(\r\"\x15\n\x13\x44riverStatusRequest\"\x8b\x01\n\x11\x44riverStatusReply\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12 \n\x06moving\x18\x02 \x03(\x0b\x32\x10.tenfold.v1.Move\x12!\n\x07waiting\x18\x03 \x03(\x0b\x32\x10.tenfold.v1.Move\x12\x13\n\x0brebalancing\x18\x04 \x01(\x08\x12\r\n\x05stuck\x18\x05 \x01(\t\"m\n\tCallFrame\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x12\n\ntimeout_ms\x18\x02 \x01(\r\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x0c\n\x04\x63ode\x18\x04 \x01(\r\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\x06 \x01(\x0c*0\n\x04Mode\x12\x0b\n\x07\x43OMMAND\x10\x00\x12\t\n\x05QUERY\x10\x01\x12\x10\n\x0cOPEN_SESSION\x10\x02*5\n\x0b\x43onsistency\x12\x10\n\x0cLINEARIZABLE\x10\x00\x12\t\n\x05LEASE\x10\x01\x12\t\n\x05STALE\x10\x02\x32\xaf\x05\n\x04Node\x12\x36\n\x04\x43\x61ll\x12\x17.tenfold.v1.CallRequest\x1a\x15.tenfold.v1.CallReply\x12\x39\n\x05\x43\x61lls\x12\x15.tenfold.v1.CallFrame\x1a\x15.tenfold.v1.CallFrame(\x01\x30\x01\x12;\n\x05Watch\x12\x18.tenfold.v1.WatchRequest\x1a\x16.tenfold.v1.WatchReply0\x01\x12:\n\x08WatchMap\x12\x16.tenfold.v1.MapRequest\x1a\x14.tenfold.v1.ShardMap0\x01\x12<\n\x06Status\x12\x19.tenfold.v1.StatusRequest\x1a\x17.tenfold.v1.StatusReply\x12\x36\n\x04Stop\x12\x17.tenfold.v1.StopRequest\x1a\x15.tenfold.v1.StopReply\x12\x36\n\x04Join\x12\x17.tenfold.v1.JoinRequest\x1a\x15.tenfold.v1.JoinReply\x12\x39\n\x05\x44rain\x12\x18.tenfold.v1.DrainRequest\x1a\x16.tenfold.v1.AdminReply\x12;\n\x06Remove\x12\x19.tenfold.v1.RemoveRequest\x1a\x16.tenfold.v1.AdminReply\x12\x45\n\tRebalance\x12\x1c.tenfold.v1.RebalanceRequest\x1a\x1a.tenfold.v1.RebalanceReply\x12N\n\x0c\x44riverStatus\x12\x1f.tenfold.v1.DriverStatusRequest\x1a\x1d.tenfold.v1.DriverStatusReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ctenfold/proto/gen/node.proto\x12\ntenfold.v1\x1a\x1dtenfold/proto/gen/entry.proto\x1a\x1ctenfold/proto/gen/meta.proto\"\xfb\x01\n\nSubRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x15\n\rshard_version\x18\x02 \x01(\x04\x12\x12\n\ncapability\x18\x03 \x01(\t\x12\x1e\n\x04mode\x18\x04 \x01(\x0e\x32\x10.tenfold.v1.Mode\x12,\n\x0b\x63onsistency\x18\x05 \x01(\x0e\x32\x17.tenfold.v1.Consistency\x12\x0f\n\x07session\x18\x06 \x01(\x04\x12\x10\n\x08sequence\x18\x07 \x01(\x04\x12\x11\n\tlow_water\x18\x08 \x01(\x04\x12\x0c\n\x04\x62ody\x18\t \x01(\x0c\x12!\n\x06\x66\x65nces\x18\n \x03(\x0b\x32\x11.tenfold.v1.Fence\"s\n\x0b\x43\x61llRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x11\n\tprincipal\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x03 \x01(\r\x12(\n\x08requests\x18\x04 \x03(\x0b\x32\x16.tenfold.v1.SubRequest\"y\n\x08SubReply\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\r\n\x05index\x18\x04 \x01(\x04\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12\x10\n\x08stale_ms\x18\x06 \x01(\x04\x12\x0f\n\x07session\x18\x07 \x01(\x04\"A\n\tCallReply\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12%\n\x07replies\x18\x02 \x03(\x0b\x32\x14.tenfold.v1.SubReply\"\x9f\x01\n\x0cWatchRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\r\n\x05shard\x18\x02 \x01(\r\x12\x15\n\rshard_version\x18\x03 \x01(\x04\x12\r\n\x05start\x18\x04 \x01(\x0c\x12\x0b\n\x03\x65nd\x18\x05 \x01(\x0c\x12\x13\n\x0b\x61\x66ter_index\x18\x06 \x01(\x04\x12\x10\n\x08\x66rom_now\x18\x07 \x01(\x08\x12\x12\n\ncapability\x18\x08 \x01(\t\"i\n\nWatchReply\x12\x0c\n\x04\x63ode\x18\x01 \x01(\r\x12\x0f\n\x07message\x18\x02 \x01(\t\x12\r\n\x05index\x18\x03 \x01(\x04\x12\r\n\x05\x66loor\x18\x04 \x01(\x04\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12\x0e\n\x06\x65vents\x18\x06 \x03(\x0c\"!\n\nMapRequest\x12\x13\n\x0b\x61\x62ove_epoch\x18\x01 \x01(\x04\" \n\rStatusRequest\x12\x0f\n\x07\x64igests\x18\x01 \x01(\x08\"y\n\x0cPeerProgress\x12\x0f\n\x07replica\x18\x01 \x01(\x04\x12\x13\n\x0bmatch_index\x18\x02 \x01(\x04\x12\r\n\x05state\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x10\n\x08\x63\x61tch_up\x18\x05 \x01(\t\x12\x14\n\x0cslows_writes\x18\x06 \x01(\x08\"\x92\x03\n\rReplicaStatus\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0f\n\x07replica\x18\x02 \x01(\x04\x12\x0c\n\x04role\x18\x03 \x01(\t\x12\x0e\n\x06leader\x18\x04 \x01(\t\x12\x0c\n\x04term\x18\x05 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x06 \x01(\x04\x12\x15\n\rapplied_index\x18\x07 \x01(\x04\x12\x12\n\nlast_index\x18\x08 \x01(\x04\x12\x12\n\nquarantine\x18\t \x01(\t\x12\x12\n\nbase_index\x18\n \x01(\x04\x12\x0e\n\x06\x64igest\x18\x0b \x01(\x04\x12\x0c\n\x04idle\x18\x0c \x01(\x08\x12\x0e\n\x06voters\x18\r \x03(\x04\x12\x10\n\x08learners\x18\x0e \x03(\x04\x12\x10\n\x08outgoing\x18\x0f \x03(\x04\x12\x1d\n\x15\x63onfiguration_version\x18\x10 \x01(\x04\x12\x1d\n\x15\x63onfiguration_applied\x18\x11 \x01(\x08\x12*\n\x08progress\x18\x12 \x03(\x0b\x32\x18.tenfold.v1.PeerProgress\x12\x10\n\x08unusable\x18\x13 \x01(\t\"\xf3\x02\n\x0bStatusReply\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\r\n\x05\x65poch\x18\x04 \x01(\x04\x12\x0b\n\x03pid\x18\x05 \x01(\r\x12+\n\x08replicas\x18\x06 \x03(\x0b\x32\x19.tenfold.v1.ReplicaStatus\x12\x10\n\x08peers_up\x18\x07 \x03(\t\x12\x11\n\tlog_bytes\x18\x08 \x01(\x04\x12\x16\n\x0eresident_bytes\x18\t \x01(\x04\x12\x13\n\x0b\x63pu_seconds\x18\n \x01(\x01\x12\x37\n\x08\x63ounters\x18\x0b \x03(\x0b\x32%.tenfold.v1.StatusReply.CountersEntry\x12\x0c\n\x04lost\x18\x0c \x01(\x08\x12\r\n\x05\x66iles\x18\r \x01(\x04\x12\x0e\n\x06\x62\x65hind\x18\x0e \x03(\t\x1a/\n\rCountersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\r\n\x0bStopRequest\"\x0b\n\tStopReply\"S\n\x0bJoinRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\"\n\x06member\x18\x02 \x01(\x0b\x32\x12.tenfold.v1.Member\x12\x0c\n\x04lost\x18\x03 \x01(\x08\"=\n\tJoinReply\x12!\n\x03map\x18\x01 \x01(\x0b\x32\x14.tenfold.v1.ShardMap\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\"*\n\x0c\x44rainRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0c\n\x04undo\x18\x02 \x01(\x08\"\x1d\n\rRemoveRequest\x12\x0c\n\x04node\x18\x01 \x01(\t\"#\n\x10RebalanceRequest\x12\x0f\n\x07\x64ry_run\x18\x01 \x01(\x08\"\x1b\n\nAdminReply\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\"<\n\x04Move\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04\x66rom\x18\x02 \x01(\t\x12\n\n\x02to\x18\x03 \x01(\t\x12\x0b\n\x03why\x18\x04 \x01(\t\"C\n\x0eRebalanceReply\x12\x1f\n\x05moves\x18\x01 \x03(\x0b\x32\x10.tenfold.v1.Move\x12\x10\n\x08replicas\x18\x02 \x01(\r\"\x15\n\x13\x44riverStatusRequest\"\x8b\x01\n\x11\x44riverStatusReply\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12 \n\x06moving\x18\x02 \x03(\x0b\x32\x10.tenfold.v1.Move\x12!\n\x07waiting\x18\x03 \x03(\x0b\x32\x10.tenfold.v1.Move\x12\x13\n\x0brebalancing\x18\x04 \x01(\x08\x12\r\n\x05stuck\x18\x05 \x01(\t\"m\n\tCallFrame\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x12\n\ntimeout_ms\x18\x02 \x01(\r\x12\x0c\n\x04\x62ody\x18\x03 \x01(\x0c\x12\x0c\n\x04\x63ode\x18\x04 \x01(\r\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x0f\n\x07\x64\x65tails\x18\x06 \x01(\x0c*0\n\x04Mode\x12\x0b\n\x07\x43OMMAND\x10\x00\x12\t\n\x05QUERY\x10\x01\x12\x10\n\x0cOPEN_SESSION\x10\x02*5\n\x0b\x43onsistency\x12\x10\n\x0cLINEARIZABLE\x10\x00\x12\t\n\x05LEASE\x10\x01\x12\t\n\x05STALE\x10\x02\x32\xaf\x05\n\x04Node\x12\x36\n\x04\x43\x61ll\x12\x17.tenfold.v1.CallRequest\x1a\x15.tenfold.v1.CallReply\x12\x39\n\x05\x43\x61lls\x12\x15.tenfold.v1.CallFrame\x1a\x15.tenfold.v1.CallFrame(\x01\x30\x01\x12;\n\x05Watch\x12\x18.tenfold.v1.WatchRequest\x1a\x16.tenfold.v1.WatchReply0\x01\x12:\n\x08WatchMap\x12\x16.tenfold.v1.MapRequest\x1a\x14.tenfold.v1.ShardMap0\x01\x12<\n\x06Status\x12\x19.tenfold.v1.StatusRequest\x1a\x17.tenfold.v1.StatusReply\x12\x36\n\x04Stop\x12\x17.tenfold.v1.StopRequest\x1a\x15.tenfold.v1.StopReply\x12\x36\n\x04Join\x12\x17.tenfold.v1.JoinRequest\x1a\x15.tenfold.v1.JoinReply\x12\x39\n\x05\x44rain\x12\x18.tenfold.v1.DrainRequest\x1a\x16.tenfold.v1.AdminReply\x12;\n\x06Remove\x12\x19.tenfold.v1.RemoveRequest\x1a\x16.tenfold.v1.AdminReply\x12\x45\n\tRebalance\x12\x1c.tenfold.v1.RebalanceRequest\x1a\x1a.tenfold.v1.RebalanceReply\x12N\n\x0c\x44riverStatus\x12\x1f.tenfold.v1.DriverStatusRequest\x1a\x1d.tenfold.v1.DriverStatusReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,10 +35,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_STATUSREPLY_COUNTERSENTRY']._loaded_options = None
   _globals['_STATUSREPLY_COUNTERSENTRY']._serialized_options = b'8\001'
-  _globals['_MODE']._serialized_start=2576
-  _globals['_MODE']._serialized_end=2624
-  _globals['_CONSISTENCY']._serialized_start=2626
-  _globals['_CONSISTENCY']._serialized_end=2679
+  _globals['_MODE']._serialized_start=2630
+  _globals['_MODE']._serialized_end=2678
+  _globals['_CONSISTENCY']._serialized_start=2680
+  _globals['_CONSISTENCY']._serialized_end=2733
   _globals['_SUBREQUEST']._serialized_start=106
   _globals['_SUBREQUEST']._serialized_end=357
   _globals['_CALLREQUEST']._serialized_start=359
@@ -56,39 +56,39 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STATUSREQUEST']._serialized_start=970
   _globals['_STATUSREQUEST']._serialized_end=1002
   _globals['_PEERPROGRESS']._serialized_start=1004
-  _globals['_PEERPROGRESS']._serialized_end=1071
-  _globals['_REPLICASTATUS']._serialized_start=1074
-  _globals['_REPLICASTATUS']._serialized_end=1476
-  _globals['_STATUSREPLY']._serialized_start=1479
-  _globals['_STATUSREPLY']._serialized_end=1850
-  _globals['_STATUSREPLY_COUNTERSENTRY']._serialized_start=1803
-  _globals['_STATUSREPLY_COUNTERSENTRY']._serialized_end=1850
-  _globals['_STOPREQUEST']._serialized_start=1852
-  _globals['_STOPREQUEST']._serialized_end=1865
-  _globals['_STOPREPLY']._serialized_start=1867
-  _globals['_STOPREPLY']._serialized_end=1878
-  _globals['_JOINREQUEST']._serialized_start=1880
-  _globals['_JOINREQUEST']._serialized_end=1963
-  _globals['_JOINREPLY']._serialized_start=1965
-  _globals['_JOINREPLY']._serialized_end=2026
-  _globals['_DRAINREQUEST']._serialized_start=2028
-  _globals['_DRAINREQUEST']._serialized_end=2070
-  _globals['_REMOVEREQUEST']._serialized_start=2072
-  _globals['_REMOVEREQUEST']._serialized_end=2101
-  _globals['_REBALANCEREQUEST']._serialized_start=2103
-  _globals['_REBALANCEREQUEST']._serialized_end=2138
-  _globals['_ADMINREPLY']._serialized_start=2140
-  _globals['_ADMINREPLY']._serialized_end=2167
-  _globals['_MOVE']._serialized_start=2169
-  _globals['_MOVE']._serialized_end=2229
-  _globals['_REBALANCEREPLY']._serialized_start=2231
-  _globals['_REBALANCEREPLY']._serialized_end=2298
-  _globals['_DRIVERSTATUSREQUEST']._serialized_start=2300
-  _globals['_DRIVERSTATUSREQUEST']._serialized_end=2321
-  _globals['_DRIVERSTATUSREPLY']._serialized_start=2324
-  _globals['_DRIVERSTATUSREPLY']._serialized_end=2463
-  _globals['_CALLFRAME']._serialized_start=2465
-  _globals['_CALLFRAME']._serialized_end=2574
-  _globals['_NODE']._serialized_start=2682
-  _globals['_NODE']._serialized_end=3369
+  _globals['_PEERPROGRESS']._serialized_end=1125
+  _globals['_REPLICASTATUS']._serialized_start=1128
+  _globals['_REPLICASTATUS']._serialized_end=1530
+  _globals['_STATUSREPLY']._serialized_start=1533
+  _globals['_STATUSREPLY']._serialized_end=1904
+  _globals['_STATUSREPLY_COUNTERSENTRY']._serialized_start=1857
+  _globals['_STATUSREPLY_COUNTERSENTRY']._serialized_end=1904
+  _globals['_STOPREQUEST']._serialized_start=1906
+  _globals['_STOPREQUEST']._serialized_end=1919
+  _globals['_STOPREPLY']._serialized_start=1921
+  _globals['_STOPREPLY']._serialized_end=1932
+  _globals['_JOINREQUEST']._serialized_start=1934
+  _globals['_JOINREQUEST']._serialized_end=2017
+  _globals['_JOINREPLY']._serialized_start=2019
+  _globals['_JOINREPLY']._serialized_end=2080
+  _globals['_DRAINREQUEST']._serialized_start=2082
+  _globals['_DRAINREQUEST']._serialized_end=2124
+  _globals['_REMOVEREQUEST']._serialized_start=2126
+  _globals['_REMOVEREQUEST']._serialized_end=2155
+  _globals['_REBALANCEREQUEST']._serialized_start=2157
+  _globals['_REBALANCEREQUEST']._serialized_end=2192
+  _globals['_ADMINREPLY']._serialized_start=2194
+  _globals['_ADMINREPLY']._serialized_end=2221
+  _globals['_MOVE']._serialized_start=2223
+  _globals['_MOVE']._serialized_end=2283
+  _globals['_REBALANCEREPLY']._serialized_start=2285
+  _globals['_REBALANCEREPLY']._serialized_end=2352
+  _globals['_DRIVERSTATUSREQUEST']._serialized_start=2354
+  _globals['_DRIVERSTATUSREQUEST']._serialized_end=2375
+  _globals['_DRIVERSTATUSREPLY']._serialized_start=2378
+  _globals['_DRIVERSTATUSREPLY']._serialized_end=2517
+  _globals['_CALLFRAME']._serialized_start=2519
+  _globals['_CALLFRAME']._serialized_end=2628
+  _globals['_NODE']._serialized_start=2736
+  _globals['_NODE']._serialized_end=3423
 # @@protoc_insertion_point(module_scope)

@@ -340,20 +340,31 @@ class PeerProgress(_message.Message):
     REPLICA_FIELD_NUMBER: _builtins.int
     MATCH_INDEX_FIELD_NUMBER: _builtins.int
     STATE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    CATCH_UP_FIELD_NUMBER: _builtins.int
+    SLOWS_WRITES_FIELD_NUMBER: _builtins.int
     replica: _builtins.int
     match_index: _builtins.int
     state: _builtins.str
     """probe, replicate, snapshot"""
+    node: _builtins.str
+    catch_up: _builtins.str
+    """a `CatchUpPhase`, or empty if the replica keeps up"""
+    slows_writes: _builtins.bool
+    """the leader limits the shard's writes so that this replica can catch up"""
     def __init__(
         self,
         *,
         replica: _builtins.int = ...,
         match_index: _builtins.int = ...,
         state: _builtins.str = ...,
+        node: _builtins.str = ...,
+        catch_up: _builtins.str = ...,
+        slows_writes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["match_index", b"match_index", "replica", b"replica", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["catch_up", b"catch_up", "match_index", b"match_index", "node", b"node", "replica", b"replica", "slows_writes", b"slows_writes", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -277,7 +277,7 @@ async def status(cluster: LocalCluster, output: Output) -> None:
         "doors": endpoints,
         "redis_volatile": volatile_redis,
         **view.moves_document(driver),
-        "nodes": [view.node_document(node, members.get(node.node)) for node in statuses],
+        "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
     footer = [
         f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
@@ -293,7 +293,7 @@ async def status(cluster: LocalCluster, output: Output) -> None:
     if shard_map is not None:
         footer += view.idle_text(shard_map, driver)
     footer += view.redundancy_text(definition.replication_factor)
-    rows = [view.status_row(node, members.get(node.node)) for node in statuses]
+    rows = [view.status_row(node, members.get(node.node), statuses) for node in statuses]
     output.table(document, view.STATUS_COLUMNS, rows, "\n".join(footer))
 
 

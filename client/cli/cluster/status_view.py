@@ -20,7 +20,7 @@ from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.ring.shard_map import data_shards, shards_on
-from tenfold.cluster.types import META_SHARD
+from tenfold.cluster.types import META_SHARD, CatchUpPhase
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 STATUS_COLUMNS = (
@@ -45,6 +45,12 @@ HASH_DIGITS_SHOWN = 8
 REDUNDANT_REPLICAS_MIN = 3  # The fewest replicas that still have a majority after one fails.
 DISK_FULL = "its disk is full; it resumes when space is freed"
 STAGE_MARKS = {"voter": "", "learner": "+", "leaving": "-"}
+CATCH_UP_TEXTS: Mapping[str, str] = {
+    CatchUpPhase.WAITING: "waiting for a snapshot",
+    CatchUpPhase.SNAPSHOT: "catching up from a snapshot",
+    CatchUpPhase.LOG: "catching up from the log",
+    CatchUpPhase.STUCK: "behind and making no progress",
+}
 
 
 def format_size(size_bytes: int) -> str:
@@ -64,10 +70,24 @@ def member_states(shard_map: meta_pb2.ShardMap) -> dict[str, str]:
     return {member.node: state_of(member).label for member in shard_map.members}
 
 
-def node_document(status: NodeStatus, member: str | None = None) -> JsonObject:
+def _catching_up(node: str, statuses: Sequence[NodeStatus]) -> JsonObject:
+    """Return, by shard, the replicas of `node` that are catching up according to their leaders in `statuses`."""
+    replies = {status.node: status.reply for status in statuses if status.reply is not None}
+    documents: JsonObject = {}
+    for shard, leader in sorted(current_leaders(replies.values()).items()):
+        replica = _find_replica(replies[leader].replicas, shard)
+        assert replica is not None
+        for progress in replica.progress:
+            if progress.node == node and progress.catch_up:
+                documents[str(shard)] = {"phase": progress.catch_up, "slows_writes": progress.slows_writes}
+    return documents
+
+
+def node_document(status: NodeStatus, member: str | None = None, cluster: Sequence[NodeStatus] = ()) -> JsonObject:
     """Return one node of `status --json`. A node that did not respond has only the first few fields.
 
-    `state` describes the node's process, and `member` is its membership state in the shard map.
+    `state` describes the node's process, and `member` is its membership state in the shard map. `cluster` holds
+    the statuses of all nodes, because only a shard's leader knows which replicas are catching up.
     """
     document: JsonObject = {
         "node": status.node,
@@ -91,6 +111,7 @@ def node_document(status: NodeStatus, member: str | None = None) -> JsonObject:
             "replicas": [replica.shard for replica in reply.replicas],
             "quarantined": {str(replica.shard): replica.quarantine for replica in reply.replicas if replica.quarantine},
             "unusable": {str(replica.shard): replica.unusable for replica in reply.replicas if replica.unusable},
+            "catching_up": _catching_up(status.node, cluster),
             "peers_up": list(reply.peers_up),
             "log_bytes": reply.log_bytes,
             "resident_bytes": reply.resident_bytes,
@@ -100,7 +121,7 @@ def node_document(status: NodeStatus, member: str | None = None) -> JsonObject:
     return document
 
 
-def status_row(status: NodeStatus, member: str | None = None) -> list[object]:
+def status_row(status: NodeStatus, member: str | None = None, cluster: Sequence[NodeStatus] = ()) -> list[object]:
     """Return a node's cells for STATUS_COLUMNS."""
     process_cells: list[object] = [
         status.node,
@@ -114,7 +135,7 @@ def status_row(status: NodeStatus, member: str | None = None) -> list[object]:
         is_running = status.pid is not None and status.condition == "running"
         trouble = status.trouble or ("not responding" if is_running else "")
         return [*process_cells, NO_VALUE, NO_VALUE, NO_VALUE, NO_VALUE, NO_VALUE, NO_VALUE, trouble]
-    node = node_document(status)
+    node = node_document(status, member, cluster)
     return [
         *process_cells,
         len(node["leads"]),
@@ -133,6 +154,10 @@ def _describe_trouble(node: JsonObject) -> str:
     for field, separator in (("quarantined", " quarantined: "), ("unusable", ": ")):
         for shard, reason in node[field].items():
             shards_by_problem.setdefault(separator + reason, []).append(shard_name(int(shard)))
+    for shard, catch_up in node["catching_up"].items():
+        text = CATCH_UP_TEXTS.get(catch_up["phase"], "catching up")
+        remark = " (writes are slowed)" if catch_up["slows_writes"] else ""
+        shards_by_problem.setdefault(f": {text}{remark}", []).append(shard_name(int(shard)))
     problems = [node["trouble"]] if "trouble" in node else []
     problems += [", ".join(shards) + problem for problem, shards in shards_by_problem.items()]
     return "; ".join(problems)

@@ -59,6 +59,8 @@ def to_dynamodb_error(error: TenfoldError) -> DynamoDbError:
         return validation_error(reason)
     if error.code is Code.TRANSACTION_CONFLICT:
         return DynamoDbError("TransactionConflictException", "Transaction is ongoing for the item")
+    if error.code is Code.OVERLOADED:
+        return DynamoDbError("ThrottlingException", error.message)  # SDKs retry this with backoff.
     return DynamoDbError("InternalServerError", f"{error.code.name}: {error.message}", 500)
 
 

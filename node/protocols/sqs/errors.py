@@ -55,7 +55,7 @@ def to_sqs_error(error: Exception) -> SqsError | None:
             return invalid_parameter(error.message)
         case TenfoldError(code=Code.CROSS_SHARD):
             return SqsError("UnsupportedOperation", error.message)
-        case TenfoldError(code=Code.QUEUE_FULL):
+        case TenfoldError(code=Code.QUEUE_FULL | Code.OVERLOADED):
             return SqsError("RequestThrottled", str(error), 429)  # SDKs retry this with backoff.
         case TenfoldError():
             return SqsError("InternalError", str(error), 503)

@@ -179,9 +179,32 @@ def test_retention_for_a_snapshot_is_bounded():
 
 
 @pytest.mark.parametrize("ok", [False, True])
-def test_no_retention_after_a_failed_snapshot_or_for_an_unresponsive_follower(ok):
+def test_no_retention_after_a_failed_snapshot_or_once_the_driver_gives_up(ok):
     solo, load = led()
     solo.core.snapshot_finished(3, 7, ok)
     if ok:
-        solo.run(solo.core.settings.election_ticks_min + 1, 2)
+        solo.core.stop_retaining(3)
     assert load(20) > 20
+
+
+def test_a_few_large_entries_are_kept_until_the_follower_has_them():
+    """The follower is within one append by their count, but far beyond the log's limit by their size."""
+    solo, load = led(log_bytes_kept_max=300)
+    core = solo.core
+    core.settings.append_entries_max = core.settings.log_entries_kept_max = 100
+    load(20)
+    core.snapshot_finished(3, 7, True)
+    solo.acknowledge(3, index=7)
+    solo.acknowledge(3, index=8)
+    assert load(1) == 8
+
+
+def test_entries_are_kept_for_a_follower_that_answers_but_lags():
+    solo, load = led()
+    core = solo.core
+    core.snapshot_finished(3, 7, True)
+    solo.acknowledge(3, index=7)
+    assert not core.progress[3].retain_after
+    load(4)
+    solo.acknowledge(3, index=8)
+    assert load(20) == 8
