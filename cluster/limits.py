@@ -151,6 +151,11 @@ class Limits:
         return self.key_bytes_max + 2 if service == "items" else self.key_bytes_max
 
     @property
+    def large_frame_bytes(self) -> int:
+        """The size from which a frame can hold up the heartbeats behind it for long, if CPU is scarce."""
+        return self.frame_bytes_max // 8
+
+    @property
     def log_bytes_retained_max(self) -> int:
         """The most log that a leader keeps for a follower that catches up. Writers are slowed long before."""
         return 8 * self.log_bytes_held_max + 2 * self.proposal_bytes_pending_max

@@ -273,6 +273,14 @@ class RaftCore(State):
             quiescence.wake(self)
             replication.probe_after_reconnect(self, replica)
 
+    def note_congestion(self, ticks: int) -> None:
+        """Handle the hint that large frames delay heartbeats. It lasts for `ticks` and one more election timeout.
+
+        Meanwhile a follower waits longer before it campaigns, and a leader before it steps down. Leases and promises
+        do not change.
+        """
+        self.congested_until = self.clock + ticks + self.settings.election_ticks_min
+
     def set_follower_order(self, order: tuple[int, ...]) -> None:
         """Set the order in which a leader picks the followers that get appends at once (see `thrift.py`).
 

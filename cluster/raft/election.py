@@ -10,6 +10,7 @@ from __future__ import annotations
 from tenfold.cluster.raft import quorum
 from tenfold.cluster.raft.messages import Message
 from tenfold.cluster.raft.state import (
+    CONGESTED_TIMEOUTS,
     NEVER,
     PRE_VOTE,
     PRE_VOTE_REPLY,
@@ -71,7 +72,10 @@ def tick_election(state: State, ticks: int) -> None:
     ticks = min(ticks, state.settings.heartbeat_ticks)
     state.heard_elapsed = min(state.heard_elapsed + ticks, NEVER)
     state.election_elapsed += ticks
-    if state.election_elapsed >= state.election_timeout:
+    timeout = state.election_timeout
+    if state.clock < state.congested_until:
+        timeout += (CONGESTED_TIMEOUTS - 1) * state.settings.election_ticks_min
+    if state.election_elapsed >= timeout:
         assert state.heard_elapsed >= state.settings.election_ticks_min
         if may_campaign(state):
             _start_pre_election(state)
@@ -81,6 +85,7 @@ def tick_election(state: State, ticks: int) -> None:
 
 def on_leader_unreachable(state: State) -> None:
     """Bring the next election forward because the connection to the leader broke."""
+    state.congested_until = 0
     state.fast_retries = FAST_RETRIES_MAX
     _shorten_election_timeout(state)
 

@@ -9,10 +9,15 @@ from __future__ import annotations
 from tenfold.cluster.raft import quorum
 from tenfold.cluster.raft.messages import Message
 from tenfold.cluster.raft.progress import Progress
-from tenfold.cluster.raft.state import HEARTBEAT, NEVER, STAMP_SHIFT, State, become_follower, send_as_leader
-
-BULK_TIMEOUTS = 5
-"""How many election timeouts a leader waits for a quorum while it replicates large entries."""
+from tenfold.cluster.raft.state import (
+    CONGESTED_TIMEOUTS,
+    HEARTBEAT,
+    NEVER,
+    STAMP_SHIFT,
+    State,
+    become_follower,
+    send_as_leader,
+)
 
 
 def send_heartbeat(state: State, peer: int, *, quiesce: bool = False) -> None:
@@ -88,21 +93,23 @@ def is_quorum_overdue(state: State) -> bool:
 def check_quorum(state: State, ticks: int) -> bool:
     """Step down if no quorum has answered for an election timeout (thesis, section 6.2).
 
-    Heartbeats queue behind large appends, so the leader waits up to BULK_TIMEOUTS while it has such entries, and for
-    one timeout after that. An election would only make the next leader send them again.
+    While large frames delay heartbeats, the leader stays as long as late answers keep arriving, at most
+    CONGESTED_TIMEOUTS apart. An election would only make the next leader send the same entries again.
 
     Return whether this replica is still the leader.
     """
     settings = state.settings
+    stamp = quorum_stamp(state)
+    if stamp > state.quorum_acked:
+        state.quorum_acked = stamp
+        state.quorum_advanced_at = state.clock
     # A stall of this process says nothing about the followers, whose replies may be waiting in the inbox.
     stall_ticks = max(0, ticks - settings.heartbeat_ticks)
-    state.quorum_floor = max(quorum_stamp(state) >> STAMP_SHIFT, state.quorum_floor) + stall_ticks
-    if state.log.bytes - state.kept_bytes >= settings.bulk_bytes:  # the size of the unapplied entries
-        state.bulk_until = state.clock + settings.election_ticks_min
-    elif state.clock - ticks < state.bulk_until:
-        state.bulk_until += stall_ticks
-    timeouts = BULK_TIMEOUTS if state.clock < state.bulk_until else 1
-    if state.clock - state.quorum_floor < timeouts * settings.election_ticks_min:
+    state.quorum_floor = max(stamp >> STAMP_SHIFT, state.quorum_floor) + stall_ticks
+    if not is_quorum_overdue(state):
+        return True
+    silent_ticks = state.clock - max(state.quorum_advanced_at, state.quorum_floor)
+    if state.clock < state.congested_until and silent_ticks < CONGESTED_TIMEOUTS * settings.election_ticks_min:
         return True
     become_follower(state, state.term, 0)
     return False

@@ -40,11 +40,6 @@ class RaftSettings:
         """
         return (self.election_ticks_min - 1) * (100 - self.lease_drift_percent) // 100
 
-    @property
-    def bulk_bytes(self) -> int:
-        """The size from which entries may delay the heartbeats behind them noticeably, if the CPU is scarce."""
-        return max(1, self.append_bytes_max // 4)
-
     @classmethod
     def from_limits(cls, limits: Limits) -> RaftSettings:
         return cls(**{name: getattr(limits, name) for name in cls.__dataclass_fields__})

@@ -46,6 +46,7 @@ FROM_LEADER = frozenset((APPEND, HEARTBEAT, SNAPSHOT, TIMEOUT_NOW))
 REPLIES = frozenset((PRE_VOTE_REPLY, VOTE_REPLY, APPEND_REPLY, HEARTBEAT_REPLY))
 
 STAMP_SHIFT = 20  # a stamp is the leader's tick, shifted left, plus a counter that grows whenever messages are sent
+CONGESTED_TIMEOUTS = 5  # how many election timeouts a replica waits while large frames delay heartbeats
 NEVER = 1 << 62  # stands for infinity: higher than any index, tick count or stamp
 
 
@@ -78,6 +79,7 @@ class State:
     election_elapsed: int = 0
     heard_elapsed: int = NEVER  # since the last message from a leader
     election_timeout: int = 0
+    congested_until: int = 0  # until this tick, heartbeats may be late, so timeouts are CONGESTED_TIMEOUTS times longer
     fast_retries: int = 0  # rejections still to be followed by a shortened timeout, as the leader is presumed dead
     # Leader.
     progress: dict[int, Progress] = field(default_factory=dict)  # of every member, including the leader
@@ -93,7 +95,8 @@ class State:
     idle_elapsed: int = 0  # ticks without work, which lead to quiescence
     lease_floor: int = 0  # the lowest stamp that can support the lease
     quorum_floor: int = 0  # the tick from which check-quorum counts
-    bulk_until: int = 0  # until this tick, large entries may delay heartbeats, so check-quorum waits longer
+    quorum_advanced_at: int = 0  # the tick at which a quorum was last seen to have answered a newer message
+    quorum_acked: int = 0  # the stamp of that message
     replicate_due: bool = False  # the next Ready must build appends
     round_due: bool = False  # every follower gets something in the next Ready, a heartbeat if nothing else
     order: tuple[int, ...] = ()  # followers in order of preference (see `thrift.py`)
@@ -246,7 +249,7 @@ def become_leader(state: State) -> None:
         own_progress.match = log.persisted_index
         own_progress.acked = NEVER  # the leader counts as having answered all its own messages
     state.lease_floor = state.stamp = max(state.stamp + 1, state.clock << STAMP_SHIFT)
-    state.quorum_floor = state.clock
+    state.quorum_floor = state.quorum_advanced_at = state.clock
     state.idle_elapsed = 0
     assert not state.reads and not state.early_reads and not state.transferring
     log.append([Entry(state.term_start, state.term, EntryKind.EMPTY, b"")])

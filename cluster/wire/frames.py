@@ -31,6 +31,7 @@ UNREAD_MESSAGES_MAX = 64
 """Reading from the socket pauses when this many messages are waiting (backpressure)."""
 DESCRIPTOR_ATTEMPTS_MAX = 20
 """How many descriptor numbers `adopt` tries."""
+PARTIAL_FRAME_PONG_S = 0.25  # well below any keepalive interval
 QUIET_CHECKS_MAX = 2
 """The peer is considered dead after this many liveness checks without receiving anything."""
 _PING = FRAME.pack(PING, 0)
@@ -75,6 +76,7 @@ class FrameStream(asyncio.Protocol):
         self._bytes_max = bytes_max
         self._keepalive_s = keepalive_s
         self._quiet_checks = 0
+        self._acknowledged_at = 0.0  # when a part of a large frame was last answered with a PONG
         self._schedule_liveness_check()
         self._pieces: list[bytes] = []  # the received parts of an incomplete frame
         self._buffered_bytes = 0
@@ -119,6 +121,7 @@ class FrameStream(asyncio.Protocol):
         self._buffered_bytes += len(data)
         if self._buffered_bytes < self._needed_bytes:
             self._pieces.append(data)
+            self._acknowledge_partial_frame()
             return
         if self._pieces:
             data = b"".join([*self._pieces, data])
@@ -140,6 +143,13 @@ class FrameStream(asyncio.Protocol):
         self._buffered_bytes = end - offset
         if self._buffered_bytes:
             self._pieces.append(data[offset:])
+
+    def _acknowledge_partial_frame(self) -> None:
+        """Send an occasional PONG while a large frame arrives, because the peer's pings are queued behind it."""
+        now = asyncio.get_running_loop().time()
+        if now - self._acknowledged_at >= PARTIAL_FRAME_PONG_S:
+            self._acknowledged_at = now
+            self._transport.write(_PONG)
 
     def _handle_frame(self, kind: int, body: bytes) -> None:
         """Answer a ping, or queue a message, an error or the end of the stream (None) for `read`."""
@@ -278,6 +288,9 @@ class ClientFrameStream(FrameStream):
         with suppress(OSError):
             if connection is not None and (data := os.read(connection.fileno(), COALESCE_BYTES_MAX)):
                 self.data_received(data)
+
+    def _acknowledge_partial_frame(self) -> None:
+        """Send nothing. The node may have closed the stream after its reply, and a write would then lose the rest."""
 
     def _on_pong(self) -> None:
         """Treat the first PONG as the node's greeting, and let writes proceed."""

@@ -206,12 +206,28 @@ class ReadyLoop:
         if self._apply_next_tick or self._batch_due:
             self._release_deferred_applies()
             self._wake.set()
+        self._report_congestion(ticks)
         try:
             for replica in self.replicas.values():
                 replica.tick(ticks, now)
         except Exception as error:  # A broken Raft invariant stops the node, no matter who the caller is.
             self._on_failed(error)
             raise
+
+    def _report_congestion(self, ticks: int) -> None:
+        """Tell the cores whose heartbeats may be queued behind large frames. All shards share the peers' streams.
+
+        A follower is affected by a frame from its leader's node. A leader is affected in both directions, and its own
+        large appends count as in transit until they are applied.
+        """
+        senders = self._peers.large_frames_due
+        replicas = self.replicas.values()
+        large_bytes = self._limits.large_frame_bytes
+        if not senders and not any(replica.leading and replica.unapplied_bytes >= large_bytes for replica in replicas):
+            return
+        for replica in replicas:
+            if replica.leading or replica.leader_node() in senders:
+                replica.core.note_congestion(ticks)
 
     def _age_batch(self, ticks: int) -> None:
         """Let the overlay age while it keeps growing, and make it due at once when it has stopped growing."""

@@ -180,6 +180,11 @@ class Replica:
 
     # -- input from peers ----------------------------------------------------------------------------------------------
 
+    @property
+    def unapplied_bytes(self) -> int:
+        """The size of the entries in the log that are not applied yet."""
+        return self.core.log.bytes - self.core.kept_bytes
+
     def receive(self, message: Message) -> None:
         """Queue a Raft message for the next step, or drop it if this replica is overloaded."""
         core = self.core
@@ -187,7 +192,7 @@ class Replica:
         # The unapplied entries grow this large only while the state engine stalls. The leader resends an append.
         if len(self._inbox) >= limits.inbox_messages_max or (
             message.kind == MessageKind.APPEND
-            and core.log.bytes - core.kept_bytes > limits.log_bytes_kept_max + 2 * limits.proposal_bytes_pending_max
+            and self.unapplied_bytes > limits.log_bytes_kept_max + 2 * limits.proposal_bytes_pending_max
         ):
             self.dropped_messages += 1
             return

@@ -227,12 +227,15 @@ class Frame(_message.Message):
     MESSAGES_FIELD_NUMBER: _builtins.int
     SENT_US_FIELD_NUMBER: _builtins.int
     ECHO_US_FIELD_NUMBER: _builtins.int
+    LARGE_FRAME_FOLLOWS_FIELD_NUMBER: _builtins.int
     sent_us: _builtins.int
     """With a heartbeat, to measure round trips (node/metrics/round_trips.py). 0 means none.
     the sender's monotonic clock
     """
     echo_us: _builtins.int
     """the receiver's last `sent_us`, plus the time since it arrived"""
+    large_frame_follows: _builtins.bool
+    """the next frame with messages is large, so the silence until then is no failure"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -247,10 +250,11 @@ class Frame(_message.Message):
         messages: _abc.Iterable[Global___RaftMessage] | None = ...,
         sent_us: _builtins.int = ...,
         echo_us: _builtins.int = ...,
+        large_frame_follows: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "hello", b"hello", "messages", b"messages", "sent_us", b"sent_us"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "sent_us", b"sent_us"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import subprocess
 from contextlib import suppress
 
 import psutil
@@ -12,7 +13,7 @@ import pytest
 from tenfold.chaos.faults.convergence import wait_until_converged
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.programs import find
+from tenfold.node.engines.postgres.programs import DATA, find
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
 from tenfold.node.engines.postgres.superuser import query
 from tests.process.test_chaos import run_experiment
@@ -55,6 +56,13 @@ async def find_primary(cluster):
                 if await query(path, "select pg_is_in_recovery()") == [(False,)]:
                     return node
         await asyncio.sleep(0.1)
+
+
+def cluster_state(postgres, node_directory):
+    """Return what pg_controldata reports, such as "in production" or "shut down in recovery"."""
+    command = [postgres.folder / "pg_controldata", node_directory / DATA]
+    output = subprocess.run(command, capture_output=True, text=True, check=True, env={"LC_ALL": "C"}).stdout
+    return re.search(r"Database cluster state: +(.*)", output)[1]
 
 
 async def pgbench(postgres, url, *options):
@@ -100,4 +108,7 @@ async def test_the_sums_of_pgbench_agree_after_repeated_kills_of_the_primary(pos
         await wait_until_converged(cluster, WITHIN_S)
         async with await psycopg.AsyncConnection.connect(url) as connection:
             *sums, count = await (await connection.execute(SUMS)).fetchone()
+        assert await cluster.down() == []
+        for node in cluster.nodes:
+            assert "shut down" in cluster_state(postgres, cluster.layout.node_directory(node)), node
     assert len(set(sums)) == 1 and count >= committed > 0, (sums, count, committed)

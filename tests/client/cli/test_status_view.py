@@ -176,3 +176,24 @@ def test_endpoints_are_listed_by_their_protocol_names():
 )
 def test_sizes_use_binary_units(count, expected):
     assert view.format_size(count) == expected
+
+
+def test_a_replica_that_catches_up_is_shown_at_its_own_node_as_its_current_leader_reports_it():
+    def leader(shard, phase, slows_writes=False, **fields):
+        progress = [node_pb2.PeerProgress(node="n3", catch_up=phase, slows_writes=slows_writes)]
+        return replica_status("leader", 9, 9, shard=shard, progress=progress, **fields)
+
+    cluster = [
+        responding("n1", leader(1, "snapshot", True), leader(2, "waiting"), leader(3, "waiting"), leader(4, "")),
+        responding("n2", leader(4, "stuck", term=3)),
+        responding("n3"),
+    ]
+    assert [view.status_row(status, None, cluster)[-1] for status in cluster] == [
+        "",
+        "",
+        "1: catching up from a snapshot (writes are slowed); 2, 3: waiting for a snapshot",
+    ]
+    assert view.node_document(cluster[2], None, cluster)["catching_up"]["1"] == {
+        "phase": "snapshot",
+        "slows_writes": True,
+    }

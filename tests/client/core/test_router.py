@@ -109,3 +109,11 @@ async def test_the_principal_is_sent_with_every_call():
         assert {sub.mode for sub in cluster.sub_requests()} == set(node_pb2.Mode.values())
     with pytest.raises(TenfoldError, match="principal"):
         cluster.client(principal="x" * 999)
+
+
+async def test_a_short_avoidance_does_not_end_a_longer_one(client):
+    router = client._router
+    router.avoid("n1", 10)
+    router.note_error(Code.SHUTTING_DOWN, "n1")
+    await advance_time(2 * AVOID_BROKEN_S)
+    assert not router.note_not_leader(1, "n2", "n1"), "a hint to the avoided node is not followed"

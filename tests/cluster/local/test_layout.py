@@ -317,3 +317,17 @@ def test_the_log_can_be_tailed_and_followed_by_complete_lines(tmp_path):
     assert layout.lines_from("n1", 8) == (["three"], 14)
     layout.log_path("n1").write_text("new\n")
     assert layout.lines_from("n1", 14) == (["new"], 4)
+
+
+@pytest.mark.parametrize(
+    ("mode", "foreign_files", "mode_after"), [(0o755, [], 0o700), (0o755, ["notes.txt"], 0o755), (0o1777, [], 0o1777)]
+)
+def test_a_directory_that_existed_becomes_private_unless_it_is_shared(tmp_path, mode, foreign_files, mode_after):
+    directory = tmp_path / "made before"
+    (directory / "n1").mkdir(0o755, parents=True)
+    directory.chmod(mode)
+    for name in foreign_files:
+        (directory / name).touch()
+    layout, cluster = create_cluster(directory)
+    assert directory.stat().st_mode & 0o7777 == mode_after
+    assert {layout.node_directory(node).stat().st_mode & 0o777 for node in cluster.names} == {0o700}

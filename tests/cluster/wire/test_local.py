@@ -11,7 +11,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.wire import local
 from tenfold.cluster.wire.channel import dial
-from tenfold.cluster.wire.frames import ClientFrameStream, adopt
+from tenfold.cluster.wire.frames import PONG, ClientFrameStream, FrameStream, adopt
 from tenfold.node.transport.server import Server
 from tenfold.proto.gen.blob_pb2 import Block, ReadChunk, Stored
 from tenfold.proto.gen.node_pb2 import CallRequest
@@ -150,3 +150,16 @@ async def test_client_of_a_starting_node_switches_to_the_unix_socket(channel, mo
         await early
     assert not raised.value.sent
     assert (await channel.call("Node", "Call", CallRequest(requests=[{}]), timeout_s=5)).epoch == 1
+
+
+async def test_a_node_answers_while_a_large_frame_arrives_because_pings_are_queued_behind_it():
+    loop = asyncio.get_running_loop()
+    near, far = socket.socketpair()
+    transport, _ = await loop.create_unix_connection(lambda: FrameStream(bytes, LARGE, 60), sock=far)
+    reader, writer = await asyncio.open_unix_connection(sock=near)
+    async with asyncio.timeout(30):
+        assert await reader.readexactly(local.FRAME.size) == local.FRAME.pack(PONG, 0), "the greeting"
+        writer.write(local.FRAME.pack(local.MESSAGE, LARGE) + bytes(LARGE - 1))
+        assert await reader.readexactly(local.FRAME.size) == local.FRAME.pack(PONG, 0)
+    writer.close()
+    transport.close()
