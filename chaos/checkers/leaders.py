@@ -161,7 +161,11 @@ def leaderless_intervals(history: History) -> dict[int, list[Interval]]:
             leaderless[shard] += clip_intervals(downtimes[change.node or ""], change.time, end_ns)
             if change.note is not None and change.lock is not None:  # the first leader has no predecessor
                 start_ns = change.lock.until_ns
-                leaderless[shard].append(Interval(start_ns, _end_of_failover_ns(history, shard, change, start_ns)))
+                # The next node to lead has an interval of its own, which continues this one if need be.
+                successors = (later for later in changes if later.time > change.time and later.node != change.node)
+                replaced_ns = next((successor.time for successor in successors), history.end_ns)
+                ready_ns = _end_of_failover_ns(history, shard, change, start_ns)
+                leaderless[shard].append(Interval(start_ns, min(ready_ns, max(change.time, replaced_ns))))
     for shard, nodes in history.header.cluster.get("replicas", {}).items():
         replica_downtimes = [downtime for node in nodes for downtime in downtimes[node]]
         leaderless[int(shard)] += _intervals_without_majority(replica_downtimes, len(nodes))
@@ -172,7 +176,7 @@ def _end_of_failover_ns(history: History, shard: int, change: Event, start_ns: i
     """Return when the new leader was ready and, if it is another node than before, served the change feed.
 
     `change` is a `leads` event, and `start_ns` is when its predecessor was last seen. If the feed never came from the
-    new leader, the failover lasts until the end of the history.
+    new leader, return the end of the history.
     """
     previous_leader = change.note
     if previous_leader == change.node:

@@ -173,7 +173,8 @@ class BankWorkload(BaseWorkload):
         process = LogicalProcess(self)
         rng = Random(f"{self._seed}/rush/{number}")
 
-        async def transfer(plan: TransferPlan) -> EventFields:
+        async def transfer(name: str, amounts: Mapping[str, int]) -> EventFields:
+            plan = await bank.plan(name, amounts, rng, deadline_s=DEADLINE_S)  # Its failure is recorded, too.
             await bank.transfer(plan, b"", stall=False, deadline_s=2 * WAIT_S_MAX)
             return {}
 
@@ -181,8 +182,8 @@ class BankWorkload(BaseWorkload):
             name = f"{number}-last-{count}"
             accounts = rng.sample(CONTENDED_ACCOUNTS, len(CONTENDED_ACCOUNTS))
             amounts = dict(zip(accounts, CONTENDED_AMOUNTS, strict=True))
-            plan = await bank.plan(name, amounts, rng, deadline_s=DEADLINE_S)
-            await process.call("transfer", KEY, transfer(plan), value=_format_transfer(name, amounts), final=True)
+            value = _format_transfer(name, amounts)
+            await process.call("transfer", KEY, transfer(name, amounts), value=value, final=True)
 
     async def _read_final_state(self, bank: Bank) -> None:
         """Record the ledgers and a last snapshot of all accounts."""

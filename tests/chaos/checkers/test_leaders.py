@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tenfold.chaos.checkers.leaders import LeaderWatch
-from tenfold.chaos.history import LockFacts, Recorder, make_header, read_history
+from tenfold.chaos.checkers.leaders import LeaderWatch, covered_ms, leaderless_intervals
+from tenfold.chaos.history import WATCH, Event, History, LockFacts, Recorder, make_header, read_history
 from tenfold.proto.gen import node_pb2
 
 
@@ -34,3 +34,16 @@ def test_a_leader_counts_once_it_has_applied_its_log(tmp_path: Path) -> None:
         ("n2", 5, "n1", LockFacts(until_ns=3)),
         ("n3", 7, "n2", LockFacts(until_ns=7)),
     ]
+
+
+def test_a_leader_that_never_served_the_feed_does_not_leave_the_shard_leaderless_for_good() -> None:
+    ms = 1_000_000
+
+    def leads(time_ms: int, node: str, previous: str, previous_seen_ms: int) -> Event:
+        facts = LockFacts(until_ns=previous_seen_ms * ms)
+        return Event(0, time_ms * ms, WATCH, "ok", "leads", shard=1, node=node, note=previous, lock=facts)
+
+    heard = Event(0, 45 * ms, WATCH, "ok", "heard", shard=1, node="n3")
+    watch = [leads(20, "n2", "n1", 10), leads(40, "n3", "n2", 30), heard]
+    history = History(make_header(1, {}, {}), [], [], 1000 * ms, watch=watch)
+    assert covered_ms(leaderless_intervals(history)[1]) == 35

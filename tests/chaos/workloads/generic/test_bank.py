@@ -6,7 +6,10 @@ import pytest
 
 from tenfold.chaos.checkers.bank import ACCOUNTS, check_bank, find_long_waits
 from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.history import History, Operation, make_header
+from tenfold.chaos.history import History, Operation, Recorder, make_header, read_history
+from tenfold.chaos.workloads.generic.bank import CONTENDED_TRANSFERS_PER_CLIENT, BankWorkload
+from tenfold.chaos.workloads.generic.interface import WorkloadContext
+from tenfold.cluster.errors import Code, TenfoldError
 
 MOVED = "0-1 account-0:-20 account-1:20"
 
@@ -92,3 +95,15 @@ def test_contention_is_distinguished_from_deadlock_and_starvation(others_s, type
         for start_s, end_s, type in spans
     ]
     assert len(list(find_long_waits(transfers))) == violations
+
+
+async def test_a_transfer_that_cannot_be_planned_after_healing_is_recorded_as_failed(tmp_path):
+    class UnreadableBank:
+        async def plan(self, *arguments, deadline_s):
+            raise TenfoldError(Code.DEADLINE_PASSED)
+
+    with Recorder(tmp_path / "h.jsonl", make_header(1, {}, {})) as recorder:
+        workload = BankWorkload(WorkloadContext(recorder, [], 1, 1, 1.0), lambda client: UnreadableBank())
+        await workload._contend(0, UnreadableBank())
+    outcomes = [(operation.type, operation.error) for operation in read_history(tmp_path / "h.jsonl").operations]
+    assert outcomes == [("fail", "DEADLINE_PASSED")] * CONTENDED_TRANSFERS_PER_CLIENT
