@@ -43,4 +43,4 @@ def test_injecting_a_bug_is_reverted():
 
 @pytest.mark.long
 def test_a_flush_that_promises_too_much_is_seen_without_a_crash():
-    assert "as durable" in find_bug("flush-covers-later", 12.0, (4,), faults="none").reasons[0]
+    assert "as durable" in find_bug("flush-covers-later", 12.0, (5, *range(1, 17)), faults="none").reasons[0]
