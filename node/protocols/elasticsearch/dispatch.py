@@ -138,7 +138,8 @@ class Call:
             raise request_error("The request must be terminated by a newline [\\n]")
 
 
-class StreamedJson(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class StreamedJson:
     """A response of `size` bytes that is already filtered and encoded."""
 
     pieces: AsyncIterator[bytes]

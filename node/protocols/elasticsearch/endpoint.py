@@ -106,12 +106,10 @@ class ElasticsearchEndpoint:
                 await self._apply_faults(request, call)
             pretty = call.params.get("pretty", False)
             body = await route.handler(call)
-            if isinstance(body, StreamedJson):
-                return Response(200, headers, body.pieces, body.size)
             status, body = body if isinstance(body, tuple) else (200, body)
             if isinstance(body, dict) and body.get("took") == 0:  # handlers leave it to be filled in here
                 body["took"] = int((perf_counter() - started_at) * 1000)
-            if call.params.get("filter_path") and not isinstance(body, str):
+            if call.params.get("filter_path") and not isinstance(body, str | StreamedJson):
                 plain_json = msgspec.json.decode(msgspec.json.encode(body))  # expands parts that are already encoded
                 body = filter_response(plain_json, call.params["filter_path"])
         except Exception as failure:
@@ -122,6 +120,8 @@ class ElasticsearchEndpoint:
             body = error_response(error)
         failed = status >= 500 or status == 429 or request.loses_reply
         self._hook.count(request.operation, perf_counter() - started_at, failed=failed)
+        if isinstance(body, StreamedJson):
+            return Response(status, headers, body.pieces, body.size)
         if isinstance(body, str):
             return Response(status, headers | {"Content-Type": "text/plain; charset=UTF-8"}, body.encode())
         return Response(status, headers, b"" if request.method == "HEAD" else _encode_json(body, pretty))

@@ -125,6 +125,8 @@ class FakeRequest:
         self.path = path
         self.arguments = arguments
         self.headers = {}
+        self.operation = ""
+        self.loses_reply = False
         self._body = body
 
     async def read_body(self, max_bytes):

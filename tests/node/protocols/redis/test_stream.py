@@ -1,6 +1,6 @@
 """The size limit of a RESP request holds wherever the network cuts it."""
 
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -26,7 +26,7 @@ class Acknowledging(RespStream):
     ],
 )
 async def test_a_string_over_the_limit_is_refused_by_its_header(packets, is_refused):
-    stream = Acknowledging(Mock(turn=0))
+    stream = Acknowledging(Mock(turn=0), MagicMock(has_rules=False))
     stream.connection_made(Mock(is_closing=lambda: False))
     for packet in packets:
         stream.data_received(packet)
