@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from tenfold.cluster.ports import Clock, Dial, Disk, Handlers, Random, Spawn, State
-from tenfold.node.faults.table import FaultTable
+from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters
 
@@ -44,6 +44,6 @@ class Ports:
     boot_id: str
     process: Callable[[], ProcessStats] = ProcessStats
     protocol_ports: Mapping[str, int] = field(default_factory=dict)
-    faults: FaultTable | None = None
+    faults: NodeFaults | None = None
     requests: RequestCounters = field(default_factory=RequestCounters)
     recent_events: RecentEvents = field(default_factory=RecentEvents)

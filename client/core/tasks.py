@@ -195,9 +195,13 @@ class ClientClock(Protocol):
 
 
 class LoopClock:
-    """The clock of the event loop in which it is first read, so that deadlines agree with that loop's timers."""
+    """The clock of the event loop in which it is first read, so that deadlines agree with that loop's timers.
 
-    def __init__(self) -> None:
+    Inside a node, `wall_offset_ms` returns how far a clock fault has moved the wall clock.
+    """
+
+    def __init__(self, wall_offset_ms: Callable[[], int] = lambda: 0) -> None:
+        self._wall_offset_ms = wall_offset_ms
         self.monotonic: Callable[[], float] = self._bind_to_loop
 
     def _bind_to_loop(self) -> float:
@@ -207,4 +211,4 @@ class LoopClock:
 
     def wall_ms(self) -> int:
         """Return the milliseconds since 1970."""
-        return time.time_ns() // 1_000_000
+        return time.time_ns() // 1_000_000 + self._wall_offset_ms()

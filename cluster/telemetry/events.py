@@ -41,6 +41,8 @@ SENTENCES = {
     "configuration changed": "The voters of shard {shard} are now {voters}",
     "disk full: waiting for free space": "The disk of {node} is full",
     "the disk has free space again": "The disk of {node} has free space again",
+    "fault added": "{node} applies the fault {fault}",
+    "fault ended": "The fault {fault} has ended on {node}",
     NODE_DOWN: "{node} is down",
     NODE_UNRESPONSIVE: "{node} does not respond",
     NODE_BACK: "{node} responds again",

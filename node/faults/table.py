@@ -24,6 +24,7 @@ from tenfold.cluster.faults.hits import LOG_EVENT, Hit
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.rule import DURATION_MAX_S, Rule
 from tenfold.cluster.faults.targets import TARGETS
+from tenfold.cluster.telemetry.events import Category
 from tenfold.proto.gen import fault_pb2
 
 RULES_MAX = 1000
@@ -161,6 +162,10 @@ class FaultTable:
         """Return the rules of one kind, including those for other nodes."""
         return [entry.rule for entry in self.entries.values() if entry.rule.kind is kind]
 
+    def own_rules(self, kind: Kind) -> list[Rule]:
+        """Return the rules of one kind that name this node."""
+        return [rule for rule in self.rules(kind) if self.node in rule.nodes]
+
     def matching(self, request: Request, kinds: Container[Kind] = ENDPOINT_KINDS) -> list[Entry]:
         """Return the entries that may affect a request, oldest first. Nothing is counted or recorded."""
         return [
@@ -222,7 +227,7 @@ class FaultTable:
             raise invalid("faults", f"at most {RULES_MAX} can be active; remove some, or run `tenfold heal`")
         expiry = asyncio.get_running_loop().call_later(lifetime_s, self.remove, rule.id)
         self.entries[rule.id] = Entry(rule, expiry, time.monotonic() + lifetime_s)
-        log.info("fault added", rule=rule.id, fault=str(rule), expires_in_s=round(lifetime_s, 3))
+        log.info("fault added", rule=rule.id, fault=str(rule), expires_in_s=round(lifetime_s, 3), **self._event(rule))
         self._changed()
 
     def remove(self, rule_id: str, remember_s: float = DURATION_MAX_S) -> None:
@@ -232,8 +237,12 @@ class FaultTable:
             del self._removed_until[next(iter(self._removed_until))]
         if entry := self.entries.pop(rule_id, None):
             entry.expiry.cancel()
-            log.info("fault ended", rule=rule_id, fault=str(entry.rule))
+            log.info("fault ended", rule=rule_id, fault=str(entry.rule), **self._event(entry.rule))
             self._changed()
+
+    def _event(self, rule: Rule) -> dict[str, Category]:
+        """Return the field that makes a log line an event of the dashboard, on the nodes that the rule names."""
+        return {"category": Category.FAULT} if not rule.nodes or self.node in rule.nodes else {}
 
     def _changed(self) -> None:
         self._endpoint_entries = [

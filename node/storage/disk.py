@@ -22,6 +22,7 @@ from pathlib import Path, PurePosixPath
 from time import perf_counter
 
 from tenfold.cluster.ports import DiskFull, StorageFailed
+from tenfold.node.faults.disk import DiskFaults
 from tenfold.node.storage.failpoints import failpoint, torn_wanted
 
 LOCK = "LOCK"
@@ -64,7 +65,8 @@ class Syncer:
     AFTER_STALL = 256
     WINDOW = 9
 
-    def __init__(self) -> None:
+    def __init__(self, faults: DiskFaults | None = None) -> None:
+        self.faults = faults
         self.last_s = 0.0
         self.inline = True
         self.counts = {"inline": 0, "thread": 0}
@@ -84,6 +86,7 @@ class Syncer:
     async def run(self, descriptor: int, with_metadata: bool) -> None:
         """Run fdatasync, or fsync if `with_metadata` is set. Raises OSError."""
         call = os.fsync if with_metadata else os.fdatasync
+        delay_s = await self.faults.delay_sync() if self.faults is not None and self.faults.slow else 0.0
         inline = self.inline
         if inline:
             started = perf_counter()
@@ -92,7 +95,7 @@ class Syncer:
         else:
             self._thread = self._thread or ThreadPoolExecutor(1, "disk-sync")
             seconds = await asyncio.get_running_loop().run_in_executor(self._thread, timed, call, descriptor)
-        self.observe(inline, seconds)
+        self.observe(inline, seconds + delay_s)
 
     def close(self) -> None:
         if self._thread is not None:
@@ -124,6 +127,8 @@ class RealFile:
         """Append the pieces and return the new size of the file. A failed write is undone."""
         self._check()
         failpoint("append.before")
+        if (faults := self._syncer.faults) is not None and faults.full:
+            faults.refuse_if_full(self._path)
         try:
             if torn_wanted:
                 self._append_torn(b"".join(pieces))
@@ -221,9 +226,9 @@ class RealFile:
 class RealDisk:
     """The directory `root`, which is created if necessary. Raises DirectoryTaken if another process has it open."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, faults: DiskFaults | None = None) -> None:
         self.root = root
-        self.syncer = Syncer()
+        self.syncer = Syncer(faults)
         try:
             root.mkdir(parents=True, exist_ok=True)
             fsync_directory(root.parent)

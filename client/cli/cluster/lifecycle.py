@@ -260,6 +260,7 @@ async def status(cluster: LocalCluster, output: Output) -> None:
     statuses = await cluster.status()
     shard_map = await _fetch_shard_map(cluster)
     driver = await _fetch_move_status(cluster)
+    faults = await cluster.faults.list()
     definition = cluster.cluster
     leader_count = len(current_leaders(node.reply for node in statuses if node.reply is not None))
     shard_count = definition.shards + 1  # including the metadata shard
@@ -276,12 +277,14 @@ async def status(cluster: LocalCluster, output: Output) -> None:
         "ready": leader_count == shard_count,
         "doors": endpoints,
         "redis_volatile": volatile_redis,
+        "faults": [fault.to_document() for fault in faults],
         **view.moves_document(driver),
         "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
     footer = [
         f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
         *view.moves_text(driver),
+        *view.faults_text(faults),
     ]
     if leader_count < shard_count:
         footer.append(RECOVERY_HINT)

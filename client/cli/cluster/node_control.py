@@ -1,4 +1,4 @@
-"""Commands that take nodes down and bring them back: `kill`, `stop`, `pause`, `resume` and `restart`."""
+"""Commands that take nodes down and bring them back: `kill`, `stop`, `pause`, `resume`, `restart` and `heal`."""
 
 from __future__ import annotations
 
@@ -94,6 +94,27 @@ async def restart(
     warn_about_killed(result.killed)
     document = {"restarted": result.nodes, "killed": result.killed}
     output.result(document, f"restarted {', '.join(result.nodes)}, one at a time")
+
+
+@command(app)
+async def heal(cluster: LocalCluster, output: Output) -> None:
+    """Remove all faults, resume paused nodes and start the nodes that are down.
+
+    This works without a majority. The command returns when every shard has a leader.
+    """
+    from tenfold.cluster.local.launcher import Condition  # Imported late to keep start-up fast.
+
+    paused = cluster.faults.nodes_in(Condition.PAUSED)
+    down = cluster.faults.nodes_in(Condition.DOWN)
+    try:
+        removed = await cluster.faults.heal()
+    finally:
+        warn_about_start(cluster)
+    await cluster.wait_ready()
+    lines = [f"removed fault {fault.id}: {fault.rule}" for fault in removed]
+    lines += [f"{action} {', '.join(nodes)}" for action, nodes in (("resumed", paused), ("started", down)) if nodes]
+    document = {"removed": [fault.id for fault in removed], "resumed": paused, "started": down}
+    output.result(document, "\n".join(lines) or "nothing to heal")
 
 
 def _select_nodes(cluster: LocalCluster, nodes: list[str] | None, all_nodes: bool) -> list[str]:

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from tenfold.client.cli.output import format_count
 from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.local.local_cluster import NodeStatus
 from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
@@ -196,6 +197,15 @@ def moves_text(driver: node_pb2.DriverStatusReply | None) -> list[str]:
         lines.append(line)
     if driver.stuck:
         lines.append(f"replica moves are blocked: {driver.stuck}")
+    return lines
+
+
+def faults_text(faults: Sequence[ActiveFault]) -> list[str]:
+    """Return lines about the injected faults, if there are any."""
+    lines = ["injected faults (`tenfold heal` removes them):"] if faults else []
+    for fault in faults:
+        hits = format_count(fault.hits, "hit", "hits")
+        lines.append(f"  {fault.id}  {fault.rule}: {hits}, expires in {fault.expires_in_s:.0f} s")
     return lines
 
 

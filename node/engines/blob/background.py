@@ -53,6 +53,7 @@ class Background(BackgroundTasks):
     async def run(self, host: EngineHost) -> None:
         """Apply lifecycle rules and maintain the chunk files, forever."""
         self._host = host
+        self.chunks.disk_faults = host.node.faults.disk
         host.node.count_files = lambda: len(self.chunks.names)
         await asyncio.gather(
             repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S),

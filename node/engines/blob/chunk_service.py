@@ -22,6 +22,7 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNK_BYTES, PADDING
 from tenfold.cluster.ports import DiskFull, StorageFailed
+from tenfold.node.faults.disk import DiskFaults
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
 from tenfold.node.storage.disk import FULL
 from tenfold.proto.gen.blob_pb2 import Block, Chunks, Key, KeyRequest, ListChunks, ReadChunk, Stored
@@ -62,6 +63,7 @@ class ChunkService:
         """The files that were here and are now missing or damaged."""
         self.on_lost: list[Callable[[], None]] = []
         """Listeners that are called when files are added to `lost`."""
+        self.disk_faults: DiskFaults | None = None
         self.in_use = asyncio.Event()
         """Set once this node or another is known to have chunk files."""
         if self.names:
@@ -77,7 +79,20 @@ class ChunkService:
             code = Code.DISK_FULL if is_full else Code.UNAVAILABLE
             raise TenfoldError(code, f"chunk: {type(error).__name__}: {error}") from error
 
+    async def _apply_disk_faults(self, name: str) -> None:
+        """Delay the sync of a file, or raise DISK_FULL, if a fault rule says so."""
+        if self.disk_faults is None:
+            return
+        try:
+            self.disk_faults.refuse_if_full(name)
+        except DiskFull as error:
+            raise TenfoldError(Code.DISK_FULL, f"chunk: {error}") from error
+        if self.disk_faults.slow:
+            await self.disk_faults.delay_sync()
+
     async def is_low_on_space(self) -> bool:
+        if self.disk_faults is not None and self.disk_faults.full:
+            return True
         return await self._run(self._files.is_low_on_space)
 
     async def write_file(self, name: str, blocks: AsyncIterator[bytes]) -> None:
@@ -93,6 +108,7 @@ class ChunkService:
                     await self._run(writer.write, batch)
                     batch = []
             await self._run(writer.write, batch)
+            await self._apply_disk_faults(name)
             await self._run(writer.finish)
             self._mark_present(name)
         except BaseException:

@@ -24,7 +24,10 @@ from typing import NamedTuple, cast
 import structlog
 
 from tenfold.cluster.formats import postgres_messages as messages
+from tenfold.node.engines.postgres.sockets import peer_of
 from tenfold.node.engines.postgres.superuser import encode_startup_message
+from tenfold.node.faults.connections import through
+from tenfold.node.faults.network import Network, faultless_network
 
 REPLICATE_WITHIN_S = 30.0
 """How long sessions wait for the standbys before they get an error. A client cannot cancel this wait itself."""
@@ -103,7 +106,8 @@ class Snapshot(NamedTuple):
 class Barrier(asyncio.Protocol):
     """One connection to the server at `path`. It never reconnects: a server that crashed may have lost commits."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, network: Network | None = None) -> None:
+        self._route = (network or faultless_network()).route(peer_of(path))
         self.closed = False
         self._transport: asyncio.Transport | None = None
         self._splitter = messages.Splitter({messages.DATA_ROW, messages.ERROR, messages.NOTICE, messages.READY})
@@ -151,7 +155,8 @@ class Barrier(asyncio.Protocol):
 
     async def _connect(self, path: str) -> None:
         try:
-            await asyncio.get_running_loop().create_unix_connection(lambda: self, path)
+            await self._route.wait_until_connectable()
+            await asyncio.get_running_loop().create_unix_connection(lambda: through(self._route, self), path)
         except OSError:
             self.close()
 

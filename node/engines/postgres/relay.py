@@ -10,6 +10,10 @@ import os
 from collections.abc import Awaitable, Callable
 from typing import cast
 
+from tenfold.node.engines.postgres.sockets import peer_of
+from tenfold.node.faults.connections import through
+from tenfold.node.faults.network import Network, faultless_network
+
 
 class ForwardingConnection(asyncio.Protocol):
     """One of a pair of connections. It writes what it receives to its `peer`, with backpressure."""
@@ -44,7 +48,8 @@ class Relay:
     Invariant: once `set_target` has changed the target, no WAL and no acknowledgement passes to or from the old one.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, network: Network | None = None) -> None:
+        self._network = network or faultless_network()
         self.on_disconnect: Callable[[], None] = lambda: None
         """Called when a connection of the standby has ended."""
         self.may_connect: Callable[[str], Awaitable[bool]]
@@ -83,8 +88,11 @@ class Relay:
         """Wait for a target and pair `standby` with a new connection to it. Abort `standby` if that fails."""
         while (target := self._target) is None:
             await self._has_target.wait()
+        route = self._network.route(peer_of(target), follows_disk=True)
+        primary = ForwardingConnection()
         try:
-            _, primary = await asyncio.get_running_loop().create_unix_connection(ForwardingConnection, target)
+            await route.wait_until_connectable()
+            await asyncio.get_running_loop().create_unix_connection(lambda: through(route, primary), target)
         except OSError:
             standby.transport.abort()
             return

@@ -34,8 +34,9 @@ from tenfold.node.engines.postgres.ports import ReplicationStatus
 from tenfold.node.engines.postgres.processes import POLL_S, SAME_USER
 from tenfold.node.engines.postgres.programs import DATA, FOLDER, Programs
 from tenfold.node.engines.postgres.settings import IMPOSSIBLE_QUORUM, SUPERUSER
-from tenfold.node.engines.postgres.sockets import HANDOFF_SOCKET, RELAY_SOCKET, SERVER_SOCKET
+from tenfold.node.engines.postgres.sockets import HANDOFF_SOCKET, RELAY_SOCKET, SERVER_SOCKET, peer_of
 from tenfold.node.engines.postgres.superuser import query
+from tenfold.node.faults.node_faults import NodeFaults
 
 NEW_DATA = FOLDER / "new"
 """A data directory that is being created or copied."""
@@ -77,8 +78,9 @@ class Server:
     The methods raise ServerError if the server or one of its programs fails.
     """
 
-    def __init__(self, node: str, secret: str) -> None:
+    def __init__(self, node: str, secret: str, faults: NodeFaults | None = None) -> None:
         self.node = node
+        self._faults = faults or NodeFaults(node)
         self._uid = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else SAME_USER
         FOLDER.mkdir(0o700, exist_ok=True)
         if self._uid != SAME_USER:
@@ -257,6 +259,7 @@ class Server:
         This waits until the WAL receiver has exited, because it may still write what arrived before the relay closed.
         It also waits until everything is replayed, because the term is read from the data.
         """
+        self._refuse_if_disk_is_full()
         previous_replayed_lsn = None
         while True:
             rows = await query(self.socket_path, RECOVERY_PROGRESS)
@@ -276,11 +279,17 @@ class Server:
 
     async def read_replication_status(self) -> ReplicationStatus:
         """Return which standbys stream from this primary, and whether the configured quorum is in force."""
+        self._refuse_if_disk_is_full()
         rows = await query(self.socket_path, STREAMING_STANDBYS, [self._quorum])
         return ReplicationStatus(
             streaming=[name for name, _ in rows],
             quorum_in_force=all(has_reloaded for _, has_reloaded in rows),
         )
+
+    def _refuse_if_disk_is_full(self) -> None:
+        """Fail under a `disk-full` fault, so that this server neither stays nor becomes the primary."""
+        if self._faults.disk.full:
+            raise ServerError(IO_ERROR, "the disk is full")
 
     async def create_defaults(self) -> None:
         """Create the default role and database, and preinstall the extensions that clients could not create.
@@ -315,12 +324,14 @@ class Server:
 
     async def has_wal_sender_at(self, path: str) -> bool:
         """Return whether the server at `path` has a replication connection in this node's name."""
+        if self._faults.network.route(peer_of(path)).is_cut:
+            raise ServerError(CANNOT_CONNECT_NOW, f"{peer_of(path)} cannot be reached")
         return bool(await query(path, "select pid from pg_stat_replication where application_name = %s", [self.node]))
 
-    @staticmethod
-    async def is_listening(path: str) -> bool:
+    async def is_listening(self, path: str) -> bool:
         """Return False only if the kernel reports that no process listens on the socket `path`."""
         try:
+            await self._faults.network.route(peer_of(path)).wait_until_connectable()
             _, writer = await asyncio.open_unix_connection(path)
             writer.close()
         except (ConnectionRefusedError, FileNotFoundError):

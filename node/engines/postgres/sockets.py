@@ -17,3 +17,9 @@ HANDOFF_SOCKET = ".s.guests"
 def peer_socket(node: str, socket_name: str) -> str:
     """Return the path of another node's socket. The folders of all nodes of a cluster are siblings."""
     return str(Path("..", node, FOLDER, socket_name))
+
+
+def peer_of(path: str) -> str:
+    """Return the node in a path from `peer_socket`, or "" for a socket of this node."""
+    first, node, *_ = *Path(path).parts, ""
+    return node if first == ".." else ""

@@ -33,6 +33,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     secret = client.cluster_id + admin_token.encode()
     edge = EdgeServer(client, endpoints.node.config.node, list(sockets), secret, admin_token, "access.log")
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
+    edge.network = endpoints.faults.network
     edge.shared_ports = endpoints.shared
     edge.hook = edge.access_log.hook = endpoints.hook("edge")
     endpoints.reset_hooks["edge"] = ConfigurationFollower(edge)

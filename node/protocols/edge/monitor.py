@@ -12,6 +12,7 @@ from time import monotonic
 from tenfold.node.engines.edge.access_log import NODE_CHECK_HOST
 from tenfold.node.engines.edge.balance import Server
 from tenfold.node.engines.edge.exchange import Exchange
+from tenfold.node.faults.network import Route
 from tenfold.node.protocols.edge.client_connection import ClientConnection, Progress
 from tenfold.node.protocols.edge.proxy import Proxy
 
@@ -46,7 +47,9 @@ def sweep(proxy: Proxy, now: float) -> None:
             service.update_weights(now)
         if service.spec.health and int(now) % HEALTH_CHECK_INTERVAL_S == 0:
             for server in service.all_servers.values():
-                proxy.spawn(check_health(server, service.spec.health, is_node=service is proxy.table.shield))
+                is_node = service is proxy.table.shield
+                route = proxy.route_to(server)
+                proxy.spawn(check_health(server, service.spec.health, route, is_node=is_node))
 
 
 def _avoid_unresponsive_nodes(proxy: Proxy) -> None:
@@ -108,7 +111,7 @@ def _is_too_slow(client: ClientConnection, now: float) -> bool:
     return sample.body_bytes - previous.body_bytes < PROGRESS_BYTES_MIN
 
 
-async def check_health(server: Server, path: str, *, is_node: bool) -> None:
+async def check_health(server: Server, path: str, route: Route, *, is_node: bool) -> None:
     """Run one health check. A service must answer 2xx or 3xx.
 
     Another node may answer anything. It is asked for the host `health`, which keeps the check out of its access log.
@@ -117,6 +120,7 @@ async def check_health(server: Server, path: str, *, is_node: bool) -> None:
     healthy_first_digits = (b"1", b"2", b"3", b"4", b"5") if is_node else (b"2", b"3")
     try:
         async with asyncio.timeout(HEALTH_CHECK_TIMEOUT_S):
+            await route.wait_until_connectable()
             reader, writer = await asyncio.open_connection(*server.host_and_port)
             with closing(writer):
                 writer.write(b"GET %b HTTP/1.0\r\nhost: %b\r\n\r\n" % (path.encode(), host))

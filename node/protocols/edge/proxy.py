@@ -25,7 +25,9 @@ from tenfold.node.engines.edge.policies import PolicyCompiler, check_origin
 from tenfold.node.engines.edge.routing import choose_route
 from tenfold.node.engines.edge.table import Table
 from tenfold.node.engines.edge.tracing import ensure_trace
+from tenfold.node.faults.connections import through
 from tenfold.node.faults.hook import RequestHook
+from tenfold.node.faults.network import Route, faultless_network
 from tenfold.node.protocols.edge import faults
 from tenfold.node.protocols.edge.admin import ADMIN_PREFIX, serve_admin_request
 from tenfold.node.protocols.edge.backend_connection import BackendConnection
@@ -79,6 +81,7 @@ class Proxy:
         self.tasks: set[asyncio.Task[object]] = set()
         self.is_stopping = False
 
+        self.network = faultless_network()  # a node replaces it with its own
         self.shared_ports = SharedPorts()
         self.unavailable_ports: set[int] = set()  # configured TCP ports that could not be opened
         self.directory: Path | None = None  # the cluster's; its other processes may share the ports
@@ -164,15 +167,23 @@ class Proxy:
             backend.transport.close()
         self.spawn(self._connect_and_send(exchange, server))
 
+    def route_to(self, server: Server) -> Route:
+        """Return the network route to a server. Faults affect it only if the server is another node, as a shield."""
+        if self.table.shield is None or server not in self.table.shield.all_servers.values():
+            return self.network.route("")
+        nodes = (node for node, address in self.table.node_addresses.items() if address == server.address)
+        return self.network.route(next(nodes, ""))
+
     async def _connect_and_send(self, exchange: Exchange, server: Server) -> None:
         """Send the request on a new connection. If connecting fails nothing was sent, so any method is retried."""
         assert exchange.service is not None
         loop = asyncio.get_running_loop()
+        route = self.route_to(server)
+        backend = BackendConnection(self, server)
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                _, backend = await loop.create_connection(
-                    lambda: BackendConnection(self, server), *server.host_and_port
-                )
+                await route.wait_until_connectable()
+                await loop.create_connection(lambda: through(route, backend), *server.host_and_port)
         except (OSError, TimeoutError):
             self.release_server(exchange, ok=False)
             if exchange.tries < exchange.service.spec.tries and not exchange.client.transport.is_closing():

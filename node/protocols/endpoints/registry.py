@@ -36,13 +36,15 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Spawn
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, ProtocolSettings
+from tenfold.cluster.wire import channel
 from tenfold.node import engines
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.engines.two_phase_commit import recovery
+from tenfold.node.faults.channels import faulty_dial
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.faults.table import FaultTable
+from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
@@ -97,7 +99,7 @@ class Endpoints:
         self.shared = SharedPorts()
         self.requests = RequestCounters()
         self.node: Node
-        self.faults: FaultTable
+        self.faults: NodeFaults
         self._backgrounds: dict[str, BackgroundTasks] = {
             name: importlib.import_module(f"{engines.__name__}.{name}.background").Background()
             for name in engines.engines_with("background")
@@ -210,6 +212,7 @@ class Endpoints:
         async def try_connect(node: str) -> bool:
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                    await self.faults.network.route(node).wait_until_connectable()
                     _, writer = await asyncio.open_connection(self.host, self.port(name, node))
                 writer.close()
                 return True
@@ -223,8 +226,10 @@ class Endpoints:
         """Return the client that the whole process shares. The first call waits until the cluster answers."""
         async with self._client_lock:
             client_module = await asyncio.to_thread(importlib.import_module, "tenfold.client.client")
+            clock = client_module.LoopClock(self.faults.clock.wall_offset_ms)
+            dial = faulty_dial(self.faults.network, channel.dial)
             while self._client is None:
-                client: Client = client_module.Client([self.node.address], principal=PRINCIPAL)
+                client: Client = client_module.Client([self.node.address], principal=PRINCIPAL, dial=dial, clock=clock)
                 try:
                     await client.start()
                     for background in self._backgrounds.values():

@@ -12,6 +12,8 @@ from tenfold.cluster.formats import postgres_messages as messages
 from tenfold.cluster.formats.postgres_messages import LENGTH_BYTES, STARTUP_HEADER_BYTES
 from tenfold.node.engines.postgres.errors import CANNOT_CONNECT_NOW
 from tenfold.node.engines.postgres.relay import ForwardingConnection
+from tenfold.node.engines.postgres.sockets import peer_of
+from tenfold.node.faults.connections import through
 from tenfold.node.faults.hook import INJECTED
 from tenfold.node.protocols.postgres.errors import (
     ADMIN_SHUTDOWN,
@@ -22,7 +24,14 @@ from tenfold.node.protocols.postgres.errors import (
 )
 from tenfold.node.protocols.postgres.handoff import hand_off, hang_up
 from tenfold.node.protocols.postgres.interceptor import Interceptor
-from tenfold.node.protocols.postgres.proxy import POLL_S, SERVER_TIMEOUT_S, Proxy, StartupParameters, asks_for_standby
+from tenfold.node.protocols.postgres.proxy import (
+    ISOLATION_CHECK_S,
+    POLL_S,
+    SERVER_TIMEOUT_S,
+    Proxy,
+    StartupParameters,
+    asks_for_standby,
+)
 from tenfold.node.protocols.postgres.server_connection import ServerConnection
 
 # The codes that a client's first message may carry in place of a protocol version.
@@ -37,7 +46,6 @@ WAIT_FOR_SERVER_S = 90.0
 """How long a client waits for a server. The first base backups can take this long on a busy machine."""
 WAIT_WHILE_ISOLATED_S = 10.0
 """How long a client waits for a primary at a node that has no contact with a majority."""
-ISOLATION_CHECK_S = 1
 
 
 class ClientConnection(ForwardingConnection):
@@ -135,7 +143,8 @@ class ClientConnection(ForwardingConnection):
 
     async def _broadcast_cancel_request(self, request: bytes) -> None:
         """Send a CancelRequest to all servers, since only the right one knows its key. Closing is the only reply."""
-        await asyncio.gather(*(_send_cancel_request(server, request) for server in self._proxy.list_servers()))
+        servers = filter(self._proxy.can_reach, self._proxy.list_servers())
+        await asyncio.gather(*(_send_cancel_request(server, request) for server in servers))
         self.transport.close()
 
     async def _start_session(self, startup_message: bytes) -> None:
@@ -212,7 +221,7 @@ class ClientConnection(ForwardingConnection):
         """Offer the client to the primary's node, and return whether it took it. A client moves at most once."""
         proxy = self._proxy
         primary = proxy.primary
-        if self._handoff_data or proxy.has_local_primary or primary is None:
+        if self._handoff_data or proxy.has_local_primary or primary is None or not proxy.can_reach(primary):
             return False
         client_fd = self.transport.get_extra_info("socket").fileno()
         self.transport.pause_reading()
@@ -221,6 +230,8 @@ class ClientConnection(ForwardingConnection):
             self.transport.resume_reading()
             return False
         proxy.remote_sessions.add(session)
+        if not proxy.can_reach(primary):  # a partition began during the handoff
+            hang_up(client_fd)
         if proxy.primary not in (None, primary):  # it changed during the handoff
             session.dismiss()
         self._was_handed_off = True
@@ -252,10 +263,10 @@ class ClientConnection(ForwardingConnection):
         barrier = None if route.to_standby else self._proxy.get_barrier(route.server)
         if barrier is not None and not await barrier.wait_until_open():
             return None
+        server = ServerConnection(self._proxy, route, barrier)
+        connection = through(self._proxy.network.route(peer_of(route.server)), server)
         try:
-            _, server = await asyncio.get_running_loop().create_unix_connection(
-                lambda: ServerConnection(self._proxy, route, barrier), route.server
-            )
+            await asyncio.get_running_loop().create_unix_connection(lambda: connection, route.server)
         except OSError:
             return None
         usable = False
@@ -274,7 +285,7 @@ class ClientConnection(ForwardingConnection):
         The client has received nothing so far, so it can still be given another server.
         """
         while primary == self._proxy.primary and not server.transport.is_closing():
-            if time.monotonic() <= self._proxy.lease_valid_until:
+            if self._proxy.has_valid_lease:
                 return True
             await asyncio.sleep(POLL_S)
         return False

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 
@@ -33,11 +32,14 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     """Serve SQL clients on `sockets`, and return the function that stops the proxy and the server."""
     node = endpoints.node
     await stop_inherited_server()
-    server = Server(node.config.node, endpoints.settings.secret)
+    server = Server(node.config.node, endpoints.settings.secret, node.faults)
     proxy = Proxy(partial(_list_servers, endpoints, server), server.socket_path)
     proxy.is_isolated = lambda: endpoints.shared.isolated
     proxy.hook = endpoints.hook("postgres")
-    relay = Relay()
+    proxy.now = node.ports.clock.monotonic
+    proxy.network = node.faults.network
+    node.faults.on_change.append(proxy.end_unreachable_sessions)
+    relay = Relay(node.faults.network)
     relay_listener = await relay.listen(server.relay_path)
     make_connection = partial(ClientConnection, proxy)
     handoff_listener = HandoffListener(server.handoff_path, lambda: proxy.has_local_primary, make_connection)
@@ -59,7 +61,9 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     member = Member(ports, endpoints.settings.secret)
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
     endpoints.reset_hooks["postgres"] = PostgresReset(proxy, endpoints.settings.secret, server)
-    tasks = [asyncio.create_task(member.run()), asyncio.create_task(accept_clients())]
+    tasks = [
+        asyncio.create_task(work) for work in (member.run(), accept_clients(), proxy.end_sessions_while_isolated())
+    ]
 
     async def stop() -> None:
         for listener in listeners or sockets:  # the bare sockets, if `accept_clients` has not got that far
@@ -86,5 +90,5 @@ async def _wait_for_primary(proxy: Proxy, timeout_s: float) -> None:
     """Return when the proxy knows a primary with a valid lease, or after `timeout_s`."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
-            while proxy.primary is None or time.monotonic() > proxy.lease_valid_until:
+            while proxy.primary is None or not proxy.has_valid_lease:
                 await asyncio.sleep(POLL_S)

@@ -65,7 +65,7 @@ class RemoteSession:
         self._cancel_reply_timer()
         with contextlib.suppress(OSError):
             self._link.send(PRIMARY_CHANGED)
-        self._reply_timer = asyncio.get_running_loop().call_later(REPLY_WITHIN_S, self._on_reply_timeout)
+        self._reply_timer = asyncio.get_running_loop().call_later(REPLY_WITHIN_S, self.hang_up)
 
     async def _watch_link(self) -> None:
         """Hang up when the session or the other node has ended. If this node stops first, the session goes on."""
@@ -84,7 +84,8 @@ class RemoteSession:
         if self._reply_timer is not None:
             self._reply_timer.cancel()
 
-    def _on_reply_timeout(self) -> None:
+    def hang_up(self) -> None:
+        """End the client's connection without the help of the other node."""
         hang_up(self._client_fd)
         self._watch_task.cancel()
 

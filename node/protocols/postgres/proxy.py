@@ -13,16 +13,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
 import structlog
 
+from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.protocols import USER
 from tenfold.node.engines.postgres.barrier import Barrier
 from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.sockets import peer_of
 from tenfold.node.engines.postgres.superuser import query
 from tenfold.node.faults.hook import RequestHook
+from tenfold.node.faults.network import faultless_network
 from tenfold.node.protocols.postgres.handoff import RemoteSession
 
 StartupParameters = dict[bytes, bytes]
@@ -31,6 +35,9 @@ POLL_S = 0.02
 """How often a connection that waits for a primary or for its lease checks again."""
 SERVER_TIMEOUT_S = 2.0
 """A server that does not answer a lag query or a cancel request in this time is skipped."""
+ISOLATION_CHECK_S = 1
+ISOLATED_SESSION_S = 7.0
+"""How long sessions outlast the lease on a node without a majority. With the lease, this makes about ten seconds."""
 ROLE_LOOKUPS_MAX = 8
 """Concurrent lookups per node. They use the connections that the server reserves for superusers."""
 
@@ -76,8 +83,8 @@ class Route(NamedTuple):
 class Session(Protocol):
     """A client that this node serves from the primary."""
 
-    def dismiss(self) -> None:
-        """End the session, because the primary has changed."""
+    def dismiss(self, reason: str = ...) -> None:
+        """End the session, by default because the primary has changed."""
 
 
 class Proxy:
@@ -93,6 +100,9 @@ class Proxy:
         self.primary: str | None = None
         self.lease_valid_until = 0.0
         """The monotonic time until which `primary` is certainly the only primary."""
+        self.now: Callable[[], float] = time.monotonic
+        """The monotonic clock of the election."""
+        self.network = faultless_network()
         self.is_isolated: Callable[[], bool] = lambda: False
         """Returns whether this node has lost contact with a majority."""
         self.sessions: set[Session] = set()
@@ -109,6 +119,35 @@ class Proxy:
     def has_local_primary(self) -> bool:
         """Whether this node's server is the primary."""
         return self.primary is not None and self.primary == self._local_server
+
+    @property
+    def has_valid_lease(self) -> bool:
+        """Whether `primary` is certainly the only primary now."""
+        return self.now() <= self.lease_valid_until
+
+    def can_reach(self, server: str) -> bool:
+        """Return False if a partition separates this node from a server."""
+        return not self.network.route(peer_of(server)).is_cut
+
+    def end_unreachable_sessions(self) -> None:
+        """Hang up on the clients that were handed off across what is now a partition. They would not notice it."""
+        for remote_session in list(self.remote_sessions):
+            if not self.can_reach(remote_session.server):
+                remote_session.hang_up()
+
+    async def end_sessions_while_isolated(self) -> None:
+        """End the sessions whenever this node has had no majority for a while. It runs until cancelled.
+
+        An isolated primary cannot learn that it was replaced, so a commit there would wait until the partition ends.
+        """
+        served_at = self.now()
+        while True:
+            await wait_until_due(ISOLATION_CHECK_S)
+            if self.has_valid_lease or not self.is_isolated():
+                served_at = self.now()
+            elif self.now() - served_at >= ISOLATED_SESSION_S:
+                for session in list(self.sessions):
+                    session.dismiss("this node has lost contact with the majority")
 
     def set_primary(self, primary: str | None) -> None:
         """Send new clients to `primary`, and end the sessions of the previous one."""
@@ -127,7 +166,7 @@ class Proxy:
     def get_barrier(self, server: str) -> Barrier:
         """Return the commit barrier for `server`, replacing one whose connection has closed."""
         if server not in self._barriers or self._barriers[server].closed:
-            self._barriers[server] = Barrier(server)
+            self._barriers[server] = Barrier(server, self.network)
         return self._barriers[server]
 
     def close(self) -> None:
@@ -152,7 +191,7 @@ class Proxy:
         """Return a route to the nearest standby that streams, or else to the primary."""
         database = parameters[b"database"].removesuffix(STANDBY_SUFFIX) or USER.encode()
         parameters = parameters | READ_ONLY | {b"database": database}
-        for server in self.list_servers():
+        for server in filter(self.can_reach, self.list_servers()):
             with contextlib.suppress(ServerError, TimeoutError):
                 async with asyncio.timeout(SERVER_TIMEOUT_S):
                     for (lag_ms,) in await query(server, STANDBY_LAG_QUERY):
@@ -165,7 +204,7 @@ class Proxy:
         self, server: str | None, parameters: StartupParameters, *, to_standby: bool = False
     ) -> Route | None:
         """Return a route to `server`, with the default role in place of a superuser or an unknown role."""
-        if server is None:
+        if server is None or not self.can_reach(server):
             return None
         role = parameters.get(b"user", b"").decode(errors="replace")
         if role != USER:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.server import Server
@@ -26,7 +25,7 @@ class PostgresReset(ResetHook):
             if reset <= self._last_reset:
                 return
             proxy = self._proxy
-            if not proxy.has_local_primary or time.monotonic() > proxy.lease_valid_until:
+            if not proxy.has_local_primary or not proxy.has_valid_lease:
                 raise NotWipedHere("no primary has emptied its databases; see `tenfold sql status`")
             try:
                 await self._wiper.wipe()

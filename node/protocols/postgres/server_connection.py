@@ -176,7 +176,7 @@ class ServerConnection(ForwardingConnection):
         """Forward the held messages if their commits are confirmed and the lease is valid."""
         if self._client is None or self._client.transport.is_closing() or self._pending_confirmations:
             return
-        if self.to_standby or time.monotonic() <= self._proxy.lease_valid_until:
+        if self.to_standby or self._proxy.has_valid_lease:
             # Resume before the write, which pauses again if the client reads slowly.
             if self._reading_paused and not self._disconnected:
                 self._reading_paused = False

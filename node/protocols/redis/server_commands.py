@@ -111,7 +111,7 @@ def QUIT(connection: Connection, *ignored: bytes) -> bytes:
 
 def TIME(connection: Connection) -> bytes:
     """Return the node's Unix time as seconds and microseconds. Syntax: `TIME`."""
-    return encode(server_time(), 2)
+    return encode(server_time(connection.engine.wall_offset_ms()), 2)
 
 
 async def WAIT(connection: Connection, replicas: bytes, timeout: bytes) -> bytes:

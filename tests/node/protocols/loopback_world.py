@@ -8,8 +8,9 @@ from typing import Any
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.wire.channel import dial
-from tenfold.node.__main__ import SystemClock, TaskSpawn
+from tenfold.node.__main__ import TaskSpawn
 from tenfold.node.app import Node
+from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.transport.server import Server
 from tests.node.cluster_world import ClusterWorld
 
@@ -47,7 +48,7 @@ class LoopbackWorld(ClusterWorld):
         def serve(handlers: Any, address: str) -> Server:
             return Server(handlers, address=address, limits=self.limits)
 
-        return {"dial": dial, "serve": serve, "clock": SystemClock(), "spawn": TaskSpawn()}
+        return {"dial": dial, "serve": serve, "clock": NodeFaults("").clock, "spawn": TaskSpawn()}
 
     async def _start_node(self, name: str, node: Node) -> None:
         await node.start()

@@ -8,7 +8,7 @@ import xxhash
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.messages import Entry, Message, MessageKind
 from tenfold.cluster.wire.channel import GrpcChannel
-from tenfold.node.__main__ import SystemClock
+from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.transport.peer_service import PeerService
 from tenfold.node.transport.peers import Peers
 from tenfold.node.transport.server import Server
@@ -116,7 +116,7 @@ class Station:
         self.limits = limits
         self.recorder = Recorder()
         self.tasks = []
-        self.clock = SystemClock()
+        self.clock = NodeFaults("").clock
         self.peers = Peers(
             name, cluster_id, incarnation, "", dial or self.dial, self.spawn, self.clock, limits, self.recorder
         )

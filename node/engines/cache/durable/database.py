@@ -59,7 +59,9 @@ class Database:
         self._scripts = scripts
         self._journal = journal
         self._executor = Executor(
-            lambda on_change: DurableKeyspace(db, journal.view, log_index, table.memory, on_change), count_subscribers
+            lambda on_change: DurableKeyspace(db, journal.view, log_index, table.memory, on_change),
+            count_subscribers,
+            table.wall_offset_ms,
         )
         self.space = self._executor.space
         self.waiters = self._executor.waiters

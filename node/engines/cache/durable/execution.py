@@ -33,7 +33,9 @@ class Executor:
         self,
         make_space: Callable[[Callable[[int, bytes], None]], DurableKeyspace],
         count_subscribers: Callable[[bytes], Awaitable[int]],
+        wall_offset_ms: Callable[[], int],
     ) -> None:
+        self.wall_offset_ms = wall_offset_ms
         self.space = make_space(self._key_written)
         self._count_subscribers = count_subscribers
         self.waiters = Waiters()
@@ -55,7 +57,7 @@ class Executor:
 
     def update_clock(self) -> None:
         """Advance the time that commands see, which otherwise stands still."""
-        self.space.now_ms = time.time_ns() // 1_000_000
+        self.space.now_ms = time.time_ns() // 1_000_000 + self.wall_offset_ms()
 
     def _key_written(self, db: int, key: bytes) -> None:
         self._watched.pop(key, None)

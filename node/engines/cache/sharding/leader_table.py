@@ -80,6 +80,8 @@ class LeaderTable:
         self.shard_count = node.shards.data_shards
         self.map = node.map
         self.peers = node.peers
+        self.network = node.faults.network
+        self.wall_offset_ms = node.faults.clock.wall_offset_ms
         self.limits = node.limits
         self.secret = host.settings.secret.encode()
         self.memory = NodeMemory(MEMORY_BYTES_MAX)
@@ -101,10 +103,9 @@ class LeaderTable:
         self._leader_reports: dict[int, LeaderReport] = {}
         self._leader_refresh: asyncio.Task[None] | None = None
 
-    @staticmethod
-    def clock() -> int:
-        """Return the wall-clock time in milliseconds."""
-        return time.time_ns() // 1_000_000
+    def clock(self) -> int:
+        """Return the node's wall-clock time in milliseconds."""
+        return time.time_ns() // 1_000_000 + self.wall_offset_ms()
 
     def is_durable(self, db: int) -> bool:
         return self.settings[db].write == "durable"
@@ -297,7 +298,7 @@ class LeaderTable:
                 finished, _ = await asyncio.wait([request], timeout=MAINTENANCE_INTERVAL_S)
                 if finished:
                     break
-                if node != self.node_id and time.monotonic() - self.peers.last_contact_at(node) > HANDOVER_SILENCE_S:
+                if node != self.node_id and self._silent_s(node) > HANDOVER_SILENCE_S:
                     log.warning("keys in memory did not come", shard=shard, node=node)
                     request.cancel()
                     return 0
@@ -344,7 +345,11 @@ class LeaderTable:
 
     def is_responsive(self, node: str) -> bool:
         """Return whether a node's heartbeats are arriving."""
-        return node == self.node_id or time.monotonic() - self.peers.last_contact_at(node) < SILENT_S
+        return node == self.node_id or self._silent_s(node) < SILENT_S
+
+    def _silent_s(self, node: str) -> float:
+        """Return how long ago a node was last heard."""
+        return self.host.node.ports.clock.monotonic() - self.peers.last_contact_at(node)
 
     def redis_address(self, node: str) -> tuple[str, int]:
         return self.peers.address_of(node).rpartition(":")[0], self.host.port("redis", node)

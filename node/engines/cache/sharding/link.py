@@ -26,6 +26,8 @@ from tenfold.client.cache import pack
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
+from tenfold.node.faults.connections import through
+from tenfold.node.faults.network import Network
 
 SET_CONTEXT = b"_FOR"
 LIST_LED_SHARDS = b"_LEADS"
@@ -44,6 +46,7 @@ class LinkOwner(Protocol):
 
     secret: bytes
     links: dict[str, PeerLink]
+    network: Network
 
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint."""
@@ -77,8 +80,10 @@ class PeerLink(asyncio.Protocol):
         Limitation: if the other host drops packets, this takes as long as the operating system's connect timeout.
         """
         host, port = self._owner.redis_address(self.node)
+        route = self._owner.network.route(self.node)
         try:
-            await asyncio.get_running_loop().create_connection(lambda: self, host, port)
+            await route.wait_until_connectable()
+            await asyncio.get_running_loop().create_connection(lambda: through(route, self), host, port)
         except OSError:
             self._fail_all(NOT_LEADER)
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
@@ -46,6 +46,9 @@ ARITY: Mapping[bytes, tuple[int, int]] = MappingProxyType(
 class ScriptHost(Protocol):
     """A database that keeps other clients away from the keys while a transaction or a script runs."""
 
+    wall_offset_ms: Callable[[], int]
+    """Returns how far a clock fault has moved the node's wall clock."""
+
     async def call(self, args: list[bytes], proto: int) -> bytes:
         """Run a command on keys or on the whole database, and return its encoded reply."""
 
@@ -78,9 +81,9 @@ def parse_script(args: list[bytes]) -> Script:
     return Script(args[1], words[:count], words[count:])
 
 
-def server_time() -> list[bytes]:
+def server_time(wall_offset_ms: int) -> list[bytes]:
     """Return the reply of TIME: the Unix time in seconds, and the microseconds within that second."""
-    return [b"%d" % part for part in divmod(time.time_ns() // 1000, 1_000_000)]
+    return [b"%d" % part for part in divmod(time.time_ns() // 1000 + 1000 * wall_offset_ms, 1_000_000)]
 
 
 async def run(host: ScriptHost, runner: ScriptRunner, args: list[bytes], proto: int) -> bytes:
@@ -103,7 +106,7 @@ async def _run_keyless(host: ScriptHost, name: bytes, words: list[bytes]) -> byt
     if name == b"PUBLISH":
         return encode(await host.publish(*words), 2)
     if name == b"TIME":
-        return encode(server_time(), 2)
+        return encode(server_time(host.wall_offset_ms()), 2)
     if name == b"UNWATCH":
         return OK_REPLY
     # PING and ECHO remain. Both return their argument, which is optional for PING.

@@ -42,6 +42,7 @@ class LockingHost:
     """The `ScriptHost` of a distributed database. `context` carries the token under which `keys` are locked."""
 
     def __init__(self, router: Router, context: Context, keys: Iterable[bytes] = ()) -> None:
+        self.wall_offset_ms = router.wall_offset_ms
         self._router = router
         self._context = context
         self._locked_keys = set(keys)

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from tenfold.client.kv.results import KvValue
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.node.__main__ import SystemClock
 from tenfold.node.engines.postgres import election
 from tenfold.node.engines.postgres.election import Position, Promise, State
 from tenfold.node.engines.postgres.errors import ServerError
@@ -20,6 +19,7 @@ from tenfold.node.engines.postgres.member import Member, Phase
 from tenfold.node.engines.postgres.ports import Ports, ReplicationStatus
 from tenfold.node.engines.postgres.relay import Relay
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET, peer_socket
+from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.protocols.postgres.proxy import Proxy
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
@@ -153,7 +153,7 @@ async def test_the_proxy_learns_the_primary_while_the_local_server_starts():
         stop=stop,
         start=asyncio.Event().wait,
     )
-    member = Member(Ports(SimpleNamespace(kv=kv), server, Relay(), proxy, SystemClock(), list, None), "")
+    member = Member(Ports(SimpleNamespace(kv=kv), server, Relay(), proxy, NodeFaults("").clock, list, None), "")
     task = asyncio.ensure_future(member.run())
     async with asyncio.timeout(20):
         await starting.wait()
@@ -252,7 +252,7 @@ async def test_a_voter_change_of_unknown_outcome_is_completed_before_the_next(wr
         commit_term_record=commit_term_record,
     )
     client = SimpleNamespace(kv=SimpleNamespace(compare_and_set=compare_and_set))
-    member = Member(Ports(client, server, Relay(), Proxy(), SystemClock(), lambda: NODES, wake_peers), "")
+    member = Member(Ports(client, server, Relay(), Proxy(), NodeFaults("").clock, lambda: NODES, wake_peers), "")
     member._phase = Phase.ESTABLISHED
     with pytest.raises(TenfoldError):
         await member._lead(stored, 1)

@@ -1,0 +1,56 @@
+"""The clock of a real node: the system's, moved by the clock rules."""
+
+from __future__ import annotations
+
+import math
+import time
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.table import FaultTable
+
+
+class NodeClock:
+    """The Clock port of a real process.
+
+    A skew moves only the wall clock, because a monotonic clock that jumps would be a kernel bug. A rate applies to
+    both. When the rules end, the wall clock jumps back to the real time, and the monotonic clock keeps what it gained.
+    """
+
+    def __init__(self, table: FaultTable) -> None:
+        self._table = table
+        self._skew_s = 0.0
+        self._rate = 1.0
+        self._changed_at = 0.0  # when the rate last changed, on the system's monotonic clock
+        self._monotonic_at_change = 0.0
+        self._drift_at_change_s = 0.0  # what the wall clock had gained by then
+        self._applied_ids: set[str] = set()
+        table.on_change.append(self._update)
+
+    def monotonic(self) -> float:
+        return self._monotonic_at_change + (time.monotonic() - self._changed_at) * self._rate
+
+    def wall_ms(self) -> int:
+        return time.time_ns() // 1_000_000 + self.wall_offset_ms()
+
+    def wall_offset_ms(self) -> int:
+        """Return how far the wall clock is ahead of the system's."""
+        return round((self._skew_s + self._drift_s(time.monotonic())) * 1000) if self._applied_ids else 0
+
+    def _drift_s(self, now: float) -> float:
+        return self._drift_at_change_s + (now - self._changed_at) * (self._rate - 1)
+
+    def _update(self) -> None:
+        rules = self._table.own_rules(Kind.CLOCK)
+        rule_ids = {rule.id for rule in rules}
+        if rule_ids == self._applied_ids:
+            return
+        for rule in rules:
+            if rule.id not in self._applied_ids:
+                self._table.count_hit(rule)
+        now = time.monotonic()
+        self._monotonic_at_change += (now - self._changed_at) * self._rate
+        self._drift_at_change_s = self._drift_s(now) if rules else 0.0
+        self._changed_at = now
+        self._rate = math.prod(rule.clock_rate for rule in rules)
+        self._skew_s = sum(rule.amount_s for rule in rules)
+        self._applied_ids = rule_ids

@@ -1,0 +1,158 @@
+"""Byte streams between nodes that follow the network rules: Redis forwarding, Postgres and the edge's shield."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, cast
+
+from tenfold.node.faults.network import DelayLine, Route
+
+WINDOW_BYTES = 4 * 1024 * 1024
+"""How much a connection may have in flight in one direction before its sender is paused, like a TCP window."""
+
+
+def through(route: Route, protocol: asyncio.Protocol) -> asyncio.Protocol:
+    """Return the protocol for a new connection over `route`. One that stays within this node needs no wrapper."""
+    return FaultyConnection(route, protocol) if route.leaves_node else protocol
+
+
+class FaultyConnection(asyncio.Protocol):
+    """Sits between a real transport and `protocol`, to which it acts as the transport.
+
+    A partition holds data for as long as it lasts, as TCP does, and the protocols have their own timeouts. After
+    `abort`, nothing that was in flight reaches either side. Call `Route.wait_until_connectable` before connecting.
+    """
+
+    def __init__(self, route: Route, protocol: asyncio.Protocol) -> None:
+        self._protocol = protocol
+        self._transport: asyncio.Transport
+        self._outbound = DelayLine(route.outbound)
+        self._inbound = DelayLine(route.inbound)
+        self._outbound_bytes = 0
+        self._inbound_bytes = 0
+        self._is_closing = False
+        self._has_reported_loss = False
+        self._protocol_paused_reading = False
+        self._transport_paused_writing = False
+        self._is_reading_paused = False
+        self._is_writing_paused = False
+
+    # -- the protocol of the real transport ----------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._protocol.connection_made(cast("asyncio.Transport", self))
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_closing:
+            return
+        if self._inbound.is_clear:
+            self._protocol.data_received(data)
+            return
+        self._inbound_bytes += len(data)
+        self._inbound.send(partial(self._deliver_inbound, data))
+        self._update_reading()
+
+    def _deliver_inbound(self, data: bytes) -> None:
+        self._inbound_bytes -= len(data)
+        self._update_reading()
+        self._protocol.data_received(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._outbound.clear()
+        if not self._is_closing:
+            self._inbound.send(partial(self._report_loss, error))
+
+    def _report_loss(self, error: Exception | None) -> None:
+        self._is_closing = True
+        if not self._has_reported_loss:
+            self._has_reported_loss = True
+            self._protocol.connection_lost(error)
+
+    def pause_writing(self) -> None:
+        self._transport_paused_writing = True
+        self._update_writing()
+
+    def resume_writing(self) -> None:
+        self._transport_paused_writing = False
+        self._update_writing()
+
+    # -- the transport of the wrapped protocol -------------------------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        if self._is_closing:
+            return
+        if self._outbound.is_clear:
+            self._write_if_open(data)
+            return
+        self._outbound_bytes += len(data)
+        self._outbound.send(partial(self._deliver_outbound, bytes(data)))
+        self._update_writing()
+
+    def writelines(self, pieces: Iterable[bytes]) -> None:
+        for piece in pieces:
+            self.write(piece)
+
+    def _deliver_outbound(self, data: bytes) -> None:
+        self._outbound_bytes -= len(data)
+        self._write_if_open(data)
+        self._update_writing()
+
+    def _write_if_open(self, data: bytes) -> None:
+        """Write, unless the peer has closed the connection and that news is still in flight."""
+        if not self._transport.is_closing():
+            self._transport.write(data)
+
+    def is_closing(self) -> bool:
+        return self._is_closing or (self._transport.is_closing() and self._inbound.is_clear)
+
+    def close(self) -> None:
+        """Close the connection after the data in flight has been written."""
+        if not self._is_closing:
+            self._stop_receiving()
+            self._outbound.send(self._transport.close)
+
+    def abort(self) -> None:
+        self._stop_receiving()
+        self._outbound.clear()
+        self._transport.abort()
+
+    def _stop_receiving(self) -> None:
+        self._is_closing = True
+        self._inbound.clear()
+        asyncio.get_running_loop().call_soon(self._report_loss, None)
+
+    def pause_reading(self) -> None:
+        self._protocol_paused_reading = True
+        self._update_reading()
+
+    def resume_reading(self) -> None:
+        self._protocol_paused_reading = False
+        self._update_reading()
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:
+        return self._transport.get_extra_info(name, default)
+
+    # -- flow control --------------------------------------------------------------------------------------------------
+
+    def _update_reading(self) -> None:
+        should_pause = self._protocol_paused_reading or self._inbound_bytes > WINDOW_BYTES
+        if should_pause == self._is_reading_paused or self._transport.is_closing():
+            return
+        self._is_reading_paused = should_pause
+        if should_pause:
+            self._transport.pause_reading()
+        else:
+            self._transport.resume_reading()
+
+    def _update_writing(self) -> None:
+        should_pause = self._transport_paused_writing or self._outbound_bytes > WINDOW_BYTES
+        if should_pause == self._is_writing_paused or self._is_closing:
+            return
+        self._is_writing_paused = should_pause
+        if should_pause:
+            self._protocol.pause_writing()
+        else:
+            self._protocol.resume_writing()

@@ -1,0 +1,53 @@
+"""A slow or full disk, as the log, the small files beside it and the chunk files see it.
+
+The state engine is left out. It writes in the background, and after a failed write it would end the process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.ports import DiskFull
+from tenfold.node.faults.table import FaultTable
+
+
+class DiskFaults:
+    """The disk rules for this node. None applies until `start`, so that a node can restart under a rule."""
+
+    def __init__(self, table: FaultTable) -> None:
+        self.full: list[Rule] = []
+        self.slow: list[Rule] = []
+        self._table = table
+        self._changed = asyncio.Event()
+
+    def start(self) -> None:
+        """Apply the rules from now on."""
+        self._table.on_change.append(self._update)
+        self._update()
+
+    def _update(self) -> None:
+        self.full = self._table.own_rules(Kind.DISK_FULL)
+        self.slow = self._table.own_rules(Kind.SLOW_DISK)
+        self._changed.set()
+        self._changed.clear()
+
+    def refuse_if_full(self, path: object) -> None:
+        """Raise DiskFull if a rule says so."""
+        for rule in self.full:
+            self._table.count_hit(rule)
+            raise DiskFull(f"{path}: write: No space left on device (fault {rule.id})")
+
+    async def delay_sync(self) -> float:
+        """Wait for as long as the rules delay one sync, or until they have ended. Return the seconds waited."""
+        loop = asyncio.get_running_loop()
+        started_at = loop.time()
+        for rule in self.slow:
+            self._table.count_hit(rule)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(sum(rule.delay_s() for rule in self.slow)):
+                while self.slow:
+                    await self._changed.wait()
+        return loop.time() - started_at

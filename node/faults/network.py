@@ -1,0 +1,181 @@
+"""Partitions and latency between this node and its peers.
+
+The node that opens a connection applies the rules to both of its directions, so the accepting side needs no code. A
+partition behaves like a cut cable under TCP: what is sent is held without an error, and arrives in order if the
+partition ends before the connection is given up.
+
+`channels.py` applies this to RPCs, and `connections.py` to byte streams.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
+from tenfold.node.faults.table import FaultTable
+
+CONNECT_TIMEOUT_S = 0.4
+"""How long an attempt to connect waits for a partition to end."""
+TIMER_ERROR_S = 0.0005
+"""The event loop rounds timers to milliseconds. Delivering this early as often as late keeps the mean delay exact."""
+
+
+class Path:
+    """The traffic from one node to another, and the rules that now apply to it.
+
+    With `follows_disk`, each message reports something that the source has just synced, as in Postgres replication. The
+    source's disk faults then delay or stop it too.
+    """
+
+    def __init__(self, table: FaultTable, source: str, destination: str, *, follows_disk: bool) -> None:
+        self._table = table
+        self._source = source
+        self._destination = destination
+        self._follows_disk = follows_disk
+        self.blocking: list[Rule] = []
+        self.delaying: list[Rule] = []
+        self.is_faulty = False
+        self.waiting_lines: set[DelayLine] = set()
+        self.update()
+
+    def update(self) -> None:
+        """Read the rules from the table, and let held messages move on."""
+        self.blocking = self._link_rules(Kind.PARTITION) + self._disk_rules(Kind.DISK_FULL)
+        self.delaying = self._link_rules(Kind.LATENCY) + self._disk_rules(Kind.SLOW_DISK)
+        self.is_faulty = bool(self.blocking or self.delaying)
+        for line in self.waiting_lines:
+            asyncio.get_running_loop().call_soon(line.deliver_due)
+
+    def _link_rules(self, kind: Kind) -> list[Rule]:
+        return [rule for rule in self._table.rules(kind) if rule.affects_link(self._source, self._destination)]
+
+    def _disk_rules(self, kind: Kind) -> list[Rule]:
+        return [rule for rule in self._table.rules(kind) if self._follows_disk and self._source in rule.nodes]
+
+    def draw_delay_s(self) -> float:
+        """Count a hit of each rule, and return the delay of one message."""
+        for rule in (*self.blocking, *self.delaying):
+            self._table.count_hit(rule)
+        return sum(rule.delay_s() for rule in self.delaying)
+
+
+class DelayLine:
+    """The messages of one connection that are in flight on a path. They arrive in the order in which they were sent.
+
+    A message is the function that delivers it. `on_stalled` is called if a partition holds one for `stall_limit_s`.
+    """
+
+    def __init__(self, path: Path, stall_limit_s: float = 0.0, on_stalled: Callable[[], None] | None = None) -> None:
+        self._path = path
+        self._stall_limit_s = stall_limit_s
+        self._on_stalled = on_stalled
+        self._in_flight = deque[tuple[float, Callable[[], object]]]()
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_clear(self) -> bool:
+        """Whether a message may skip the line, because no rule applies and it would overtake nothing."""
+        return not (self._path.is_faulty or self._in_flight)
+
+    def send(self, deliver: Callable[[], object]) -> None:
+        """Call `deliver` when the message arrives, which may be at once."""
+        self._in_flight.append((time.monotonic() + self._path.draw_delay_s(), deliver))
+        if len(self._in_flight) == 1:
+            self._path.waiting_lines.add(self)
+            self.deliver_due()
+
+    async def cross(self) -> None:
+        """Wait for as long as a message that is sent now takes to arrive."""
+        arrived = asyncio.Event()
+        self.send(arrived.set)
+        await arrived.wait()
+
+    def deliver_due(self) -> None:
+        """Deliver the messages whose time has come, and set the timer for the next."""
+        while self._in_flight:
+            due_at, deliver = self._in_flight[0]
+            wait_s = due_at - time.monotonic()
+            if self._path.blocking:
+                self._set_timer(wait_s + self._stall_limit_s, self._on_stalled)
+                return
+            if wait_s > TIMER_ERROR_S and self._path.delaying:
+                self._set_timer(wait_s, self.deliver_due)
+                return
+            self._in_flight.popleft()
+            deliver()
+        self.clear()
+
+    def _set_timer(self, after_s: float, callback: Callable[[], None] | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None if callback is None else asyncio.get_running_loop().call_later(after_s, callback)
+
+    def clear(self) -> None:
+        """Drop the messages in flight."""
+        self._in_flight.clear()
+        self._path.waiting_lines.discard(self)
+        self._set_timer(0, None)
+
+
+class Route:
+    """Both directions between this node and one peer."""
+
+    def __init__(self, table: FaultTable, peer: str, *, follows_disk: bool = False) -> None:
+        self.outbound = Path(table, table.node, peer, follows_disk=follows_disk)
+        self.inbound = Path(table, peer, table.node, follows_disk=follows_disk)
+        self.leaves_node = peer != table.node
+        self._peer = peer
+
+    @property
+    def is_cut(self) -> bool:
+        """Whether either direction is partitioned, so that no new connection can be made."""
+        return bool(self.outbound.blocking or self.inbound.blocking)
+
+    async def wait_until_connectable(self) -> None:
+        """Return once a connection can be made. Raises TimeoutError, which is an OSError, if the route stays cut."""
+        give_up_at = time.monotonic() + CONNECT_TIMEOUT_S
+        for path in (self.outbound, self.inbound):
+            if path.blocking:
+                line = DelayLine(path)
+                try:
+                    await asyncio.wait_for(line.cross(), give_up_at - time.monotonic())
+                except TimeoutError:
+                    raise TimeoutError(f"{self._peer} cannot be reached") from None
+                finally:
+                    line.clear()
+
+
+class Network:
+    """The routes from this node to its peers."""
+
+    def __init__(self, table: FaultTable) -> None:
+        self.has_rules = False
+        """Whether any partition or latency rule exists. Hot paths test this before anything else."""
+        self.node_at: Callable[[str], str] = lambda address: ""
+        """Returns the node that has an RPC address, or "" if none is known."""
+        self._table = table
+        self._routes: dict[tuple[str, bool], Route] = {}
+        table.on_change.append(self._update)
+        self._update()
+
+    def route(self, peer: str, *, follows_disk: bool = False) -> Route:
+        """Return the route to `peer`. No rule affects that to this node itself, or to "", which stands for no node."""
+        key = (peer or self._table.node, follows_disk)
+        if key not in self._routes:
+            self._routes[key] = Route(self._table, key[0], follows_disk=follows_disk)
+        return self._routes[key]
+
+    def _update(self) -> None:
+        self.has_rules = bool(self._table.rules(Kind.PARTITION) or self._table.rules(Kind.LATENCY))
+        for route in self._routes.values():
+            route.outbound.update()
+            route.inbound.update()
+
+
+def faultless_network() -> Network:
+    """Return a network that never gets a rule, for code that runs outside a node."""
+    return Network(FaultTable(""))
