@@ -42,10 +42,38 @@ def is_free(port: int) -> bool:
     return True
 
 
-def free_ports(count: int, avoid: Collection[int] = ()) -> list[int]:
+class PortClaims:
+    """Keeps other launchers away from the ports of nodes that are starting and have yet to bind them.
+
+    Two clusters that start together could otherwise share a protocol's port, because nodes bind it with SO_REUSEPORT.
+    A claim is an abstract Unix socket, so it belongs to the network namespace and ends with the process.
+    """
+
+    def __init__(self) -> None:
+        self._sockets: dict[int, socket.socket] = {}
+
+    def claim(self, port: int) -> bool:
+        """Return whether `port` is free and no other launcher has claimed it. The claim lasts until `close`."""
+        if port not in self._sockets:
+            claim = socket.socket(socket.AF_UNIX)
+            try:
+                claim.bind(f"\0tenfold-port-claim-{port}")
+            except OSError:
+                claim.close()
+                return False
+            self._sockets[port] = claim
+        return is_free(port)
+
+    def close(self) -> None:
+        while self._sockets:
+            self._sockets.popitem()[1].close()
+
+
+def free_ports(count: int, avoid: Collection[int] = (), claims: PortClaims | None = None) -> list[int]:
     """Return `count` distinct ports that are free now and not in `avoid`. Raises Unavailable if there are too few.
 
-    Another process may take a port before it is used, so the caller must be ready to choose again.
+    With `claims`, the ports are also claimed. Another program may take a port before it is used, so the
+    caller must be ready to choose again.
     """
     if count == 0:
         return []
@@ -53,7 +81,7 @@ def free_ports(count: int, avoid: Collection[int] = ()) -> list[int]:
     candidates = range(LOWEST, limit) if limit - LOWEST > CANDIDATES_MIN else UNPRIVILEGED_PORTS
     ports: list[int] = []
     for port in random.SystemRandom().sample(candidates, len(candidates)):
-        if port not in avoid and is_free(port):
+        if port not in avoid and is_free(port) and (claims is None or claims.claim(port)):
             ports.append(port)
             if len(ports) == count:
                 return ports

@@ -25,7 +25,7 @@ import psutil
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local import process as processes
 from tenfold.cluster.local.cluster_file import ClusterFile, zone_for
-from tenfold.cluster.local.free_ports import free_ports, is_free
+from tenfold.cluster.local.free_ports import PortClaims, free_ports, is_free
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import ProtocolSettings, update_settings
@@ -155,8 +155,9 @@ class Launcher:
         for _ in range(attempts):
             for node in nodes:
                 failures.pop(node, None)
-            self._assign_ports(nodes, base_port, unusable)
-            failures |= await self._spawn(nodes)
+            with contextlib.closing(PortClaims()) as claims:
+                self._assign_ports(nodes, base_port, unusable, claims)
+                failures |= await self._spawn(nodes)
             nodes = [node for node in nodes if node in failures and failures[node].port_taken]
             if not nodes:
                 break
@@ -212,7 +213,9 @@ class Launcher:
             cluster.entry(node).born = True
         self.layout.write_cluster(cluster)
 
-    def _assign_ports(self, down: Sequence[str], base_port: int | None, unusable: Collection[str]) -> None:
+    def _assign_ports(
+        self, down: Sequence[str], base_port: int | None, unusable: Collection[str], claims: PortClaims
+    ) -> None:
         """Give the nodes that are `down` free ports, or ports from `base_port`, and write the configuration files."""
         cluster = self.cluster
         if base_port is not None:
@@ -224,17 +227,17 @@ class Launcher:
                     raise invalid("base_port", f"{entry.node} is already running on port {entry.port}")
             for entry in cluster.removed:  # Otherwise the first map could contain an address twice.
                 entry.port = base_port + entry.number - 1
-        conflicting = [cluster.entry(node) for node in down if not is_free(cluster.entry(node).port)]
+        conflicting = [cluster.entry(node) for node in down if not claims.claim(cluster.entry(node).port)]
         if conflicting and base_port is not None:
             raise TenfoldError(
                 Code.UNAVAILABLE, f"base_port: port {conflicting[0].port} for {conflicting[0].node} is in use"
             )
-        for entry, port in zip(conflicting, free_ports(len(conflicting), cluster.ports), strict=True):
+        for entry, port in zip(conflicting, free_ports(len(conflicting), cluster.ports, claims), strict=True):
             entry.port = port
-        self._assign_protocol_ports(cluster)
+        self._assign_protocol_ports(cluster, claims)
         self.layout.write(cluster, unusable)
 
-    def _assign_protocol_ports(self, cluster: ClusterFile) -> None:
+    def _assign_protocol_ports(self, cluster: ClusterFile, claims: PortClaims) -> None:
         """Update the protocol settings in `cluster` and give each endpoint a free port.
 
         All nodes must use the same settings, so a change raises InvalidArgument while any node is running.
@@ -250,11 +253,13 @@ class Launcher:
             return
         cluster.doors = settings
         reused_ports = {
-            endpoint: port for endpoint, port in settings.ports.items() if endpoint in settings.doors and is_free(port)
+            endpoint: port
+            for endpoint, port in settings.ports.items()
+            if endpoint in settings.doors and claims.claim(port)
         }
         needing_ports = [endpoint for endpoint in settings.doors if endpoint not in reused_ports]
         self.moved = {endpoint: settings.ports[endpoint] for endpoint in needing_ports if endpoint in settings.ports}
-        new_ports = free_ports(len(needing_ports), [*cluster.ports, *reused_ports.values()])
+        new_ports = free_ports(len(needing_ports), [*cluster.ports, *reused_ports.values()], claims)
         settings.ports = reused_ports | dict(zip(needing_ports, new_ports, strict=True))
 
     async def _spawn(self, nodes: Sequence[str]) -> dict[str, _StartFailure]:

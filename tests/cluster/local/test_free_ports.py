@@ -48,3 +48,13 @@ def test_ports_in_avoid_are_not_chosen():
         ports.free_ports(4, avoid=set(range(1024, low)) - set(allowed))
     assert sorted(ports.free_ports(3, avoid=set(range(1024, low)) - set(allowed))) == sorted(allowed)
     assert ports.free_ports(0) == []
+
+
+def test_a_claimed_port_is_left_alone_until_its_claim_ends():
+    first, second = ports.PortClaims(), ports.PortClaims()
+    (port,) = ports.free_ports(1, claims=first)
+    assert first.claim(port)
+    assert not second.claim(port)
+    first.close()
+    assert second.claim(port)
+    second.close()

@@ -1,0 +1,8 @@
+"""The cluster behind the pytest fixture `tenfold`. The plugin itself is `tenfold.pytest_plugin`.
+
+cluster.py      the value of the fixture
+pool.py         the clusters of a test process, and their options
+environment.py  points third-party clients at a cluster for the length of a test
+fault_log.py    the faults of one test, for the report of its failure
+janitor.py      deletes a cluster's directory even after SIGKILL
+"""

@@ -1,0 +1,59 @@
+"""Points third-party clients at a cluster for the length of a test."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+
+CONFLICTING_PREFIXES = (
+    "AWS_ENDPOINT_URL_",
+    "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
+    "AWS_PROFILE",
+    "AWS_DEFAULT_PROFILE",
+    "AWS_SESSION_TOKEN",
+    "AWS_SECURITY_TOKEN",
+)
+"""Variables with which an AWS client would use another endpoint, or credentials that the cluster rejects."""
+
+
+class ClientEnvironment:
+    """The environment variables of one cluster, and the default session of boto3 that goes with them."""
+
+    def __init__(self, variables: Mapping[str, str]) -> None:
+        self.variables = variables
+        self._boto3_session: object = None
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Set the variables and hide those that conflict with them. Afterwards, restore all of these."""
+        serves_aws = "AWS_ENDPOINT_URL" in self.variables
+        conflicting = [name for name in os.environ if serves_aws and name.startswith(CONFLICTING_PREFIXES)]
+        previous = {name: os.environ.get(name) for name in (*self.variables, *conflicting)}
+        previous_session = _swap_boto3_session(self._boto3_session)
+        try:
+            _update_environment({**dict.fromkeys(conflicting), **self.variables})
+            yield
+        finally:
+            _update_environment(previous)
+            self._boto3_session = _swap_boto3_session(previous_session)
+
+
+def _update_environment(values: Mapping[str, str | None]) -> None:
+    """Set each variable, or remove it if its value is None."""
+    for name, value in values.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+
+
+def _swap_boto3_session(session: object) -> object:
+    """Replace the session behind `boto3.client`, which keeps the first credentials that it has read. Return the old."""
+    boto3 = sys.modules.get("boto3")
+    if boto3 is None:
+        return None
+    previous = getattr(boto3, "DEFAULT_SESSION", None)
+    vars(boto3)["DEFAULT_SESSION"] = session
+    return previous

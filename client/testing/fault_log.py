@@ -1,0 +1,85 @@
+"""Collects the faults of one test, and the requests that they hit, for the report of its failure."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.cluster.faults.hits import LOG_EVENT, Hit
+
+RULE_ADDED_EVENT = "fault added"
+HITS_SHOWN_MAX = 10
+
+
+class LogLine(msgspec.Struct):
+    """The fields of a node's log line that tell which rule it is about."""
+
+    event: str
+    timestamp: datetime
+    rule: str = ""
+    fault: str = ""
+
+
+class InjectedFault(NamedTuple):
+    time: float
+    """Seconds since the Unix epoch."""
+    description: str
+    hits: list[Hit]
+
+
+class FaultLog:
+    """Covers the time since its creation.
+
+    Rules and hits come from the nodes' logs, so they include those that a test has set with the command line.
+    """
+
+    def __init__(self, logs: Iterable[Path]) -> None:
+        self._started = time.time()
+        self._offsets = {log: log.stat().st_size for log in logs if log.exists()}
+        self._process_faults: list[InjectedFault] = []
+
+    def record(self, action: str, nodes: Iterable[str]) -> None:
+        """Note a fault that no node can log, such as its own death."""
+        self._process_faults.append(InjectedFault(time.time(), f"{action} {', '.join(nodes)}", []))
+
+    def describe(self) -> str:
+        """Return one line per fault, each followed by the requests that it hit. Empty if there was no fault."""
+        lines = []
+        for fault in sorted([*self._process_faults, *self._read_rules()], key=lambda fault: fault.time):
+            lines.append(f"{fault.time - self._started:7.3f} s  {fault.description}")
+            hits = sorted(fault.hits, key=lambda hit: hit.time)
+            for hit in hits[:HITS_SHOWN_MAX]:
+                request = " ".join(filter(None, (hit.operation, hit.resource, hit.request)))
+                lines.append(f"{hit.time - self._started:7.3f} s    hit on {hit.node}: {request}")
+            if len(hits) > HITS_SHOWN_MAX:
+                lines.append(f"{'':13}and {len(hits) - HITS_SHOWN_MAX} more")
+        return "\n".join(lines)
+
+    def _read_rules(self) -> list[InjectedFault]:
+        added: list[LogLine] = []
+        hits: list[Hit] = []
+        for text in self._new_lines():
+            with suppress(msgspec.DecodeError):  # not JSON, or cut off by a kill
+                line = msgspec.json.decode(text, type=LogLine)
+                if line.event == RULE_ADDED_EVENT:
+                    added.append(line)
+                elif line.event == LOG_EVENT:
+                    hits.append(msgspec.json.decode(text, type=Hit))
+        # Every node logs each rule. The earliest line comes last here, and so is the one that stays.
+        first_lines = {line.rule: line for line in sorted(added, key=lambda line: line.timestamp, reverse=True)}
+        return [
+            InjectedFault(line.timestamp.timestamp(), line.fault, [hit for hit in hits if hit.rule == rule])
+            for rule, line in first_lines.items()
+        ]
+
+    def _new_lines(self) -> Iterator[bytes]:
+        for log, offset in self._offsets.items():
+            with suppress(FileNotFoundError), log.open("rb") as file:
+                file.seek(offset)
+                yield from file

@@ -1,0 +1,80 @@
+"""The pytest plugin, which offers the fixtures `tenfold` and `tenfold_cluster`. See docs/pytest.md.
+
+pytest imports this module in every run of every project in the environment. It therefore imports the rest of Tenfold
+only when a test asks for a fixture.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from pluggy import Result
+
+    from tenfold.client.testing.cluster import ClusterFixture
+    from tenfold.client.testing.pool import ClusterPool
+
+INI_OPTIONS = {
+    "nodes": "Start this many nodes for the fixture `tenfold`. Default: 3.",
+    "shards": "Split its data into this many shards. Default: 3.",
+    "replicas": "Keep this many copies of each shard. Default: 3, or one per node in a smaller cluster.",
+    "protocols": "Serve only these protocols, separated by commas. Default: all.",
+    "auth": "Require the cluster's secret from clients: true or false. Default: true.",
+}
+"""The help of each ini option, whose name has the prefix `tenfold_`. The marker takes the same options."""
+
+CLUSTER_OF_TEST = pytest.StashKey["ClusterFixture"]()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    for name, help_text in INI_OPTIONS.items():
+        parser.addini(f"tenfold_{name}", help_text)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", f"tenfold({', '.join(INI_OPTIONS)}): set the options of the fixture `tenfold`")
+
+
+@pytest.fixture(scope="session")
+def _tenfold_pool(pytestconfig: pytest.Config) -> Iterator[ClusterPool]:
+    from tenfold.client.testing.pool import ClusterPool
+
+    pool = ClusterPool({name: pytestconfig.getini(f"tenfold_{name}") for name in INI_OPTIONS})
+    try:
+        yield pool
+    finally:
+        pool.close()
+
+
+@pytest.fixture(scope="session")
+def tenfold_cluster(_tenfold_pool: ClusterPool) -> ClusterFixture:
+    """The cluster behind the fixture `tenfold`, for fixtures of a wider scope. It is neither healed nor reset."""
+    return _tenfold_pool.get_shared()
+
+
+@pytest.fixture
+def tenfold(request: pytest.FixtureRequest, _tenfold_pool: ClusterPool) -> Iterator[ClusterFixture]:
+    """A healthy and empty Tenfold cluster, whose variables are in `os.environ` during the test."""
+    options: dict[str, object] = {}
+    for marker in reversed(list(request.node.iter_markers("tenfold"))):  # The closest marker comes last and wins.
+        if marker.args:
+            pytest.fail("the marker `tenfold` takes only keyword arguments, such as nodes=5", pytrace=False)
+        options |= marker.kwargs
+    cluster = _tenfold_pool.get_clean(options)
+    request.node.stash[CLUSTER_OF_TEST] = cluster
+    try:
+        with cluster.running_test():
+            yield cluster
+    finally:
+        del request.node.stash[CLUSTER_OF_TEST]
+
+
+@pytest.hookimpl(hookwrapper=True)  # the older kind of wrapper, which every version of pluggy accepts
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Result[pytest.TestReport], None]:
+    """Add the faults of a failed test to its report."""
+    report = (yield).get_result()
+    if report.failed and CLUSTER_OF_TEST in item.stash and (faults := item.stash[CLUSTER_OF_TEST].describe_faults()):
+        report.sections.append(("Tenfold faults", faults))
