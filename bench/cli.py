@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import typer
 
-from tenfold.bench import compare, failover, lock, move, replication
+from tenfold.bench import compare, failover, fixture, lock, move, replication
 
 app = typer.Typer()
 app.add_typer(failover.app)
+app.add_typer(fixture.app)
 app.add_typer(lock.app)
 app.add_typer(move.app)
 app.add_typer(compare.app)

@@ -6,10 +6,14 @@ only when a test asks for a fixture.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+import sys
+from collections.abc import Generator, Iterator, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
 from typing import TYPE_CHECKING
 
 import pytest
+
+from tenfold.moved import MOVED_MODULES
 
 if TYPE_CHECKING:
     from pluggy import Result
@@ -29,7 +33,22 @@ INI_OPTIONS = {
 CLUSTER_OF_TEST = pytest.StashKey["ClusterFixture"]()
 
 
+class PlainImporter:
+    """Imports Tenfold's modules from their bytecode.
+
+    pytest would otherwise rewrite the assertions of every package that has a plugin, which is slow for a large one.
+    """
+
+    @staticmethod
+    def find_spec(name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        if name.startswith("tenfold.") and name not in MOVED_MODULES:
+            return PathFinder.find_spec(name, path)
+        return None
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
+    if PlainImporter not in sys.meta_path:  # This hook runs first, before any conftest.py can import Tenfold.
+        sys.meta_path.insert(0, PlainImporter)
     for name, help_text in INI_OPTIONS.items():
         parser.addini(f"tenfold_{name}", help_text)
 

@@ -28,6 +28,8 @@ class Project:
         metadata = root / "site" / "tenfold-0.dist-info"
         metadata.mkdir(parents=True)
         (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: tenfold\nVersion: 0\n")
+        (metadata / "RECORD").write_text("tenfold/__init__.py,,\n")
+        (metadata.parent / "tenfold").symlink_to(REPOSITORY / "tenfold")
         (metadata / "entry_points.txt").write_text(f"[pytest11]\ntenfold = {entry_points['pytest11']['tenfold']}\n")
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")} | {
             "PYTHONPATH": f"{metadata.parent}{os.pathsep}{REPOSITORY}",
@@ -69,6 +71,8 @@ def test_a_run_that_does_not_use_the_fixture_imports_next_to_nothing(project):
         "    ours = sorted(name for name in sys.modules if name.partition('.')[0] == 'tenfold')\n"
         "    assert ours == ['tenfold', 'tenfold.moved', 'tenfold.pytest_plugin']\n"
         "    assert not {'grpc', 'google.protobuf', 'msgspec', 'psutil', 'typer'} & sys.modules.keys()\n"
+        "    import tenfold.cluster.errors\n"
+        "    assert '@pytest_ar' not in vars(tenfold.cluster.errors), 'its assertions were rewritten'\n"
     )
     assert "1 passed in" in project.run("-W", "error", "-p", "no:asyncio")
 

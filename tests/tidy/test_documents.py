@@ -41,6 +41,8 @@ def can_run(code, directory):
 def execute(language, code, directory):
     command = ["bash", "-eu", "-o", "pipefail", "-c", code] if language == "sh" else [sys.executable, "-c", code]
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+    # The examples get the pytest plugin of this tree, whether or not its entry point is installed.
+    environment |= {"PYTEST_ADDOPTS": "-p no:tenfold -p tenfold.pytest_plugin"}
     return subprocess.run(
         command,
         cwd=directory,
