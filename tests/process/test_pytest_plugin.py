@@ -42,7 +42,7 @@ class Project:
 
     def write(self, tests, ini=""):
         (self.root / "test_user.py").write_text(tests)
-        (self.root / "pytest.ini").write_text(f"[pytest]\n{ini}")
+        (self.root / "pytest.ini").write_text(f"[pytest]\ntestpaths = test_user.py\n{ini}")
 
     def run(self, *options):
         process = subprocess.run(

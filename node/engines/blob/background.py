@@ -62,7 +62,7 @@ class Background(BackgroundTasks):
 
     async def drop_caches(self) -> None:
         """Remove the chunk files that a reset has made garbage, without the usual grace period for readers."""
-        if self._host is not None and self.chunks.names:
+        if self._host is not None and self.chunks.names and not self._host.node.backup_service.in_progress:
             from tenfold.node.engines.blob.garbage import find_garbage
 
             for name in await find_garbage((await self._host.client()).blob, list(self.chunks.names)):

@@ -129,7 +129,7 @@ class Gateway(Protocol):
     def table(self) -> RoutingTable:
         """The newest routing table."""
 
-    def spawn(self, work: Coroutine[object, object, object]) -> None:
+    def spawn(self, work: Coroutine[object, object, object]) -> object:
         """Run `work` in a task that is cancelled when the edge stops."""
 
     def forward(self, exchange: Exchange) -> None:

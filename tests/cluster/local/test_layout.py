@@ -2,6 +2,7 @@
 
 import json
 import os
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.cluster_file import FORMAT, NUMBER_MAX, new_cluster
-from tenfold.cluster.local.free_ports import free_ports, is_free
+from tenfold.cluster.local.free_ports import PortClaims, free_ports, is_free
 from tenfold.cluster.local.launcher import Launcher
 from tenfold.cluster.local.layout import Layout, RunFile
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -210,7 +211,8 @@ def test_a_new_base_port_keeps_the_addresses_of_the_first_map_distinct(tmp_path)
     base = next(port for port in free_ports(50) if is_free(port + 1))
     cluster.removed[0].port = base + 1
     layout.write(cluster)
-    Launcher(layout)._assign_ports(["n1", "n2"], base, [])
+    with closing(PortClaims()) as claims:
+        Launcher(layout)._assign_ports(["n1", "n2"], base, [], claims)
     members = config(layout, "n1").first_map().members
     assert [member.address for member in members] == [f"127.0.0.1:{base + i}" for i in range(3)]
 
