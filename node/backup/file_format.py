@@ -194,7 +194,7 @@ class BackupReader:
 
     def verify(self, on_progress: Callable[[], None]) -> list[Heading]:
         """Check every frame of the file, and return the headings of all sections except the many chunk files."""
-        headings = []
+        headings: list[Heading] = []
         for heading, data in self.sections():
             if not isinstance(heading, ChunkHeading):
                 headings.append(heading)
