@@ -18,10 +18,12 @@ from tenfold.chaos.user_test import schedule
 from tenfold.chaos.user_test.commands import Commands
 from tenfold.chaos.user_test.experiment import KILL, PAUSE, Experiment, Fault, NodeChoice, Scope
 from tenfold.chaos.user_test.processes import Replica
+from tenfold.chaos.user_test.sampling import SampleLog
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.targets import operations_for
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 EXPIRY_MARGIN_S = 30.0
@@ -45,11 +47,16 @@ class Injected:
     end_s: float | None = None
     rule_id: str = ""
     hits: list[Hit] = field(default_factory=list)
+    immune_reads: int = 0
+    """For stale-reads without a hit: the reads during it, all of which were consistent or for another resource."""
 
     @property
     def counts(self) -> bool:
-        """Whether it tested anything. An endpoint fault does so only if it hit a request."""
-        return self.entry.scope is not Scope.SERVICE or bool(self.hits)
+        """Whether it tested anything. An endpoint fault does so only if it met a request.
+
+        Reading consistently is the cure for stale reads, so such reads count although they cannot be hit.
+        """
+        return self.entry.scope is not Scope.SERVICE or bool(self.hits) or self.immune_reads > 0
 
 
 class Injector:
@@ -112,11 +119,19 @@ class Injector:
             if isinstance(outcome, Exception):
                 raise outcome
 
-    async def collect_hits(self) -> None:
+    async def collect_hits(self, sample_log: SampleLog) -> None:
+        """Find out which requests each endpoint fault met. Call this after `stop`."""
         by_rule = {injected.rule_id: injected for injected in self.injected}
         for hit in await self._cluster.faults.hits():
             if hit.rule in by_rule:
                 by_rule[hit.rule].hits.append(hit)
+        for injected in self.injected:
+            if injected.entry.kind == Kind.STALE_READS and not injected.hits and injected.end_s is not None:
+                reads = operations_for(Kind.STALE_READS, injected.target)
+                named = [read for read in reads if injected.entry.op.lower() in ("", read.lower())]
+                injected.immune_reads = sample_log.count_requests(
+                    injected.target, named, injected.start_s, injected.end_s
+                )
 
     # -- the timeline --------------------------------------------------------------------------------------------------
 

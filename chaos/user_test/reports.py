@@ -155,6 +155,8 @@ class Report:
             name += f" ({options})"
         if injected.hits:
             return f"{name} hit {format_count(len(injected.hits), 'request', 'requests')}:"
+        if injected.immune_reads:
+            return f"{name} did not apply to the program's {format_count(injected.immune_reads, 'read', 'reads')}"
         start = f"{name} at {self._since_start(injected.start_s):.1f} s"
         if injected.entry.restarts_at_once:
             return f"{start}, restarted at once"

@@ -17,22 +17,18 @@ from tenfold.chaos.user_test.injector import Injector
 from tenfold.chaos.user_test.janitor import Chore, janitor
 from tenfold.chaos.user_test.outcome import Failure, Outcome, describe_ending
 from tenfold.chaos.user_test.processes import Replica, wait_until_started
+from tenfold.chaos.user_test.sampling import SampleLog, sampling
 from tenfold.client.cli.output import format_count
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.process import descendants, is_alive
-from tenfold.cluster.telemetry.sampler import Sampler
-from tenfold.cluster.telemetry.samples import Sample
 
 Progress = Callable[[str], None]
 
 HEAL_TIMEOUT_S = 60.0
 POLL_S = 0.02
 READY_POLL_S = 0.1
-SAMPLE_INTERVAL_S = 0.25
-SAMPLES_PER_DURATION = 1200
-"""A long run is sampled less often, so that its report stays small."""
 
 
 @asynccontextmanager
@@ -83,20 +79,19 @@ async def run_experiment(experiment: Experiment, cluster: LocalCluster, out: Pat
     started_s = time.time()
     commands = _prepare_commands(experiment, cluster, out)
     async with AsyncExitStack() as stack:
-        interval_s = max(SAMPLE_INTERVAL_S, experiment.duration_s / SAMPLES_PER_DURATION)
-        samples = await stack.enter_async_context(_sampling(cluster, interval_s))
+        sample_log = await stack.enter_async_context(sampling(cluster, experiment.duration_s))
         stack.push_async_callback(commands.stop_all)
-        run = _Run(experiment, cluster, commands, progress)
+        run = _Run(experiment, cluster, commands, sample_log, progress)
         stack.push_async_callback(run.stop)
         await run.perform()
-    await run.injector.collect_hits()
+    await run.injector.collect_hits(sample_log)
     return Outcome(
         experiment,
         started_s,
         time.time(),
         injected=[injected for injected in run.injector.injected if injected.counts],
         runs=[command.record() for command in commands.started],
-        samples=samples,
+        samples=sample_log.samples,
         failures=run.failures,
         recovery_error=run.recovery_error,
         notes=[*run.injector.problems, *run.describe_crashes()],
@@ -119,34 +114,23 @@ def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path) 
     return Commands(experiment.directory, variables, experiment.arguments, logs)
 
 
-@asynccontextmanager
-async def _sampling(cluster: LocalCluster, interval_s: float) -> AsyncIterator[list[Sample]]:
-    """Fill a list with samples of the cluster during the block."""
-    samples: list[Sample] = []
-
-    async def sample_forever(sampler: Sampler) -> None:
-        async for sample in sampler.samples(interval_s):
-            samples.append(sample)
-
-    async with Sampler(lambda: cluster.addresses) as sampler:
-        task = asyncio.create_task(sample_forever(sampler))
-        try:
-            yield samples
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
-        samples.append(await sampler.sample())
-
-
 class _Run:
     """The steps of one run, and what went wrong in them."""
 
-    def __init__(self, experiment: Experiment, cluster: LocalCluster, commands: Commands, progress: Progress) -> None:
+    def __init__(
+        self,
+        experiment: Experiment,
+        cluster: LocalCluster,
+        commands: Commands,
+        sample_log: SampleLog,
+        progress: Progress,
+    ) -> None:
         self.failures: list[Failure] = []
         self.recovery_error = ""
         self._experiment = experiment
         self._cluster = cluster
         self._commands = commands
+        self._sample_log = sample_log
         self._progress = progress
         self._replicas_by_name: dict[str, list[Replica]] = {}
         self._command: RunningCommand | None = None
@@ -163,6 +147,7 @@ class _Run:
         await self._wait_for_end_of_faults()
         await self.injector.stop()
         await self._heal()
+        await self._sample_log.take()
         if self.recovery_error:
             return
         await self._wait_for_program()
@@ -203,6 +188,7 @@ class _Run:
             self._start_process(name, process)
             if process.ready is not None and not await self._wait_until_ready(name, process.ready):
                 return False
+        await self._sample_log.take()
         await self.injector.arm()
         self._progress("running the program under faults")
         for name, process in processes[unfaulted:]:

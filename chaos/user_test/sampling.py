@@ -1,0 +1,61 @@
+"""Samples the cluster during a run, for the charts of the report and to tell which operations the program used."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.telemetry.sampler import Sampler
+from tenfold.cluster.telemetry.samples import Sample
+
+INTERVAL_S_MIN = 0.25
+SAMPLES_PER_DURATION = 1200
+"""A long run is sampled less often, so that its report stays small."""
+
+
+class SampleLog:
+    """The samples of one run, oldest first. Each has the requests since the one before it."""
+
+    def __init__(self, sampler: Sampler) -> None:
+        self.samples: list[Sample] = []
+        self._sampler = sampler
+        self._lock = asyncio.Lock()
+
+    async def take(self) -> None:
+        """Take a sample now. Between two steps of a run, this keeps their requests apart."""
+        async with self._lock:
+            self.samples.append(await self._sampler.sample())
+
+    def count_requests(self, service: str, operations: Collection[str], start_s: float, end_s: float) -> int:
+        """Return the requests of these operations in the samples that overlap a period of Unix time."""
+        count = 0
+        for sample in self.samples:
+            if sample.time_s > start_s:
+                rows = (row for row in sample.operations if row.protocol == service and row.operation in operations)
+                count += sum(row.requests for row in rows)
+            if sample.time_s >= end_s:
+                break
+        return count
+
+
+@asynccontextmanager
+async def sampling(cluster: LocalCluster, duration_s: float) -> AsyncIterator[SampleLog]:
+    """Sample the cluster periodically during the block, and once at its end."""
+    interval_s = max(INTERVAL_S_MIN, duration_s / SAMPLES_PER_DURATION)
+
+    async def sample_forever(log: SampleLog) -> None:
+        while True:
+            await log.take()
+            await asyncio.sleep(interval_s)
+
+    async with Sampler(lambda: cluster.addresses) as sampler:
+        log = SampleLog(sampler)
+        task = asyncio.create_task(sample_forever(log))
+        try:
+            yield log
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+        await log.take()
