@@ -59,6 +59,14 @@ def test_each_kind_of_violation_is_reported(changes, violations):
     )
 
 
+def test_a_stale_read_is_proved_by_the_transfer_that_it_misses():
+    witness, _ = check_with({"read": ("read", snapshot(), "ok")}).witnesses()
+    assert [(operation.f, operation.value) for operation in witness.operations] == [
+        ("transfer", MOVED),
+        ("read", snapshot()),
+    ]
+
+
 def test_balances_that_were_not_read_at_the_end_are_undecided():
     check = check_with({"last": ("read", None, "info")})
     assert (check.result.verdict, check.undecided) == (

@@ -213,3 +213,17 @@ async def test_a_batch_in_doubt_is_resent_until_it_is_accepted(tmp_path):
         await workload.open()
         await workload.run()
     assert len(sent) == 3 and sent[0] == sent[1] == sent[2]
+
+
+@pytest.mark.parametrize(
+    ("story", "proof"),
+    [
+        (f"{GOOD} | 40-41 take a.2{END}", [8, 10, 40]),
+        (f"{GOOD} | 12-13 send a.3{END}", [12, 90]),
+        ("0-1 send a.1 | 2-3 take a.1 | 10-11 take a.1 | 32-33 done a.1" + END, [2, 10]),
+    ],
+    ids=["redelivered", "lost", "two consumers"],
+)
+def test_a_violation_names_the_operations_that_prove_it(story, proof):
+    (witness,) = check_delivery(parse_story(story), Path()).witnesses()
+    assert [operation.invoked for operation in witness.operations] == proof

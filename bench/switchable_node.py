@@ -1,0 +1,48 @@
+"""A node whose metrics and request hook can be switched off while it runs, for `overhead.py`.
+
+It takes the arguments of `python -m tenfold.node`. SIGUSR1 replaces the instrumented methods with empty ones, and
+SIGUSR2 restores them. What stays is a test of a flag per request, and one list append per Redis command.
+"""
+
+from __future__ import annotations
+
+import runpy
+import signal
+
+from tenfold.cluster.telemetry.histogram import Histogram
+from tenfold.node.metrics.replication import ReplicationMetrics
+from tenfold.node.protocols.redis.stream import RespStream
+from tenfold.node.services.native_hook import NativeHook
+
+SWITCH_OFF = signal.SIGUSR1
+SWITCH_ON = signal.SIGUSR2
+
+
+def _do_nothing(*_: object) -> None:
+    pass
+
+
+def _forget_commands(stream: RespStream) -> None:
+    stream.uncounted.clear()
+
+
+def main() -> None:
+    stubs = {
+        (NativeHook, "count"): _do_nothing,
+        (RespStream, "count_commands"): _forget_commands,
+        (ReplicationMetrics, "observe"): _do_nothing,
+        (Histogram, "observe"): _do_nothing,
+    }
+    originals = {(owner, name): getattr(owner, name) for owner, name in stubs}
+
+    def switch(signal_number: int, _: object) -> None:
+        for (owner, name), method in (stubs if signal_number == SWITCH_OFF else originals).items():
+            setattr(owner, name, method)
+
+    signal.signal(SWITCH_OFF, switch)
+    signal.signal(SWITCH_ON, switch)
+    runpy.run_module("tenfold.node", run_name="__main__")
+
+
+if __name__ == "__main__":
+    main()

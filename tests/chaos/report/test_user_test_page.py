@@ -1,0 +1,51 @@
+"""The report of `chaos test`."""
+
+from tenfold.chaos.report.fault_meanings import explain_fault
+from tenfold.chaos.report.user_test import ProcessRun
+from tenfold.cluster.faults.kinds import Kind
+from tests.chaos.report.reports import HOSTILE, START_S, write_user_test
+
+
+def test_the_report_explains_a_failure(tmp_path):
+    report = write_user_test(tmp_path)
+    in_order = [
+        "Failed. The check exited with code 1.",
+        "order-17 twice",
+        "A client that retries applies it twice",
+        "dynamodb UpdateItemaccountsorder-17",  # It comes first because the check names it.
+        "dynamodb UpdateItemaccountsorder-0",
+        "20 of 25 requests are shown",
+        "a shard had no leader for 1.5 s",
+        "The process was killed with SIGKILL",
+        "working",
+        "died of SIGSEGV",
+        "tenfold chaos test payments.yaml --seed 7",
+    ]
+    positions = [report.text.index(part) for part in in_order]
+    assert positions == sorted(positions)
+    assert "<mark>order-17</mark>" in report.source and "<mark>order-1</mark>" not in report.source
+
+
+def test_users_text_stays_text(tmp_path):
+    report = write_user_test(tmp_path, HOSTILE)
+    assert f"order-17 twice {HOSTILE}" in report.text and f"payments{HOSTILE}" in report.text
+    assert "img" not in report.tags and report.source.count("</script>") == 2 and "<!--" not in report.source
+    lanes = [lane["label"] for chart in report.data["charts"] for lane in chart.get("lanes", ())]
+    assert f"worker.1{HOSTILE}" in lanes
+
+
+def test_long_and_binary_output_is_shortened_and_cleaned(tmp_path):
+    output = "first\n" + "noise\n" * 500_000 + "\x1b[31mlast\x1b[0m \x00\udcff\n"
+    check = ProcessRun("check", "check", START_S, START_S + 1, "timed out", output=output, log="logs/check.log")
+    report = write_user_test(tmp_path, processes=[check])
+    assert "first\n" in report.text and "last \ufffd\ufffd\n" in report.text and "logs/check.log" in report.text
+    assert len(report.source) < 200_000
+
+
+def test_a_run_without_faults_processes_or_samples_has_a_report(tmp_path):
+    report = write_user_test(tmp_path, verdict="passed", failed_step="", faults=[], processes=[], samples=[])
+    assert report.text.strip().startswith("✓Passed.") and "No fault was injected." in report.text
+
+
+def test_every_kind_of_fault_is_explained():
+    assert [kind for kind in (*Kind, "kill", "pause") if not explain_fault(kind)] == []
