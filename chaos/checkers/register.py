@@ -29,7 +29,10 @@ def check_registers(history: History, path: Path) -> CheckResult:
     undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
     durability = model.check_durability(by_key)
     is_decided = bool(violations) or (bool(by_key) and not undecided)
-    losses = [Witness(f"lost: {model.describe(lost.write)}", lost) for lost in durability.lost]
+    losses = [
+        Witness(f"lost: {model.describe(lost.write)}", lost, "An acknowledged write was lost")
+        for lost in durability.lost
+    ]
 
     @cache
     def counterexamples() -> list[model.KeyFinding]:
@@ -58,7 +61,7 @@ def _to_witness(counterexample: model.KeyFinding) -> Witness:
     proof = counterexample.operations
     culprits = model.check_key(proof).operations
     others = [operation for operation in proof if operation not in culprits]
-    return Witness(f"Key {counterexample.key} is not linearizable: {counterexample.reason}", [*others, *culprits])
+    return Witness(counterexample.reason, [*others, *culprits], f"Key {counterexample.key} is not linearizable")
 
 
 def _counterexample_sections(counterexamples: Callable[[], list[model.KeyFinding]]) -> Iterator[str]:

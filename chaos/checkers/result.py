@@ -39,9 +39,11 @@ class Witness(NamedTuple):
 
     text: str
     operations: Sequence[Operation] = ()
+    headline: str = ""
+    """What went wrong in plain words, if `text` is too technical to open a report."""
 
     def with_prefix(self, prefix: str) -> Witness:
-        return Witness(f"{prefix}: {self.text}", self.operations)
+        return self._replace(text=f"{prefix}: {self.text}")
 
 
 class Result(msgspec.Struct):

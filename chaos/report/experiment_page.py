@@ -55,8 +55,9 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     outages = find_fault_outages(requests, faults, history.end_ns)
     throughput, latency = throughput_and_latency(requests, history.end_ns)
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
+    witnesses = _one_of_each_kind(check.witnesses())
     sections = [
-        _violations_section(page, check, faults),
+        _violations_section(page, check, witnesses, faults),
         section(
             "Throughput and latency",
             "As the clients saw them. A shaded band is a fault.",
@@ -69,11 +70,15 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         _outages_section(outages),
         _run_section(history.header, check),
     ]
-    page.write(path, _heading(history, check, timeline, outages), sections)
+    page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
 
 
 def _heading(
-    history: History, check: CheckResult, timeline: ClusterTimeline, outages: Sequence[FaultOutage]
+    history: History,
+    check: CheckResult,
+    witnesses: Sequence[Witness],
+    timeline: ClusterTimeline,
+    outages: Sequence[FaultOutage],
 ) -> Heading:
     result = check.result
     cluster = history.header.cluster
@@ -100,15 +105,18 @@ def _heading(
     if result.verdict is Verdict.UNKNOWN:
         sentence = "No violation was found, but the run does not show that the guarantees held."
         return Heading(subject, "Inconclusive", "warning", sentence, notes, figures)
-    sentence = f"A guarantee was broken: {shorten(check.violations[0], SENTENCE_CHARACTERS_MAX)}."
+    first = witnesses[0] if witnesses else Witness(check.violations[0])
+    sentence = shorten(first.headline or f"A guarantee was broken: {first.text}", SENTENCE_CHARACTERS_MAX) + "."
+    figures.insert(0, ("Violations", f"{len(check.violations):,}"))
     return Heading(subject, "Violation", "bad", sentence, notes, figures)
 
 
-def _violations_section(page: Page, check: CheckResult, faults: Sequence[FaultPeriod]) -> Html | None:
+def _violations_section(
+    page: Page, check: CheckResult, witnesses: Sequence[Witness], faults: Sequence[FaultPeriod]
+) -> Html | None:
     if not check.violations:
         return None
     findings = [element("li", shorten(line, FINDING_CHARACTERS_MAX)) for line in check.violations[:FINDINGS_MAX]]
-    witnesses = _one_of_each_kind(check.witnesses())
     introduction = (
         "Each bar is an operation, from its request to its response. The axis keeps the order of events, but is not to "
         "scale."
@@ -127,11 +135,13 @@ def _violations_section(page: Page, check: CheckResult, faults: Sequence[FaultPe
 
 
 def _one_of_each_kind(witnesses: Iterable[Witness]) -> list[Witness]:
-    """Return the first few witnesses that have operations and whose texts differ in more than names and numbers."""
+    """Return the first few witnesses that have operations and whose wordings differ in more than names and numbers."""
     by_wording: dict[str, Witness] = {}
     for witness in islice(witnesses, WITNESSES_SEARCHED_MAX):
         if witness.operations:
-            wording = " ".join(word for word in witness.text.split() if not re.search(r"\d", word))
+            wording = " ".join(
+                word for word in (witness.headline or witness.text).split() if not re.search(r"\d", word)
+            )
             by_wording.setdefault(wording, witness)
         if len(by_wording) == WITNESSES_MAX:
             break
@@ -184,7 +194,8 @@ def _fault_row(outage: FaultOutage) -> list[Content]:
 
 def _run_section(header: Header, check: CheckResult) -> Html:
     skipped = header.options.get("skipped", {})
-    rows = [(label, str(value)) for label, value in check.figures]
+    # The checker measures outages only after kills. This report has its own, for every fault.
+    rows = [(label, str(value)) for label, value in check.figures if label != "longest outage"]
     rows += [(f"skipped: {standard_fault_name(kind)}", reason) for kind, reason in skipped.items()]
     return section(
         "Repeat this run",

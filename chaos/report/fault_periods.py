@@ -27,7 +27,9 @@ class FaultPeriod:
 
     @property
     def label(self) -> str:
-        return f"{self.kind} {self.target}"
+        """The kind and the target, without repeating the name of a worker process: `pause holder-3`."""
+        kind = self.kind.removesuffix("-" + self.target.partition("-")[0])
+        return f"{kind} {self.target}"
 
     @property
     def meaning(self) -> str:

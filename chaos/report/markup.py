@@ -49,11 +49,16 @@ def section(title: str, introduction: Content, *children: Content) -> Html:
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[Content]], numbers: Collection[str] = ()) -> Html:
-    """Return a table. The columns named in `numbers` are aligned to the right."""
-    suffixes = [".number" if column in numbers else "" for column in columns]
+    """Return a table. The columns named in `numbers` are aligned to the right. Empty columns are left out."""
+    rows = list(rows)
+    suffixes = {
+        position: ".number" if column in numbers else ""
+        for position, column in enumerate(columns)
+        if any(cells[position] != "" for cells in rows)
+    }
 
     def row(tag: str, cells: Sequence[Content]) -> Html:
-        return element("tr", (element(tag + suffix, cell) for suffix, cell in zip(suffixes, cells, strict=True)))
+        return element("tr", (element(tag + suffix, cells[position]) for position, suffix in suffixes.items()))
 
     body = element("tbody", (row("td", cells) for cells in rows))
     return element("div.table", element("table", element("thead", row("th", columns)), body))

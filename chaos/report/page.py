@@ -55,7 +55,6 @@ class LegendEntry(msgspec.Struct):
 class Mark(msgspec.Struct):
     time: float
     label: str
-    tone: Tone = "muted"
 
 
 class Series(msgspec.Struct):

@@ -21,7 +21,7 @@ from tenfold.chaos.report.markup import (
     shorten,
     table,
 )
-from tenfold.chaos.report.user_test import InjectedFault, RequestHit, UserTest
+from tenfold.chaos.report.user_test import InjectedFault, ProcessRun, RequestHit, UserTest
 
 FAULT_ROWS_MAX = 200
 HITS_MAX = 200
@@ -68,39 +68,50 @@ def faults_section(test: UserTest, timeline: ClusterTimeline, identifiers: Set[s
     if identifiers:
         introduction += f" A marked name also appears in the output of {test.failed_step}."
     groups = sorted(by_kind.values(), key=is_unrelated)
-    return section("Faults", introduction, [_describe_kind(faults, timeline, identifiers) for faults in groups])
+    return section("Faults", introduction, [_describe_kind(test, faults, timeline, identifiers) for faults in groups])
 
 
-def _describe_kind(faults: Sequence[InjectedFault], timeline: ClusterTimeline, identifiers: Set[str]) -> Html:
+def _describe_kind(
+    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, identifiers: Set[str]
+) -> Html:
     kind, on_process = faults[0].kind, faults[0].on_process
     targets = ", ".join(sorted({fault.target for fault in faults}))
     hits = [hit for fault in faults for hit in fault.hits]
     hit_count = sum(max(fault.hit_count, len(fault.hits)) for fault in faults)
-    periods = _periods_table(faults, timeline)
+    periods = _periods_table(test, faults, timeline)
     return element(
         "article",
         element("h3", f"{kind}: {targets}"),
         element("p", explain_fault(kind, on_process=on_process)),
         _hits_table(hits, hit_count, timeline.origin_s, identifiers) if hits else None,
-        details(f"{format_count(len(faults), 'injection')}", periods) if hits else periods,
+        details(f"When it was active ({format_count(len(faults), 'period')})", periods) if hits else periods,
     )
 
 
-def _periods_table(faults: Sequence[InjectedFault], timeline: ClusterTimeline) -> Content:
+def _periods_table(test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline) -> Content:
     rows = []
     for fault in faults[:FAULT_ROWS_MAX]:
         start_s = fault.start_s - timeline.origin_s
         end_s = fault.end_s - timeline.origin_s
         duration = format_duration(end_s - start_s)
-        rows.append([format_time(start_s), fault.target, fault.options, duration, _effect(fault, timeline)])
+        effect = _effect_on_process(fault, test.processes) if fault.on_process else _effect(fault, timeline)
+        rows.append([format_time(start_s), fault.target, fault.options, duration, effect])
     columns = ["time", "target", "options", "lasted", "effect"]
-    return [table(columns, rows), omission(len(rows), len(faults), "injections")]
+    return [table(columns, rows), omission(len(rows), len(faults), "periods")]
+
+
+def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun]) -> Content:
+    """Show the last line that a killed process printed, which often says what it was doing."""
+    killed = [run for run in runs if run.name == fault.target and run.ending == "killed"]
+    if fault.kind != "kill" or not killed:
+        return ""
+    run = min(killed, key=lambda run: abs(run.end_s - fault.start_s))
+    _, _, last_line = run.output.rstrip().rpartition("\n")
+    return ["its last output was ", element("code", shorten(last_line, DETAIL_CHARACTERS_MAX))] if last_line else ""
 
 
 def _effect(fault: InjectedFault, timeline: ClusterTimeline) -> str:
     """Say how many requests a fault hit, or which outage a fault of a node caused."""
-    if fault.on_process:
-        return "see the process's output"
     if fault.target not in timeline.nodes:
         return f"hit {format_count(max(fault.hit_count, len(fault.hits)), 'request')}"
     outage_s = timeline.longest_leaderless_s(fault.start_s - timeline.origin_s, fault.end_s - timeline.origin_s)
@@ -114,8 +125,8 @@ def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, ide
         [
             format_time(hit.time_s - origin_s),
             f"{hit.protocol} {hit.operation}",
-            element("code", highlight(shorten(hit.resource, DETAIL_CHARACTERS_MAX), identifiers)),
-            element("code", highlight(shorten(hit.detail, DETAIL_CHARACTERS_MAX), identifiers)),
+            _code(hit.resource, identifiers),
+            _code(hit.detail, identifiers),
             hit.node,
         ]
         for hit in ordered
@@ -127,3 +138,7 @@ def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, ide
         details(format_count(len(folded), "more request"), table(columns, folded)) if folded else None,
         omission(len(rows), hit_count, "requests"),
     ]
+
+
+def _code(text: str, identifiers: Set[str]) -> Content:
+    return element("code", highlight(shorten(text, DETAIL_CHARACTERS_MAX), identifiers)) if text else ""

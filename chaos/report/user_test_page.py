@@ -129,7 +129,7 @@ def _processes_chart(test: UserTest, runs: Sequence[ProcessRun]) -> LaneChart:
     for run in runs:
         style = _style(run)
         legend[style.label] = style
-        ending = _describe_ending(run)
+        ending = "ran until it was killed" if style is KILLED else _describe_ending(run)
         start_s, end_s = run.start_s - origin_s, run.end_s - origin_s
         spans[run.name].append(Span(start_s, end_s, ending, style.tone, dashed=style.dashed, emphasis=style.emphasis))
     marks = []
@@ -137,7 +137,7 @@ def _processes_chart(test: UserTest, runs: Sequence[ProcessRun]) -> LaneChart:
         legend[FAULT.label] = FAULT
         span = Span(fault.start_s - origin_s, fault.end_s - origin_s, fault.options, FAULT.tone)
         spans[f"{fault.kind} {fault.target}"].append(span)
-        marks += [Mark(hit.time_s - origin_s, f"{fault.kind}: {hit.operation}", "warning") for hit in fault.hits]
+        marks += [Mark(hit.time_s - origin_s, f"{fault.kind}: {hit.operation}") for hit in fault.hits]
     lanes = [Lane(label, lane_spans) for label, lane_spans in spans.items()]
     label = "The processes and the faults over time"
     return LaneChart(label, lanes, list(legend.values()), [], marks[:MARKS_MAX], "a fault hit a request")

@@ -9,8 +9,9 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 
+from tenfold.chaos.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.checkers.result import Witness
-from tenfold.chaos.history import Operation
+from tenfold.chaos.history import FEED, Operation
 from tenfold.chaos.report.fault_periods import FaultPeriod
 from tenfold.chaos.report.markup import Content, Html, badge, element, omission, shorten, table
 from tenfold.chaos.report.page import Lane, LaneChart, LegendEntry, Page, Span
@@ -19,7 +20,16 @@ OPERATIONS_MAX = 10
 BANDS_MAX = 20
 TEXT_CHARACTERS_MAX = 400
 VALUE_CHARACTERS_MAX = 200
-OPERATION_NAMES = {"take": "receive", "rescue": "receive dead letter", "done": "acknowledge", "believe": "rely on lock"}
+LABEL_VALUE_CHARACTERS_MAX = 24
+INSTANT_STEPS = 0.9
+"""The width of an operation without duration, which leaves space for its label."""
+OPERATION_NAMES = {
+    RECEIVE: "receive",
+    RECEIVE_DEAD_LETTERS: "receive dead letter",
+    ACKNOWLEDGE: "acknowledge",
+    "believe": "rely on lock",
+    FEED: "lock is",
+}
 """The standard terms for names that histories store."""
 
 CONTRADICTION = LegendEntry("contradicts the others", "bad", emphasis=True)
@@ -28,15 +38,18 @@ UNKNOWN = LegendEntry("outcome unknown", "muted", dashed=True)
 
 
 def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod]) -> Html:
-    """Return the violation's sentence, a chart of its operations, and a table with their details."""
-    title = element("h3", shorten(witness.text, TEXT_CHARACTERS_MAX))
+    """Return the violation's sentence, a chart of its operations, and their details. It must have operations."""
+    text = shorten(witness.text, TEXT_CHARACTERS_MAX)
+    title = (
+        [element("h3", shorten(witness.headline, TEXT_CHARACTERS_MAX)), element("p", text)]
+        if witness.headline
+        else element("h3", text)
+    )
     distinct = list({operation.invoked: operation for operation in reversed(witness.operations)}.values())
-    if not distinct:
-        return element("article", title)
     culprit = distinct[0]
     operations = sorted(distinct[:OPERATIONS_MAX], key=lambda operation: operation.invoked)
     rows = [_row(number, operation, operation is culprit) for number, operation in enumerate(operations, 1)]
-    columns = ["", "process", "request", "key", "value", "response", "sent", "ended"]
+    columns = ["", "by", "operation", "key", "value", "response", "sent", "ended"]
     return element(
         "article",
         title,
@@ -53,17 +66,18 @@ def _chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence
     steps = {event: step for step, event in enumerate(times_ns_by_event)}
     times_ns = list(times_ns_by_event.values())
 
-    lanes: dict[int, Lane] = {}
+    lanes: dict[str, Lane] = {}
     legend = {}
     for number, operation in enumerate(operations, 1):
         is_open = operation.completed is None or operation.type == "info"  # It may take effect at any later time.
         style = CONTRADICTION if operation is culprit else UNKNOWN if is_open else COMPLETED
         legend[style.label] = style
-        value = shorten(operation.value or "", 24)
-        label = f"{number}. {_request(operation)} {value} → {_response(operation)}"
-        end = len(steps) if is_open else steps[operation.completed or 0]
-        span = Span(steps[operation.invoked], end, label, style.tone, dashed=is_open, emphasis=style.emphasis)
-        lanes.setdefault(operation.process, Lane(f"process {operation.process}", [])).spans.append(span)
+        words = [f"{number}.", _name(operation), shorten(operation.value or "", LABEL_VALUE_CHARACTERS_MAX)]
+        label = " ".join(filter(None, [*words, _condition(operation), "→", _response(operation)]))
+        start = steps[operation.invoked]
+        end = len(steps) if is_open else max(start + INSTANT_STEPS, steps[operation.completed or 0])
+        span = Span(start, end, label, style.tone, dashed=is_open, emphasis=style.emphasis)
+        lanes.setdefault(_process(operation), Lane(_process(operation), [])).spans.append(span)
 
     def position(time_ns: int, offset: float) -> float:
         """Return a place in the gap between the steps before and after a time."""
@@ -83,23 +97,29 @@ def _chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence
 def _row(number: int, operation: Operation, is_culprit: bool) -> list[Content]:
     return [
         badge(f"{number} ✕", "bad") if is_culprit else badge(str(number), "muted"),
-        operation.process,
-        _request(operation),
+        _process(operation),
+        f"{_name(operation)} {_condition(operation)}",
         element("code", shorten(operation.key, VALUE_CHARACTERS_MAX)),
-        element("code", shorten(operation.value or "", VALUE_CHARACTERS_MAX)),
+        element("code", shorten(operation.value, VALUE_CHARACTERS_MAX)) if operation.value else "",
         _response(operation),
         f"{operation.invoked_ns / 1e9:.4f} s",
         "never" if operation.completed_ns is None else f"{operation.completed_ns / 1e9:.4f} s",
     ]
 
 
-def _request(operation: Operation) -> str:
+def _process(operation: Operation) -> str:
+    return "change feed" if operation.f == FEED else f"process {operation.process}"
+
+
+def _name(operation: Operation) -> str:
     name = OPERATION_NAMES.get(operation.f, operation.f)
-    if operation.expected is not None:
-        return f"{name} on version {operation.expected}"
-    if operation.lock_request.token:
-        return f"{name} with token {operation.lock_request.token}"
     return f"final {name}" if operation.final else name
+
+
+def _condition(operation: Operation) -> str:
+    if operation.expected is not None:
+        return f"on version {operation.expected}"
+    return f"with token {operation.lock_request.token}" if operation.lock_request.token else ""
 
 
 def _response(operation: Operation) -> str:
@@ -112,4 +132,6 @@ def _response(operation: Operation) -> str:
         return f"token {operation.lock_reply.token}"
     if operation.version is not None:
         return f"version {operation.version}" if operation.version else "absent"
+    if operation.f in (RECEIVE, RECEIVE_DEAD_LETTERS) and not operation.value:
+        return "empty"
     return "no longer held" if operation.found is False else "ok"

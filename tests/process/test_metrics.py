@@ -43,7 +43,7 @@ def test_the_metrics_count_real_work_and_pass_promtool(directory):
     urls = metrics_urls(directory)
     run_text(directory, "kv", "put", "greeting", "hello")
     assert total(urls, "tenfold_raft_proposals_total") >= 1
-    assert total(urls, 'tenfold_requests_total{operation="put",protocol="native"}') >= 1
+    assert total(urls, 'tenfold_requests_total{operation="kv.put",protocol="native"}') >= 1
     assert total(urls, "tenfold_wal_fsync_duration_seconds_sum") > 0
     wait_until(lambda: total(urls, "tenfold_raft_is_leader") == 2, "a shard has no leader")
     wait_until(lambda: total(urls, "tenfold_peer_round_trip_time_seconds_count") > 0, "no round trip was measured")

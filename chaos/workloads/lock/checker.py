@@ -29,7 +29,7 @@ from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.history import Event, History, Operation
 from tenfold.chaos.workloads.lock import invariants
-from tenfold.chaos.workloads.lock.evidence import RESEND, Evidence, Violation
+from tenfold.chaos.workloads.lock.evidence import INVARIANTS, RESEND, Evidence, Violation
 from tenfold.chaos.workloads.lock.killed_holders import OrphanedLock, check_killed_holders, holder_process_of
 from tenfold.chaos.workloads.lock.report import DelayQuantiles, expiry_section
 from tenfold.cluster.renamed import standard_fault_name
@@ -115,7 +115,10 @@ def check_history(history: History, path: Path) -> CheckResult:
     register_operations = [operation for operation in operations if operation.f in ("put", "get")]
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
 
-    witnesses = [Witness(f"{invariant}: {name}: {text}", proof) for invariant, name, text, proof in findings.violations]
+    witnesses = [
+        Witness(f"{invariant}: {name}: {text}", proof, INVARIANTS[invariant])
+        for invariant, name, text, proof in findings.violations
+    ]
     violations = [*(witness.text for witness in witnesses), *registers.violations]
     undecided = [*registers.undecided, *_undecided_reasons(findings)]
     low_confidence = _low_confidence_reasons(operations, faults, findings.acquisitions)

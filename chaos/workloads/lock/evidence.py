@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.history import NEVER_NS, Event, History, LockFacts, Operation
+from tenfold.chaos.history import FEED, NEVER_NS, Event, History, LockFacts, Operation
 
 # Lock modes.
 EXCLUSIVE = "exclusive"
@@ -43,6 +43,19 @@ CONFIRM = "confirm"
 """The write releases the lock in the same commit."""
 SAME_SHARD_MODES = (HOLDER, CONFIRM)
 
+INVARIANTS = {
+    "overlap": "Conflicting holds of a lock existed at the same time",
+    "early": "A lease or a hold ended before its time",
+    "late": "The lock of a killed holder was freed too late",
+    "delay": "A lock was granted within its lock-delay",
+    "token": "Fencing tokens were not unique or did not increase",
+    "fence": "A write under a lock was wrongly accepted or refused",
+    "log": "Replies and the change feed disagree about what was committed",
+    "queue": "A waiter was overtaken, waited for a free lock, or timed out early",
+    "deadlock": "A reported deadlock did not exist",
+}
+"""What it means that each invariant is broken."""
+
 AttemptId = tuple[int, int]
 """A lease and an attempt number."""
 LeaseInShard = tuple[int, int]
@@ -53,18 +66,7 @@ class Violation(NamedTuple):
     """A broken invariant of the lock `name`. `text` describes the proof."""
 
     invariant: str
-    """One of these:
-
-    overlap   conflicting holds existed at the same time
-    early     a lease or a hold ended before its time
-    late      the lock of a killed holder was freed too late
-    delay     a lock was granted within its lock-delay
-    token     fencing tokens are not unique or do not increase
-    fence     a fenced write was wrongly accepted or refused
-    log       replies and the change feed disagree about what was committed
-    queue     a waiter was overtaken, waited for a free lock, or timed out early
-    deadlock  a reported deadlock did not exist
-    """
+    """A key of `INVARIANTS`."""
     name: str
     text: str
     operations: Sequence[Operation] = ()
@@ -79,6 +81,13 @@ class HolderChange(NamedTuple):
     lease: int
     attempt: int
     token: int
+    event_index: int
+
+    def as_operation(self, name: str) -> Operation:
+        """Return the change as an operation without duration, so that a report can draw it."""
+        holder = f"held with token {self.token}" if self.lease else "free"
+        index = self.event_index
+        return Operation(0, FEED, name, "ok", index, index, self.ns, self.ns, holder, version=self.log_index)
 
 
 class Observation(NamedTuple):
@@ -93,7 +102,7 @@ class Observation(NamedTuple):
     ns: int
     text: str
     operations: Sequence[Operation] = ()
-    """The operations that show it. An observation from the change feed has none."""
+    """The operations that show it."""
 
     def contradicts(self, upper_bound: Observation) -> bool:
         """Return whether this lower bound lies after `upper_bound`, in the log or in time."""
@@ -263,7 +272,9 @@ class Evidence:
         changes = self.feed[event.key]
         if changes and index <= changes[-1].log_index:
             self.report("log", event.key, f"the change feed reports index {index} after {changes[-1].log_index}")
-        changes.append(HolderChange(index, event.time, event.lock.lease, event.lock.attempt, event.lock.token))
+        changes.append(
+            HolderChange(index, event.time, event.lock.lease, event.lock.attempt, event.lock.token, event.index)
+        )
         self.last_feed_index[shard] = max(index, self.last_feed_index[shard])
 
     # Reconstructing holds
@@ -382,7 +393,7 @@ class Evidence:
             return
         holder = f"lease {end.lease:x}" if end.lease else "nobody"
         text = f"{holder} held it from index {end.log_index}, as the change feed reported at {end.ns / 1e6:.1f} ms"
-        hold.upper_bounds.append(Observation("early", end.log_index, end.ns, text))
+        hold.upper_bounds.append(Observation("early", end.log_index, end.ns, text, [end.as_operation(hold.name)]))
         if hold.is_exclusive:
             text = f"the change feed reports it until index {end.log_index}"
             hold.lower_bounds.append(Observation("log", end.log_index, 0, text))

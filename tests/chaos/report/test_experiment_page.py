@@ -24,7 +24,7 @@ def request(start_s, end_s, outcome="ok", shard=1):
     [
         ("0-1 put a 1 | 2-3 get a 1 final", "✓Passed. Every key is linearizable, and no acknowledged write was lost."),
         ("0-1 put a 1", "?Inconclusive. No violation was found"),
-        (STALE_READ, "✕Violation. A guarantee was broken: key k: no order of the operations explains get"),
+        (STALE_READ, "✕Violation. Key k is not linearizable."),
     ],
 )
 def test_the_verdict_comes_first(tmp_path, story, verdict):
@@ -82,7 +82,7 @@ def test_a_fault_lasts_until_it_is_undone():
         ("jump n1", 2, 2),
         ("pause n2", 3, 20),
         ("roll n3", 6, 8),
-        ("pause-holder holder-1", 8, 9),
+        ("pause holder-1", 8, 9),
     ]
     assert all(period.meaning for period in periods)
 

@@ -17,7 +17,7 @@ def test_the_report_explains_a_failure(tmp_path):
         "20 of 25 requests are shown",
         "a shard had no leader for 1.5 s",
         "The process was killed with SIGKILL",
-        "working",
+        "its last output was working",
         "died of SIGSEGV",
         "tenfold chaos test payments.yaml --seed 7",
     ]

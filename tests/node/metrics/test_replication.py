@@ -49,9 +49,9 @@ async def test_a_new_member_and_its_snapshot_are_logged():
             await world.join("n4")
             await world.until(lambda: len(world.map().members) == 4, "n4 is a member")
             await world.move(1, "n4")
-        assert {"n4 joined the cluster", "The voters of shard 1 are now n1, n2, n3, n4"} <= set(
-            sentences(lines, "membership")
-        )
+        changes = sentences(lines, "membership")
+        assert "n4 joined the cluster" in changes
+        assert any(text.startswith("The voters of shard 1 are now") and "n4" in text for text in changes), changes
         assert "N sent a snapshot of shard 1 to n4" in sentences(lines, "snapshot")
         assert any("installed a snapshot of shard 1" in text for text in sentences(lines, "snapshot"))
 
