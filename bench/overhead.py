@@ -49,7 +49,10 @@ async def switchable_cluster() -> AsyncIterator[tuple[LocalCluster, list[RunFile
     """Run a temporary cluster of switchable nodes, and yield it with their run files."""
     with tempfile.TemporaryDirectory() as directory:
         cluster = LocalCluster(NODES, NODES, SHARDS, os.path.join(directory, "cluster"))
-        await cluster.create()
+        await cluster.up()  # The launcher writes the nodes' configuration, but can start only ordinary nodes.
+        await cluster.down()
+        for node in cluster.nodes:
+            cluster.layout.forget_run(node)
         command = [sys.executable, "-m", switchable_node.__name__, "--die-with-parent", "--dir"]
         processes = [
             await asyncio.create_subprocess_exec(

@@ -34,6 +34,7 @@ def traffic_series(samples: Sequence[Sample], origin_s: float) -> tuple[list[Ser
             own = [traffic for traffic in all_traffic if traffic.protocol == protocol]
             rate = sum(traffic.requests_per_s for traffic in own) / len(group)
             rates[protocol].points.append((time_s, round(rate, 1)))
-            latencies[protocol].points.append((time_s, max((round(t.p99_s, 6) for t in own), default=None)))
+            if own:
+                latencies[protocol].points.append((time_s, round(max(traffic.p99_s for traffic in own), 6)))
     has_errors = any(value for _, value in errors.points)
     return [*rates.values(), errors] if has_errors else list(rates.values()), list(latencies.values())

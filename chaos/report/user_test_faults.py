@@ -32,13 +32,21 @@ IDENTIFIER_CHARACTERS_MAX = 100
 
 
 def shared_identifiers(test: UserTest, failed_output: str) -> frozenset[str]:
-    """Return the identifiers, such as `order-17`, that appear in the failed step's output and in a hit request."""
-    in_requests = {word for fault in test.faults for hit in fault.hits for word in _words(hit)}
-    return frozenset(filter(_is_identifier, in_requests.intersection(WORD.findall(failed_output))))
+    """Return the identifiers, such as `order-17`, that the failed step's output shares with a fault.
+
+    A fault names those in the requests that it hit, or in the last line of the process that it killed.
+    """
+    in_faults = {word for fault in test.faults for hit in fault.hits for word in _words(hit)}
+    in_faults.update(word for run in test.processes if run.ending == "killed" for word in WORD.findall(_last_line(run)))
+    return frozenset(filter(_is_identifier, in_faults.intersection(WORD.findall(failed_output))))
 
 
 def _words(hit: RequestHit) -> list[str]:
     return WORD.findall(f"{hit.resource} {hit.detail}")
+
+
+def _last_line(run: ProcessRun) -> str:
+    return run.output.rstrip().rpartition("\n")[2]
 
 
 def _is_identifier(word: str) -> bool:
@@ -78,36 +86,40 @@ def _describe_kind(
     targets = ", ".join(sorted({fault.target for fault in faults}))
     hits = [hit for fault in faults for hit in fault.hits]
     hit_count = sum(max(fault.hit_count, len(fault.hits)) for fault in faults)
-    periods = _periods_table(test, faults, timeline)
+    periods = _periods_table(test, faults, timeline, identifiers)
     return element(
         "article",
-        element("h3", f"{kind}: {targets}"),
+        element("h3", f"{kind}: {targets}", f" · {format_count(hit_count, 'request')} hit" if hit_count else None),
         element("p", explain_fault(kind, on_process=on_process)),
         _hits_table(hits, hit_count, timeline.origin_s, identifiers) if hits else None,
         details(f"When it was active ({format_count(len(faults), 'period')})", periods) if hits else periods,
     )
 
 
-def _periods_table(test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline) -> Content:
+def _periods_table(
+    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, identifiers: Set[str]
+) -> Content:
     rows = []
     for fault in faults[:FAULT_ROWS_MAX]:
         start_s = fault.start_s - timeline.origin_s
         end_s = fault.end_s - timeline.origin_s
         duration = format_duration(end_s - start_s)
-        effect = _effect_on_process(fault, test.processes) if fault.on_process else _effect(fault, timeline)
+        effect = (
+            _effect_on_process(fault, test.processes, identifiers) if fault.on_process else _effect(fault, timeline)
+        )
         rows.append([format_time(start_s), fault.target, fault.options, duration, effect])
     columns = ["time", "target", "options", "lasted", "effect"]
     return [table(columns, rows), omission(len(rows), len(faults), "periods")]
 
 
-def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun]) -> Content:
+def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun], identifiers: Set[str]) -> Content:
     """Show the last line that a killed process printed, which often says what it was doing."""
     killed = [run for run in runs if run.name == fault.target and run.ending == "killed"]
     if fault.kind != "kill" or not killed:
         return ""
     run = min(killed, key=lambda run: abs(run.end_s - fault.start_s))
-    _, _, last_line = run.output.rstrip().rpartition("\n")
-    return ["its last output was ", element("code", shorten(last_line, DETAIL_CHARACTERS_MAX))] if last_line else ""
+    last_line = _last_line(run)
+    return ["its last output was ", _code(last_line, identifiers)] if last_line else ""
 
 
 def _effect(fault: InjectedFault, timeline: ClusterTimeline) -> str:

@@ -76,7 +76,7 @@ def _heading(test: UserTest) -> Heading:
     crashes = sum(_style(run) is FAILED and run.name != test.failed_step for run in test.processes)
     figures = [
         ("Requests", f"{sum(item.requests for item in traffic):,}"),
-        ("Error replies", f"{sum(item.errors for item in traffic):,}"),
+        ("Errors", f"{sum(item.errors for item in traffic):,}"),
         ("Faults", f"{len(test.faults):,}"),
         ("Requests hit", f"{sum(max(fault.hit_count, len(fault.hits)) for fault in test.faults):,}"),
         ("Processes killed", f"{sum(run.ending == 'killed' for run in test.processes):,}"),
@@ -129,7 +129,7 @@ def _processes_chart(test: UserTest, runs: Sequence[ProcessRun]) -> LaneChart:
     for run in runs:
         style = _style(run)
         legend[style.label] = style
-        ending = "ran until it was killed" if style is KILLED else _describe_ending(run)
+        ending = "killed" if style is KILLED else _describe_ending(run)
         start_s, end_s = run.start_s - origin_s, run.end_s - origin_s
         spans[run.name].append(Span(start_s, end_s, ending, style.tone, dashed=style.dashed, emphasis=style.emphasis))
     marks = []

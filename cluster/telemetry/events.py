@@ -38,7 +38,7 @@ SENTENCES = {
     MEMBER_REMOVED: "{member} was removed from the cluster",
     "replica dropped": "{node} dropped its replica of shard {shard}",
     "replica quarantined": "{node} quarantined its replica of shard {shard}: {reason}",
-    "configuration changed": "The voters of shard {shard} are now {voters}",
+    "voters changed": "The voters of shard {shard} are now {voters}",
     "disk full: waiting for free space": "The disk of {node} is full",
     "the disk has free space again": "The disk of {node} has free space again",
     "fault added": "{node} applies the fault {fault}",

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import structlog
 
+from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category
 from tenfold.cluster.telemetry.histogram import Histogram
@@ -25,7 +26,7 @@ class _Observation(NamedTuple):
     term: int
     role: Role
     leader: int
-    configuration_version: int
+    configuration: Configuration
 
 
 class ReplicationMetrics:
@@ -40,26 +41,25 @@ class ReplicationMetrics:
 
     def observe(self, shard: int, core: RaftCore, node_of: Mapping[int, str]) -> None:
         """Count and log what has changed in a core since the last call. `node_of` names the node of each replica."""
-        state = (core.term, core.role, core.leader, core.configuration.version)
+        state = (core.term, core.role, core.leader, core.configuration)
         previous = self._observations.get(shard)
         if state == previous:  # This is the hot path, so it builds only a plain tuple.
             return
         current = self._observations[shard] = _Observation(*state)
-        previous = previous or _Observation(0, Role.FOLLOWER, 0, current.configuration_version)
+        previous = previous or _Observation(0, Role.FOLLOWER, 0, core.configuration)
         self._observe_role(shard, previous, current)
         if current.leader and current.term != self._last_leader_terms.get(shard):
             self._last_leader_terms[shard] = current.term
             self.leader_changes[shard] += 1
             if current.role is not Role.LEADER:
                 log.info("following a new leader", shard=shard, term=current.term, leader=node_of.get(current.leader))
-        has_new_configuration = current.configuration_version != previous.configuration_version
-        if has_new_configuration and current.role is Role.LEADER and not core.configuration.outgoing:
+        has_new_voters = previous.configuration.outgoing or previous.configuration.voters != core.configuration.voters
+        if has_new_voters and current.role is Role.LEADER and not core.configuration.outgoing:
             log.info(
-                "configuration changed",
+                "voters changed",
                 category=Category.MEMBERSHIP,
                 shard=shard,
                 voters=", ".join(sorted(node_of.get(voter, "?") for voter in core.configuration.voters)),
-                learners=", ".join(sorted(node_of.get(learner, "?") for learner in core.configuration.learners)),
             )
 
     def _observe_role(self, shard: int, previous: _Observation, current: _Observation) -> None:

@@ -1,5 +1,6 @@
 """The log events, the counters and the readiness of whole nodes."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -7,7 +8,7 @@ from structlog.testing import capture_logs
 
 from tenfold.cluster.telemetry.events import SENTENCES, create_event
 from tenfold.node.protocols.metrics.readiness import readiness_problems
-from tests.node.cluster_world import ClusterWorld
+from tests.node.cluster_world import FAST, ClusterWorld
 
 pytestmark = pytest.mark.virtual_time
 
@@ -43,8 +44,8 @@ async def test_a_failover_is_logged_and_counted():
 
 
 async def test_a_new_member_and_its_snapshot_are_logged():
-    async with ClusterWorld() as world:
-        await world.fill(200)
+    async with ClusterWorld(limits=replace(FAST, log_entries_kept_max=8)) as world:
+        await world.fill()
         with capture_logs() as lines:
             await world.join("n4")
             await world.until(lambda: len(world.map().members) == 4, "n4 is a member")

@@ -260,3 +260,10 @@ def test_owner_names_are_translated_to_lease_ids() -> None:
     message = "{chaos/7/1.2}/lock: 14 -> 00000000000a.3, o: 00000000000a.3 -> 14"
     assert history_cycle(TenfoldError(Code.DEADLOCK, message)) == "{chaos/7/1.2}/lock: 14 -> a0003, o: a0003 -> 14"
     assert not history_cycle(TenfoldError(Code.LOCK_HELD, message))
+
+
+def test_an_overlap_names_both_grants() -> None:
+    violations = Script().play("take A 5; 800 take B 9").check().violations
+    (overlap,) = [violation for violation in violations if violation.invariant == "overlap"]
+    tokens = [operation.lock_reply.token for operation in overlap.operations]
+    assert (tokens[0], tokens[-1]) == (5, 9)
