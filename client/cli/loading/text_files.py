@@ -173,8 +173,8 @@ def _extend_or_fail(source: TextIOWrapper, buffer: str, start: int, line: int, e
         if more_text:
             return buffer[start:] + more_text
     elif isinstance(error, json.JSONDecodeError) and error.msg.startswith("Unterminated string"):
-        problem = f"a string is longer than {LINE_LENGTH_MAX} characters, or its closing quote is missing"
-        raise BadLine(line + buffer.count("\n", start, error_position), problem) from None
+        too_long = f"a string is longer than {LINE_LENGTH_MAX} characters, or its closing quote is missing"
+        raise BadLine(line + buffer.count("\n", start, error_position), too_long) from None
     problem = getattr(error, "msg", error)
     if buffer.startswith(("//", "/*", "#", "```"), error_position):
         problem = "remove this comment or code fence"
