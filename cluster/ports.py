@@ -10,7 +10,7 @@ coroutine. After a simulated crash, the ports of the crashed incarnation have no
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, runtime_checkable
 
 T = TypeVar("T")
 
@@ -147,6 +147,14 @@ class State(Protocol):
     def snapshot(self) -> StateSnapshot: ...
 
     def close(self) -> None: ...
+
+
+@runtime_checkable
+class CompactingState(Protocol):
+    """A state engine in which deleted data takes up space until it is compacted."""
+
+    async def reclaim_space(self) -> None:
+        """Wait until there is enough deleted data, and then give its space back."""
 
 
 class ReadView(Protocol):

@@ -12,7 +12,7 @@ import structlog
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.periodic import until_due, wait_until_due
-from tenfold.cluster.ports import Channel, ChannelBroken, Clock, Dial
+from tenfold.cluster.ports import Channel, ChannelBroken, Clock, CompactingState, Dial
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import Shards
 from tenfold.node.placement.meta_leader import MetaLeader
@@ -139,6 +139,12 @@ class Maintenance:
             if self._log.total_bytes - self._flushed_at_bytes >= self._limits.flush_log_bytes:
                 self._flushed_at_bytes = self._log.total_bytes
                 await self.flush_now()
+
+    async def reclaim_space(self, engine: CompactingState) -> None:
+        """Loop: compact the state after many deletes, and delete the log segments that it then covers."""
+        while True:
+            await engine.reclaim_space()
+            await self.flush_now()
 
     async def flush_now(self) -> None:
         """Flush the state and delete the log segments that it covers."""

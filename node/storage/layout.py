@@ -52,6 +52,11 @@ def shard_prefix(shard: int) -> bytes:
     return data_prefix(shard, 0)[:_SHARD_END]
 
 
+def service_prefix(key: bytes) -> bytes:
+    """Return the part of a data key that names its shard, generation and service."""
+    return key[: key.find(b"/", _PREFIX.size) + 1]
+
+
 def header_key(shard: int) -> bytes:
     return b"h" + shard.to_bytes(2, "big")
 

@@ -14,18 +14,25 @@ state.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby, pairwise
 from pathlib import Path
 
 import rocksdict
+import structlog
 
+from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import DiskFull, StateDamaged, StorageFailed
+from tenfold.node.storage import compaction
 from tenfold.node.storage.disk import FULL, fsync_directory
 from tenfold.node.storage.failpoints import failpoint
 from tenfold.node.storage.identity import STATE, Identity, read_identity
+from tenfold.node.storage.key_gaps import Gap, KeyGaps
+from tenfold.node.storage.layout import service_prefix
 from tenfold.node.storage.manifest import problem_with_manifest
 from tenfold.node.storage.scrub import Scrub
 from tenfold.node.storage.threads import Threads
@@ -49,6 +56,12 @@ DISK_FULL_MARKERS = tuple(os.strerror(number) for number in FULL)
 LEVEL_ZERO_FILES_MAX = 8  # this many level-0 files start a compaction
 BLOOM_BITS_PER_KEY = 10  # about 1% false positives
 KEY_SPACE_END = b"\xff" * 8  # above every key that the node writes
+GAP_DELETES_MIN = 128  # this many deletes of one service in one batch start a search for a gap
+UNSCANNED_SERVICES = (b"feed/", b"session/", b"txn/")
+"""These delete all the time, but no request scans what they have deleted."""
+COMPACTION_CHECK_S = 1.0
+
+log = structlog.get_logger("state")
 
 
 def engine_failure(path: Path, action: str, error: Exception) -> StorageFailed:
@@ -111,7 +124,10 @@ class RocksState:
         self._failure_type: type[StorageFailed] = StorageFailed
         self._deferred_deletes: list[tuple[bytes, bytes]] = []
         self._open = True
+        self._gaps = KeyGaps(self._first_key_from, self._last_key_until)
+        self._compaction_thread = Threads(1, "state-compaction")
         try:
+            self._compaction_policy = compaction.CompactionPolicy(compaction.estimate_stored_garbage(self._engine))
             self._claim(identity)
         except BaseException:
             self.close()
@@ -143,7 +159,44 @@ class RocksState:
         """Iterate over the pairs as of this call. Later writes are not visible."""
         self._check()
         cursor = self._engine.iter()
-        return self._scan_backward(cursor, start, end) if reverse else self._scan_forward(cursor, start, end)
+        gaps = self._gaps.overlapping(start, end) if self._gaps.gaps else None
+        if reverse:
+            return self._skip_backward(cursor, start, end, gaps) if gaps else self._scan_backward(cursor, start, end)
+        return self._skip_forward(cursor, start, end, gaps) if gaps else self._scan_forward(cursor, start, end)
+
+    def _skip_forward(
+        self, cursor: rocksdict.RdictIter, start: bytes, end: bytes, gaps: Sequence[Gap]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Scan in ascending order, and stop the cursor before each gap to continue behind it."""
+        for gap in gaps:
+            if start <= gap.low:
+                for pair in self._scan_forward(cursor, start, min(gap.high, end)):
+                    yield pair
+                    if pair[0] == gap.low:
+                        break
+            start = gap.high
+        if start < end:
+            yield from self._scan_forward(cursor, start, end)
+
+    def _skip_backward(
+        self, cursor: rocksdict.RdictIter, start: bytes, end: bytes, gaps: Sequence[Gap]
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Scan in descending order, and stop the cursor before each gap to continue behind it."""
+        for gap in reversed(gaps):
+            if end > gap.high:
+                for pair in self._scan_backward(cursor, gap.high, end):
+                    yield pair
+                    if pair[0] == gap.high:
+                        break
+            end = gap.low + b"\0"  # The smallest key above `gap.low`.
+        if start < end:
+            yield from self._scan_backward(cursor, start, end)
+
+    def _first_key_from(self, key: bytes) -> bytes:
+        return next(self._scan_forward(self._engine.iter(), key, KEY_SPACE_END), (KEY_SPACE_END, b""))[0]
+
+    def _last_key_until(self, key: bytes) -> bytes:
+        return next(self._scan_backward(self._engine.iter(), b"", key + b"\0"), (b"", b""))[0]
 
     def _scan_forward(self, cursor: rocksdict.RdictIter, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the pairs in ascending order.
@@ -181,15 +234,36 @@ class RocksState:
         failpoint("state.write")
         rows = self._new_batch()
         put = rows.put
+        deleted_keys = []
         for key, value in batch.items():
             if value is None:
                 rows.delete(key)
+                deleted_keys.append(key)
             else:
                 put(key, value)
+        garbage_bytes = self._estimate_deleted_bytes(deleted_keys) if deleted_keys else 0
         if not self._write(rows):
             return False
         failpoint("state.written")
+        self._compaction_policy.garbage_bytes += garbage_bytes
+        if self._gaps.gaps:
+            self._gaps.exclude(sorted(batch.keys() - deleted_keys))
+        if len(deleted_keys) >= GAP_DELETES_MIN:
+            self._record_gaps(deleted_keys)
         return True
+
+    def _estimate_deleted_bytes(self, keys: Sequence[bytes]) -> int:
+        try:
+            return compaction.estimate_deleted_bytes(self._engine, keys)
+        except Exception as error:
+            raise self._failed("read", error) from error
+
+    def _record_gaps(self, deleted_keys: list[bytes]) -> None:
+        """Look for a gap in each service of each shard in which a batch has deleted many keys."""
+        for prefix, group in groupby(sorted(deleted_keys), key=service_prefix):
+            keys = list(group)
+            if len(keys) >= GAP_DELETES_MIN and not prefix.endswith(UNSCANNED_SERVICES):
+                self._gaps.record_around(keys[len(keys) // 2])
 
     def _new_batch(self) -> rocksdict.WriteBatch:
         """Return a batch that starts with the range deletes deferred by a stall, so that no write overtakes them."""
@@ -215,6 +289,29 @@ class RocksState:
         if start < end:
             self._deferred_deletes.append((start, end))
             self._write(self._new_batch())
+            # Its size is unknown, but such a range is usually a whole shard.
+            self._compaction_policy.garbage_bytes += compaction.table_bytes(self._engine) // 2
+
+    async def reclaim_space(self) -> None:
+        """Wait until deletes have left enough garbage, and then compact the engine. Raises StorageFailed."""
+        policy = self._compaction_policy
+        now = asyncio.get_running_loop().time
+        while True:
+            await wait_until_due(COMPACTION_CHECK_S)
+            self._check()
+            bytes_before = compaction.table_bytes(self._engine)
+            if policy.has_enough_garbage(now(), bytes_before) and compaction.has_space_to_compact(self._path):
+                break
+        policy.note_compaction()
+        await self.flush()
+        try:
+            for start, end in pairwise(compaction.slice_boundaries(self._engine)):
+                await self._compaction_thread.run(compaction.compact, self._engine, start, end)
+        except Exception as error:
+            raise self._failed("compact", error) from error
+        if policy.garbage_bytes < compaction.QUIET_GROWTH_BYTES:  # Otherwise the gaps may cover new tombstones.
+            self._gaps.clear()
+        log.info("state compacted", bytes_before=bytes_before, bytes_after=compaction.table_bytes(self._engine))
 
     async def flush(self) -> None:
         self._check()
@@ -245,6 +342,7 @@ class RocksState:
         if self._open:
             self._open = False
             self._thread.close()
+            self._compaction_thread.close()
             self._failure = self._failure or f"{self._path}: closed"
             with contextlib.suppress(Exception):
                 self._engine.close()

@@ -1,0 +1,102 @@
+"""Gives the space of deleted data back, by compacting the state engine when it holds enough garbage.
+
+RocksDB compacts only as new data arrives, so deleted keys would take up space until as much is written again.
+A compaction rewrites all data. It therefore waits until the garbage is a large enough share of the engine's size.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Sequence
+from pathlib import Path
+
+import rocksdict
+
+MIB = 1024 * 1024
+TOMBSTONE_BYTES = 64
+"""What a delete counts as besides the old pair, because its tombstone also slows scans down."""
+SAMPLED_DELETES = 8
+"""How many of a batch's deleted values are read to estimate the size of all."""
+
+QUIET_S = 3.0
+QUIET_GROWTH_BYTES = 256 * 1024
+"""The deletes have paused when the garbage has grown by less than this for QUIET_S."""
+QUIET_GARBAGE_BYTES_MIN = 2 * MIB
+QUIET_GARBAGE_SHARE_MIN = 0.25
+BUSY_GARBAGE_BYTES_MIN = 128 * MIB
+BUSY_GARBAGE_SHARE_MIN = 1.0
+"""While deletes continue, RocksDB's own compaction does most of the work, and requests need the CPU."""
+
+SLICE_BYTES = 64 * MIB
+"""About how much one step of a compaction rewrites. A node that stops waits for the current step."""
+FREE_BYTES_MIN = 512 * MIB
+"""A compaction needs room for its output, and running out of space would stop the node."""
+
+
+class CompactionPolicy:
+    """Decides when to compact, from an estimate of the deleted bytes. Times are monotonic seconds."""
+
+    def __init__(self, garbage_bytes: int) -> None:
+        self.garbage_bytes = garbage_bytes
+        self._garbage_bytes_at_last_growth = 0
+        self._last_growth_at = 0.0
+
+    def has_enough_garbage(self, now: float, engine_bytes: int) -> bool:
+        """Return whether a compaction is worth its cost now. Call this about once a second."""
+        if self.garbage_bytes - self._garbage_bytes_at_last_growth >= QUIET_GROWTH_BYTES:
+            self._garbage_bytes_at_last_growth = self.garbage_bytes
+            self._last_growth_at = now
+        if now - self._last_growth_at >= QUIET_S:
+            return self.garbage_bytes >= max(QUIET_GARBAGE_BYTES_MIN, QUIET_GARBAGE_SHARE_MIN * engine_bytes)
+        return self.garbage_bytes >= max(BUSY_GARBAGE_BYTES_MIN, BUSY_GARBAGE_SHARE_MIN * engine_bytes)
+
+    def note_compaction(self) -> None:
+        self.garbage_bytes = 0
+        self._garbage_bytes_at_last_growth = 0
+
+
+def table_bytes(engine: rocksdict.Rdict) -> int:
+    """Return the size of the engine's table files."""
+    return int(engine.property_int_value("rocksdb.live-sst-files-size") or 0)
+
+
+def estimate_deleted_bytes(engine: rocksdict.Rdict, keys: Sequence[bytes]) -> int:
+    """Estimate how much garbage deleting `keys` will create. Call this before deleting them."""
+    sample = keys[:: max(1, len(keys) // SAMPLED_DELETES)]
+    sample_bytes = sum(TOMBSTONE_BYTES + len(engine.get(key) or b"") for key in sample)
+    return sample_bytes * len(keys) // len(sample)
+
+
+def estimate_stored_garbage(engine: rocksdict.Rdict) -> int:
+    """Estimate the garbage that an earlier run has left, assuming that each tombstone hides a value of average size."""
+    files = engine.live_files()
+    tombstones = sum(int(file["num_deletions"]) for file in files)
+    values = sum(int(file["num_entries"]) for file in files) - tombstones
+    return tombstones * (TOMBSTONE_BYTES + table_bytes(engine) // max(1, values))
+
+
+def has_space_to_compact(directory: Path) -> bool:
+    try:
+        return shutil.disk_usage(directory).free >= FREE_BYTES_MIN
+    except OSError:
+        return False
+
+
+def slice_boundaries(engine: rocksdict.Rdict) -> list[bytes | None]:
+    """Split the key space into ranges of about SLICE_BYTES. The list starts and ends with None, for no bound."""
+    boundaries: list[bytes | None] = [None]
+    slice_bytes = 0
+    for file in sorted(engine.live_files(), key=lambda file: file["end_key"]):
+        slice_bytes += int(file["size"])
+        if slice_bytes >= SLICE_BYTES:
+            boundaries.append(file["end_key"])
+            slice_bytes = 0
+    return [*boundaries, None]
+
+
+def compact(engine: rocksdict.Rdict, start: bytes | None, end: bytes | None) -> None:
+    """Rewrite a range down to the last level, which drops its tombstones. This blocks, so run it on a thread."""
+    options = rocksdict.CompactOptions()
+    options.set_exclusive_manual_compaction(False)
+    options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
+    engine.compact_range(start, end, options)

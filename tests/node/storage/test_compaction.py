@@ -1,0 +1,99 @@
+"""After deletes, scans skip the emptied ranges and the space comes back."""
+
+import asyncio
+import random
+from unittest.mock import Mock
+
+import pytest
+
+from tenfold.node.storage import compaction, rocks_state
+from tenfold.node.storage.compaction import MIB, CompactionPolicy
+from tenfold.node.storage.identity import Identity
+from tenfold.node.storage.layout import data_prefix
+from tenfold.node.storage.rocks_state import RocksState
+
+IDENTITY = Identity(bytes(16), "n1")
+PREFIX = data_prefix(1, 0) + b"kv/"
+
+
+@pytest.fixture
+def state(tmp_path):
+    engine = RocksState(tmp_path / "state", IDENTITY)
+    yield engine
+    engine.close()
+
+
+def key(number):
+    return PREFIX + b"%05d" % number
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_scans_that_skip_gaps_return_what_a_model_returns(state, monkeypatch, seed):
+    monkeypatch.setattr(rocks_state, "GAP_DELETES_MIN", 1)
+    choices = random.Random(seed)
+    model = {}
+    scans_with_gaps = 0
+    for step in range(400):
+        first = choices.randrange(60)
+        value = choices.choice([None, None, b"%d" % step])
+        batch = {key(number): value for number in range(first, first + choices.randint(1, 8))}
+        batch[key(choices.randrange(60))] = choices.choice([None, b"single"])
+        start, end = key(choices.randrange(40)), key(choices.randrange(20, 70))
+        reverse = choices.random() < 0.5
+        expected = sorted((pair for pair in model.items() if start <= pair[0] < end and pair[1]), reverse=reverse)
+        scans_with_gaps += bool(state._gaps.overlapping(start, end))
+        scan = state.scan(start, end, reverse=reverse)
+        assert state.write(batch)  # A scan shows the engine as it was when the scan was created.
+        model.update(batch)
+        assert list(scan) == expected
+    assert scans_with_gaps > 200
+
+
+@pytest.mark.parametrize("descending", [False, True])
+def test_a_scan_does_not_step_over_the_tombstones_of_an_emptied_range(state, descending):
+    state.write({key(number): b"value" for number in range(2002)})
+    for first in sorted(range(1, 2001, 500), reverse=descending):
+        state.write(dict.fromkeys(map(key, range(first, first + 500))))
+    cursor = Mock(wraps=state._engine.iter())
+    gaps = state._gaps.overlapping(PREFIX, key(9999))
+    assert gaps == [(key(0), key(2001))]
+    assert [pair[0] for pair in state._skip_forward(cursor, PREFIX, key(9999), gaps)] == [key(0), key(2001)]
+    assert [call.args[0] for call in cursor.seek.call_args_list] == [PREFIX, key(2001)]
+    assert cursor.next.call_count == 1, "only from the last key to the end"
+
+
+def directory_mib(directory):
+    return sum(path.stat().st_size for path in directory.glob("*.sst")) / MIB
+
+
+@pytest.mark.parametrize("restart", [False, True])
+async def test_the_space_of_deleted_values_comes_back(tmp_path, monkeypatch, restart):
+    monkeypatch.setattr(compaction, "QUIET_S", 0.0)
+    monkeypatch.setattr(rocks_state, "COMPACTION_CHECK_S", 0.01)
+    directory = tmp_path / "state"
+    values = {key(number): random.Random(number).randbytes(MIB) for number in range(9)}
+    state = RocksState(directory, IDENTITY)
+    try:
+        state.write(values)
+        await state.flush()
+        state.write(dict.fromkeys(list(values)[1:]))
+        await state.flush()
+        if restart:
+            state.close()
+            state = RocksState(directory, IDENTITY)
+        assert directory_mib(directory) > 9
+        await asyncio.wait_for(state.reclaim_space(), 60)
+        assert directory_mib(directory) < 2
+        assert list(state.scan(PREFIX, key(9999))) == [(key(0), values[key(0)])]
+    finally:
+        state.close()
+
+
+@pytest.mark.parametrize(
+    ("garbage_mib", "engine_mib", "while_deleting", "afterwards"),
+    [(1, 1, False, False), (50, 1000, False, False), (50, 100, False, True), (200, 150, True, True)],
+)
+def test_a_compaction_waits_until_it_is_worth_rewriting_the_engine(garbage_mib, engine_mib, while_deleting, afterwards):
+    policy = CompactionPolicy(garbage_mib * MIB)
+    assert policy.has_enough_garbage(100.0, engine_mib * MIB) == while_deleting
+    assert policy.has_enough_garbage(100.0 + compaction.QUIET_S, engine_mib * MIB) == afterwards
