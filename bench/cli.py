@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import typer
 
-from tenfold.bench import compare, failover, fixture, lock, move, replication
+from tenfold.bench import compare, dashboard, failover, fixture, lock, move, replication
 
 app = typer.Typer()
 app.add_typer(failover.app)
@@ -13,3 +13,4 @@ app.add_typer(lock.app)
 app.add_typer(move.app)
 app.add_typer(compare.app)
 app.add_typer(replication.app)
+app.add_typer(dashboard.app)

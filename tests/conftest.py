@@ -26,6 +26,7 @@ GROUPS = {
     **dict.fromkeys(("protocols/test_clients", "postgres/test_proxy"), "experiments"),
     **{f"process/{stem}": "experiments" for stem in EXPERIMENTS},
     **{f"process/{stem}": "commands" for stem in ("test_keys", "test_links", "test_locks", "test_queues")},
+    **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "process",
 }
 """The group of each module that starts real clusters. Other modules of tests/process are in the group `process`.

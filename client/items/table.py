@@ -297,20 +297,28 @@ class Table:
                 return
 
     async def page(self, limit: int = 100, *, cursor: str | None = None) -> ItemPage:
-        """Return up to `limit` items in key order. Pass the `cursor` of a page to get the next one."""
+        """Return up to `limit` items. Pass the `cursor` of a page to get the next one.
+
+        As in DynamoDB's Scan, the items of one partition are in order, but the partitions are not.
+        """
         limit = as_int(limit, "limit", 1)
         schema = await self._schema_for_range_read("")
-        rows = replace(_row_range(schema, "", "", {}), all_partitions=True)
+        all_rows = replace(_row_range(schema, "", "", {}), all_partitions=True)
+        shards = self._items.shards
+        rows = all_rows
         if cursor is not None:
-            rows = rows.after(_parse_cursor(cursor))
-        readers = [self._read_rows(shard, rows, limit + 1) for shard in self._items.shards]
+            last_row = _parse_cursor(cursor)
+            shards = range(self._items.transactions.shard_of(last_row.partition), shards.stop)
+            rows = all_rows.after(last_row)
         items: list[Item] = []
         position = None
-        async for row in merge_sorted(readers, lambda row: (row.partition, row.sort)):
-            if len(items) == limit:
-                return ItemPage(items, position)
-            items.append(item_of(row.document))
-            position = f"{row.partition.hex()}.{row.sort.hex()}"
+        for shard in shards:
+            async for row in self._read_rows(shard, rows, limit + 1):
+                if len(items) == limit:
+                    return ItemPage(items, position)
+                items.append(item_of(row.document))
+                position = f"{row.partition.hex()}.{row.sort.hex()}"
+            rows = all_rows
         return ItemPage(items, None)
 
     async def _read_rows(self, shard: int, rows: RowRange, limit: int) -> AsyncIterator[ItemRow]:

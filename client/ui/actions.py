@@ -15,8 +15,8 @@ from tenfold.cluster.faults.rule import Rule
 class Action(msgspec.Struct, tag_field="action", forbid_unknown_fields=True, frozen=True):
     """The base of all actions. The page sends one as JSON, with its tag in the field `action`."""
 
-    def words(self) -> list[str]:
-        """Return the arguments of the equivalent `tenfold` command."""
+    def command_line(self, connection: Connection) -> str:
+        """Return the `tenfold` command that has the same effect."""
         raise NotImplementedError
 
     async def run(self, connection: Connection) -> str:
@@ -27,8 +27,8 @@ class Action(msgspec.Struct, tag_field="action", forbid_unknown_fields=True, fro
 class Kill(Action, tag="kill", frozen=True):
     node: str
 
-    def words(self) -> list[str]:
-        return ["kill", self.node]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("kill", self.node)
 
     async def run(self, connection: Connection) -> str:
         await connection.cluster.kill(self.node)
@@ -38,8 +38,8 @@ class Kill(Action, tag="kill", frozen=True):
 class Pause(Action, tag="pause", frozen=True):
     node: str
 
-    def words(self) -> list[str]:
-        return ["pause", self.node]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("pause", self.node)
 
     async def run(self, connection: Connection) -> str:
         await connection.cluster.pause(self.node)
@@ -49,8 +49,8 @@ class Pause(Action, tag="pause", frozen=True):
 class Resume(Action, tag="resume", frozen=True):
     node: str
 
-    def words(self) -> list[str]:
-        return ["resume", self.node]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("resume", self.node)
 
     async def run(self, connection: Connection) -> str:
         await connection.cluster.resume(self.node)
@@ -60,8 +60,8 @@ class Resume(Action, tag="resume", frozen=True):
 class Restart(Action, tag="restart", frozen=True):
     node: str
 
-    def words(self) -> list[str]:
-        return ["restart", self.node]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("restart", self.node)
 
     async def run(self, connection: Connection) -> str:
         await connection.cluster.restart(self.node)
@@ -69,8 +69,8 @@ class Restart(Action, tag="restart", frozen=True):
 
 
 class AddNode(Action, tag="add-node", frozen=True):
-    def words(self) -> list[str]:
-        return ["node", "add"]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("node", "add")
 
     async def run(self, connection: Connection) -> str:
         (node,) = await connection.cluster.add()
@@ -79,8 +79,8 @@ class AddNode(Action, tag="add-node", frozen=True):
 
 
 class Heal(Action, tag="heal", frozen=True):
-    def words(self) -> list[str]:
-        return ["heal"]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("heal")
 
     async def run(self, connection: Connection) -> str:
         await connection.cluster.faults.heal()
@@ -106,7 +106,7 @@ class InjectFault(Action, tag="inject-fault", frozen=True):
     def _amount_name(self) -> str:
         return "skew" if self.kind is Kind.CLOCK else "by"
 
-    def words(self) -> list[str]:
+    def command_line(self, connection: Connection) -> str:
         options = {
             "from" if self.kind is Kind.PARTITION else "to": self.peer,
             "direction": "" if self.direction is Direction.BOTH else self.direction,
@@ -119,7 +119,7 @@ class InjectFault(Action, tag="inject-fault", frozen=True):
         for name, value in options.items():
             if value:
                 words += [f"--{name}", value]
-        return words
+        return connection.command_line(*words)
 
     async def run(self, connection: Connection) -> str:
         handle = await connection.faults.add(self._to_rule())
@@ -148,8 +148,8 @@ class InjectFault(Action, tag="inject-fault", frozen=True):
 class RemoveFault(Action, tag="remove-fault", frozen=True):
     id: str
 
-    def words(self) -> list[str]:
-        return ["fault", "remove", self.id]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("fault", "remove", self.id)
 
     async def run(self, connection: Connection) -> str:
         await connection.faults.remove(self.id)
@@ -159,8 +159,8 @@ class RemoveFault(Action, tag="remove-fault", frozen=True):
 class Redrive(Action, tag="redrive", frozen=True):
     queue: str
 
-    def words(self) -> list[str]:
-        return ["queue", "redrive", self.queue]
+    def command_line(self, connection: Connection) -> str:
+        return connection.command_line("queue", "redrive", name=self.queue)
 
     async def run(self, connection: Connection) -> str:
         client = await connection.client()
@@ -180,4 +180,4 @@ class Button(msgspec.Struct, frozen=True):
 
 
 def create_button(connection: Connection, label: str, action: Action) -> Button:
-    return Button(label, connection.command_line(*action.words()), action)
+    return Button(label, action.command_line(connection), action)

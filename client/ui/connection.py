@@ -12,10 +12,11 @@ from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 
 T = TypeVar("T")
 
-PRINCIPAL = "tenfold-ui"
+PRINCIPAL = f"{INTERNAL_PRINCIPAL_PREFIX}ui"
 """Nodes do not count the requests of Tenfold's own tools as traffic, and inject no faults into them."""
 DEADLINE_S = 3.0
 """The deadline of a request. It outlasts an election, and a failed read is repeated by the page anyway."""
@@ -35,12 +36,17 @@ class Connection:
         self._client_lock = asyncio.Lock()
         self._cache: dict[str, tuple[float, object]] = {}
 
-    def command_line(self, *words: str) -> str:
-        """Return the `tenfold` command with these words, quoted for a shell. The last one may be a user's name."""
-        *leading, last = words
-        if last.startswith("-") and not leading[-1].startswith("--"):
-            return shlex.join(["tenfold", *leading, *self._directory_option, "--", last])
-        return shlex.join(["tenfold", *words, *self._directory_option])
+    def command_line(self, *words: str, name: str = "") -> str:
+        """Return a `tenfold` command, quoted for a shell.
+
+        `name` is a last argument that a user chose, which may look like an option. If it has characters that cannot be
+        pasted safely, there is no command and the result is empty.
+        """
+        if not name.isprintable():
+            return ""
+        if name.startswith("-"):
+            return shlex.join(["tenfold", *words, *self._directory_option, "--", name])
+        return shlex.join(["tenfold", *words, *filter(None, [name]), *self._directory_option])
 
     async def client(self) -> Client:
         """Return a connected client. It is replaced if the nodes' addresses or the cluster itself have changed."""

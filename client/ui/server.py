@@ -23,7 +23,8 @@ from tenfold.client.ui.monitor import Monitor
 from tenfold.client.ui.services import SERVICES
 from tenfold.client.ui.services.page import Query
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.faults.targets import PROTOCOL_NAMES
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
+from tenfold.cluster.faults.targets import PROTOCOL_NAMES, operations_for
 from tenfold.cluster.ring.ring import HASH_SPACE, routing_key, shard_of
 
 STATIC_DIRECTORY = Path(__file__).parent / "static"
@@ -85,7 +86,7 @@ class Dashboard:
         return _json_response(
             {
                 "services": [{"name": name, "title": service.title} for name, service in SERVICES.items()],
-                "protocols": PROTOCOL_NAMES,
+                "fault_targets": {kind.value: _fault_targets(kind) for kind in ENDPOINT_KINDS},
                 "add_node": create_button(self._connection, "Add node", AddNode()),
                 "heal": create_button(self._connection, "Heal everything", Heal()),
             }
@@ -118,7 +119,7 @@ class Dashboard:
 
     async def _preview_action(self, request: web.Request) -> web.Response:
         action = await _read_action(request)
-        return _json_response({"command": self._connection.command_line(*action.words())})
+        return _json_response({"command": action.command_line(self._connection)})
 
     async def _run_action(self, request: web.Request) -> web.Response:
         action = await _read_action(request)
@@ -126,6 +127,11 @@ class Dashboard:
             return _json_response({"result": await action.run(self._connection)})
         finally:
             self.monitor.sample_now()
+
+
+def _fault_targets(kind: Kind) -> dict[str, tuple[str, ...]]:
+    """Return the operations that a kind of fault can affect, for each protocol that has it."""
+    return {protocol: names for protocol in PROTOCOL_NAMES if (names := operations_for(kind, protocol))}
 
 
 def _parameters(request: web.Request) -> dict[str, str]:

@@ -32,7 +32,7 @@ async def _show_bucket(connection: Connection, client: Client, query: Query) -> 
         for entry in objects[:PAGE_ROWS]
     ]
     return Page(
-        command=connection.command_line("blob", "ls", "--recursive", query.name),
+        command=connection.command_line("blob", "ls", "--recursive", name=query.name),
         title=printable(query.name),
         facts={
             "Versioning": "on" if settings.versions else "off",

@@ -54,7 +54,7 @@ async def _read_entries(client: Client, kind: str, entry_type: type[Entry]) -> d
     """Return the stored routes or services by name. The nodes report an entry that is not valid as a problem."""
     prefix = f"{PREFIX}{kind}/"
     entries = {}
-    async for item in client.kv.scan(prefix=prefix, consistency="stale"):
+    async for item in client.kv.scan(prefix=prefix):
         try:
             entries[printable(item.key).removeprefix(prefix)] = msgspec.json.decode(item.value, type=entry_type)
         except msgspec.DecodeError:

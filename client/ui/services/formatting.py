@@ -6,6 +6,8 @@ from tenfold.client.cli.cluster.status_view import format_size
 from tenfold.client.ui.services.page import Cell, Query
 
 PREVIEW_CHARACTERS = 160
+SHORT_VALUE_LENGTH = 36
+DETAIL_LENGTH_MAX = 4096
 NO_VALUE = Cell("–", "number")
 ESCAPED_BYTES = range(0xDC80, 0xDD00)
 """The characters that the error handler `surrogateescape` makes of bytes that are not UTF-8."""
@@ -31,6 +33,14 @@ def code(data: bytes | str, *, link: Query | None = None) -> Cell:
     if len(text) > PREVIEW_CHARACTERS:
         text = text[:PREVIEW_CHARACTERS] + "…"
     return Cell(text, "code", link=link)
+
+
+def expandable(data: bytes | str) -> Cell:
+    """Return a cell like `code`, which can be opened to show more of a long value."""
+    if len(data) <= SHORT_VALUE_LENGTH:
+        return code(data)
+    detail = printable(data[:DETAIL_LENGTH_MAX], multiline=True)
+    return Cell(code(data).text, "code", detail=detail + "…" if len(data) >= DETAIL_LENGTH_MAX else detail)
 
 
 def entry_link(name: str) -> Cell:

@@ -2,26 +2,36 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from tenfold.client.cli.cluster.status_view import format_size
 from tenfold.client.client import Client
 from tenfold.client.kv.reads import Consistency
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import code, printable, size
 from tenfold.client.ui.services.page import PAGE_ROWS, Hint, Page, Query, Table, number
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ring.ring import shard_of
 
 VALUE_BYTES_SHOWN = 64 * 1024
-CONSISTENCY: Consistency = "stale"
-"""Any replica can answer, so keys stay visible while their shard has no majority."""
+STALE_NOTICE = "A shard has no leader, so this comes from a replica that may be out of date."
 
 
 async def browse(connection: Connection, query: Query) -> Page:
+    """Read from the leaders, or else from any replica, so that keys stay visible without a majority."""
     client = await connection.client()
-    if query.name:
-        return await _show_key(connection, client, query.name)
+    read = _show_key if query.name else _list_keys
+    try:
+        return await read(connection, client, query, "linearizable")
+    except TenfoldError as error:
+        if error.code is Code.INVALID_ARGUMENT:
+            raise
+    return msgspec.structs.replace(await read(connection, client, query, "stale"), notice=STALE_NOTICE)
+
+
+async def _list_keys(connection: Connection, client: Client, query: Query, consistency: Consistency) -> Page:
     scan = client.kv.scan(
-        prefix=query.prefix, cursor=query.cursor or None, limit=PAGE_ROWS + 1, keys_only=True, consistency=CONSISTENCY
+        prefix=query.prefix, cursor=query.cursor or None, limit=PAGE_ROWS + 1, keys_only=True, consistency=consistency
     )
     page = await scan.page(PAGE_ROWS)
     keys = [item.key for item in page.items]
@@ -34,7 +44,7 @@ async def browse(connection: Connection, query: Query) -> Page:
             number(entry.version),
             number(shard_of(key, shards)),
         ]
-        for key, entry in zip(keys, await client.kv.get_many(keys, consistency=CONSISTENCY), strict=True)
+        for key, entry in zip(keys, await client.kv.get_many(keys, consistency=consistency), strict=True)
         if entry is not None  # It was deleted after the scan.
     ]
     return Page(
@@ -46,15 +56,14 @@ async def browse(connection: Connection, query: Query) -> Page:
     )
 
 
-async def _show_key(connection: Connection, client: Client, key_hex: str) -> Page:
+async def _show_key(connection: Connection, client: Client, query: Query, consistency: Consistency) -> Page:
     try:
-        key = bytes.fromhex(key_hex)
+        key = bytes.fromhex(query.name)
     except ValueError:
         raise invalid("name", "must be a key in hexadecimal") from None
     title = printable(key)
-    is_plain_text = title.encode() == key
-    command = connection.command_line("kv", "get", title) if is_plain_text else ""
-    entry = await client.kv.get(key, consistency=CONSISTENCY)
+    command = connection.command_line("kv", "get", name=key.decode(errors="surrogateescape"))
+    entry = await client.kv.get(key, consistency=consistency)
     if entry is None:
         return Page(command=command, title=title, empty=Hint("This key does not exist. It was deleted or has expired."))
     is_cut = len(entry.value) > VALUE_BYTES_SHOWN

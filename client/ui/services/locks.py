@@ -51,7 +51,7 @@ def _show_lock(connection: Connection, lock: LockInfo) -> Page:
     elif max(len(lock.holders), lock.waiters_count) > PAGE_ROWS:
         notice = f"Only the first {PAGE_ROWS} holders and waiters are shown."
     return Page(
-        command=connection.command_line("lock", "watch", lock.name),
+        command=connection.command_line("lock", "watch", name=lock.name),
         title=printable(lock.name),
         notice=notice,
         facts={"Mode": lock.mode, "Holders": f"{len(lock.holders):,}", "Waiters": f"{lock.waiters_count:,}"},

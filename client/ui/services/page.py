@@ -28,6 +28,7 @@ class Cell(msgspec.Struct, frozen=True, omit_defaults=True):
     """A cell of a table.
 
     `tone` colours a badge or a meter. `meter` draws a bar with a length from 0 to 1. `note` follows the text in grey.
+    If there is a `detail`, the cell can be opened to show it.
     """
 
     text: str
@@ -36,6 +37,7 @@ class Cell(msgspec.Struct, frozen=True, omit_defaults=True):
     link: Query | None = None
     meter: float | None = None
     note: str = ""
+    detail: str = ""
 
 
 class Table(msgspec.Struct, frozen=True):

@@ -6,7 +6,16 @@ from tenfold.client.client import Client
 from tenfold.client.queue import PeekedMessage, State
 from tenfold.client.ui.actions import Redrive, create_button
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, entry_link, format_duration, printable, size
+from tenfold.client.ui.services.formatting import (
+    NO_VALUE,
+    code,
+    duration,
+    entry_link,
+    expandable,
+    format_duration,
+    printable,
+    size,
+)
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, Tone, number, page_by_name
 
 STATUS_TONES: dict[str, Tone] = {"ready": "good", "in flight": "warning", "delayed": "muted"}
@@ -59,11 +68,12 @@ async def _show_queue(connection: Connection, client: Client, query: Query) -> P
         for row, message in zip(rows, page.messages, strict=True):
             row.append(entry_link(message.source) if message.source else Cell("–"))
     return Page(
-        command=connection.command_line("queue", "peek", query.name),
+        command=connection.command_line("queue", "peek", name=query.name),
         title=printable(query.name),
         facts=facts,
         buttons=[create_button(connection, "Redrive dead letters", Redrive(query.name))] if has_dead_letters else [],
-        tables=[Table(columns, rows, "Messages. Looking at them does not receive them.")],
+        tables=[Table(columns, rows, "Messages")],
+        notice="This is a peek: it changes no receive count and hides no message." if rows else "",
         empty=Hint("This queue is empty."),
         cursor=page.cursor,
     )
@@ -73,7 +83,7 @@ def _message_row(message: PeekedMessage) -> list[Cell]:
     hidden_for = f"for {format_duration(message.hidden_for)}" if message.hidden_for else ""
     return [
         code(str(message.id)),
-        code(message.body),
+        expandable(message.body),
         Cell(message.status, "badge", STATUS_TONES[message.status], note=hidden_for),
         number(message.receives),
         size(message.size),

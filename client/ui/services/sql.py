@@ -9,7 +9,7 @@ from functools import partial
 import msgspec
 
 from tenfold.client.cli.commands.sql.replication import STANDBY_LAG_QUERY, STATE_KEY, ElectionState, Lag
-from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.connection import PRINCIPAL, Connection
 from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge
 
@@ -21,14 +21,19 @@ QUERY_TIMEOUT_S = 2.0
 async def browse(connection: Connection, query: Query) -> Page:
     command = connection.command_line("sql", "status")
     client = await connection.client()
-    stored = await client.kv.get(STATE_KEY, consistency="stale")
+    stored = await client.kv.get(STATE_KEY)
     if stored is None:  # A connection would start Postgres.
         return Page(command=command, empty=_explain_absence(connection))
     state = msgspec.json.decode(stored.value, type=ElectionState)
     lags = None
-    if state["open"]:
+    notice = f"Reason for the last election: {state['why']}" if state.get("why") else ""
+    if any(fault.rule.protocol == "postgres" for fault in await connection.faults.list()):
+        notice = "The lag is not read while a fault affects Postgres, because the query could use the fault up."
+    elif state["open"]:
         fetch = partial(_query_standby_lags, connection)
         lags = await connection.cached(f"standby lags of {state['primary']}", LAG_LIFETIME_S, fetch)
+        if lags is None:
+            notice = "The primary does not answer. If its node has failed, a standby will take over."
     facts = {"Primary": state["primary"], "Term": str(state["term"])}
     if since_ms := state.get("since_ms"):
         facts["Elected"] = f"{format_duration(max(0.0, time.time() - since_ms / 1000))} ago"
@@ -36,7 +41,7 @@ async def browse(connection: Connection, query: Query) -> Page:
     rows = [_server_row(node, state, lags) for node in nodes]
     return Page(
         command=command,
-        notice=f"Reason for the last election: {state['why']}" if state.get("why") else "",
+        notice=notice,
         facts=facts,
         tables=[Table(("Node", "Role", "Votes", "Bytes behind", "Time behind"), rows)],
     )
@@ -58,8 +63,11 @@ async def _query_standby_lags(connection: Connection) -> dict[str, Lag] | None:
     if url is None:
         return None
     try:
-        async with asyncio.timeout(QUERY_TIMEOUT_S), await psycopg.AsyncConnection.connect(url, autocommit=True) as db:
-            cursor = await db.execute(STANDBY_LAG_QUERY)
+        async with (
+            asyncio.timeout(QUERY_TIMEOUT_S),
+            await psycopg.AsyncConnection.connect(url, autocommit=True, application_name=PRINCIPAL) as database,
+        ):
+            cursor = await database.execute(STANDBY_LAG_QUERY)
             return {node: Lag(size_bytes, int(lag_ms)) for node, size_bytes, lag_ms in await cursor.fetchall()}
     except (TimeoutError, psycopg.Error):
         return None
@@ -70,7 +78,7 @@ def _server_row(node: str, state: ElectionState, lags: dict[str, Lag] | None) ->
     if node == state["primary"] and not state["open"]:
         role = badge("primary, starting", "warning")
     elif node == state["primary"]:
-        role = badge("primary", "good") if lags is not None else badge("primary, not answering", "bad")
+        role = badge("primary", "muted" if lags is None else "good")
     elif lags is None:
         role = badge("unknown", "muted")
     elif node in lags:

@@ -8,7 +8,7 @@ from tenfold.client.cli.commands.items.documents import format_item
 from tenfold.client.client import Client
 from tenfold.client.items.documents import Item
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import code, entry_link, printable
+from tenfold.client.ui.services.formatting import code, entry_link, expandable, printable
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
 
 
@@ -35,7 +35,7 @@ async def _show_table(connection: Connection, client: Client, query: Query) -> P
     key_names = (await client.items.schema(query.name)).keys
     page = await client.items.table(query.name).page(PAGE_ROWS, cursor=query.cursor or None)
     return Page(
-        command=connection.command_line("items", "dump", query.name),
+        command=connection.command_line("items", "dump", name=query.name),
         title=printable(query.name),
         tables=[Table([*map(printable, key_names), "Attributes"], [_item_row(item, key_names) for item in page.items])],
         empty=Hint("This table is empty."),
@@ -46,4 +46,4 @@ async def _show_table(connection: Connection, client: Client, query: Query) -> P
 def _item_row(item: Item, key_names: list[str]) -> list[Cell]:
     keys = [item[name] for name in key_names]
     attributes = {name: value for name, value in item.items() if name not in key_names}
-    return [*(code(key if isinstance(key, bytes) else str(key)) for key in keys), code(format_item(attributes))]
+    return [*(code(key if isinstance(key, bytes) else str(key)) for key in keys), expandable(format_item(attributes))]

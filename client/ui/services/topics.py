@@ -69,7 +69,7 @@ def _show_topic(connection: Connection, query: Query, partitions: Sequence[Parti
     slowest = sorted(lags, key=lambda group: (-lags[group], group))[:PAGE_ROWS]
     shown, cursor = page_by_name(partitions, lambda entry: str(entry.partition).zfill(PARTITION_DIGITS), query)
     return Page(
-        command=connection.command_line("stream", "groups", query.name),
+        command=connection.command_line("stream", "groups", name=query.name),
         title=printable(query.name),
         notice=f"Only the {PAGE_ROWS} groups with the largest lag are shown." if len(lags) > PAGE_ROWS else "",
         facts={

@@ -34,7 +34,12 @@ function header(current, health) {
 
 function disconnectedBanner() {
   const advice = ["Run ", h("code", {}, "tenfold ui"), " again and open the new URL."];
-  return h("p", { class: "banner tone-bad", role: "alert" }, "The dashboard's server has stopped, so this page is out of date. ", advice);
+  return h(
+    "p",
+    { class: "banner tone-bad", role: "alert" },
+    "The dashboard's server has stopped, so this page is out of date. ",
+    advice,
+  );
 }
 
 function content(view, route) {

@@ -23,7 +23,9 @@ function fill(element, attributes, children) {
     if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  element.append(
+    ...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false),
+  );
   return element;
 }
 
@@ -121,7 +123,12 @@ function diamond(x, y, tone) {
 }
 
 function legendKey(symbol, label) {
-  return html("span", { class: "chart-key" }, svg("svg", { width: 20, height: 12, "aria-hidden": "true" }, symbol), label);
+  return html(
+    "span",
+    { class: "chart-key" },
+    svg("svg", { width: 20, height: 12, "aria-hidden": "true" }, symbol),
+    label,
+  );
 }
 
 function readoutRow(label, value) {
@@ -129,7 +136,7 @@ function readoutRow(label, value) {
 }
 
 /**
- * What both charts share: the time axis, bands, marks, the legend, and a cursor that follows the pointer or the arrow keys.
+ * What both charts share: the time axis, bands, marks, the legend, and a cursor for the pointer and the arrow keys.
  *
  * Options: `label` (for screen readers), `formatTime`, `empty` (shown without data), `bandLegend` and `markLegend`.
  * Data: `start`, `end`, `bands: [{start, end, label, tone}]` and `marks: [{time, label, tone}]`. A band whose end is
@@ -137,7 +144,13 @@ function readoutRow(label, value) {
  */
 class Chart {
   constructor(container, options) {
-    this.options = { formatTime: formatElapsed, empty: "No data", bandLegend: "fault", markLegend: "election", ...options };
+    this.options = {
+      formatTime: formatElapsed,
+      empty: "No data",
+      bandLegend: "fault",
+      markLegend: "election",
+      ...options,
+    };
     this.data = null;
     this.cursor = null; // a fraction of the plot's width, so that it stays under the pointer while the data scrolls
     this.drawing = svg("g");
@@ -178,7 +191,9 @@ class Chart {
     const { left, height } = this.measure();
     this.box = { left, right: this.width - PLOT_RIGHT, top: PLOT_TOP, bottom: height - AXIS_HEIGHT };
     this.plot.setAttribute("height", height);
-    this.drawing.replaceChildren(svg("g", {}, this.drawBands(), this.drawData(), this.drawTimeAxis(), this.drawMarks()));
+    this.drawing.replaceChildren(
+      svg("g", {}, this.drawBands(), this.drawData(), this.drawTimeAxis(), this.drawMarks()),
+    );
     this.legend.replaceChildren(...this.legendKeys(), ...this.annotationKeys());
     this.drawCursor();
   }
@@ -218,7 +233,7 @@ class Chart {
       const x = this.x(band.start);
       const width = Math.max(2, this.x(band.end ?? Infinity) - x);
       const label = x >= labelledUpTo ? fitLabel(band.label, Math.min(Math.max(width, 130), this.width - x)) : "";
-      if (label) labelledUpTo = x + label.length * CHARACTER_WIDTH + 6;
+      if (label) labelledUpTo = x + (label.length + 3) * CHARACTER_WIDTH;
       return svg(
         "g",
         { class: toneClass(band.tone ?? "warning") },
@@ -279,7 +294,11 @@ class Chart {
     const x = this.x(time);
     const line = svg("line", { class: "chart-cursor", x1: x, x2: x, y1: this.box.top, y2: this.box.bottom });
     this.overlay.replaceChildren(line, ...dots);
-    this.readout.replaceChildren(html("div", { class: "muted" }, this.options.formatTime(time)), ...rows, ...this.notesAt(time));
+    this.readout.replaceChildren(
+      html("div", { class: "muted" }, this.options.formatTime(time)),
+      ...rows,
+      ...this.notesAt(time),
+    );
     const onTheLeft = x > this.width / 2;
     this.readout.style.left = onTheLeft ? "" : `${x + 12}px`;
     this.readout.style.right = onTheLeft ? `${this.width - x + 12}px` : "";
@@ -379,7 +398,9 @@ export class TimeChart extends Chart {
       const value = series.points.find((point) => point[0] === time)?.[1] ?? null;
       rows.push(readoutRow(this.seriesKey(series), value === null ? "–" : this.options.formatValue(value)));
       if (value === null) continue;
-      dots.push(svg("circle", { class: `chart-dot ${toneClass(series.tone)}`, cx: this.x(time), cy: this.y(value), r: 4 }));
+      dots.push(
+        svg("circle", { class: `chart-dot ${toneClass(series.tone)}`, cx: this.x(time), cy: this.y(value), r: 4 }),
+      );
     }
     return { time, rows, dots };
   }
@@ -439,7 +460,9 @@ export class LaneChart extends Chart {
 
   inspect(time) {
     const rows = this.data.lanes.flatMap((lane) => {
-      const span = lane.spans.findLast((candidate) => this.overlapsChart(candidate) && this.isUnderCursor(candidate, time));
+      const span = lane.spans.findLast(
+        (candidate) => this.overlapsChart(candidate) && this.isUnderCursor(candidate, time),
+      );
       return span ? [readoutRow(html("span", {}, lane.label), span.detail ?? span.label ?? "")] : [];
     });
     return { time, rows, dots: [] };

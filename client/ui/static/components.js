@@ -18,7 +18,11 @@ const COPIED_SHOWN_MS = 1200;
 const charts = new WeakMap(); // the chart that each container element holds
 
 export function badge(text, tone) {
-  const shape = h("svg", { class: "shape", viewBox: "0 0 10 10", "aria-hidden": "true" }, h("path", { d: TONE_SHAPES[tone] }));
+  const shape = h(
+    "svg",
+    { class: "shape", viewBox: "0 0 10 10", "aria-hidden": "true" },
+    h("path", { d: TONE_SHAPES[tone] }),
+  );
   return h("span", { class: `badge ${toneClass(tone)}` }, shape, text);
 }
 
@@ -94,14 +98,16 @@ export function table(columns, rows) {
 
 /** A list of events, newest first. */
 export function eventList(events) {
-  const items = events.toReversed().map((event) =>
-    h(
-      "li",
-      { key: event.id },
-      h("time", { class: "muted" }, formatClock(event.time_s)),
-      h("span", { class: `category ${event.category}` }, event.category),
-      h("span", {}, event.text),
-    ),
-  );
+  const items = events
+    .toReversed()
+    .map((event) =>
+      h(
+        "li",
+        { key: event.id },
+        h("time", { class: "muted" }, formatClock(event.time_s)),
+        h("span", { class: `category category-${event.category}` }, event.category),
+        h("span", {}, event.text),
+      ),
+    );
   return h("ol", { class: "events" }, items);
 }

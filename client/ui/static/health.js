@@ -15,7 +15,12 @@ export function shardName(shard) {
 /** Return the colour of a node. It follows the number in the name, so it stays when other nodes come and go. */
 export function nodeTone(name) {
   const number = Number(name.match(/\d+$/)?.[0]);
-  return number > 0 ? number - 1 : Math.max(0, store.cluster.nodes.findIndex((node) => node.name === name));
+  return number > 0
+    ? number - 1
+    : Math.max(
+        0,
+        store.cluster.nodes.findIndex((node) => node.name === name),
+      );
 }
 
 /** Return whether most voters of a shard are running. An idle leader does not notice at once that they are gone. */

@@ -47,7 +47,7 @@ export function timeAxis(windowS) {
   };
 }
 
-/** Return a series of one field of `Traffic` for each protocol in use. `idleValue` stands in while it has no requests. */
+/** Return a series of one field of `Traffic` for each protocol in use. Without requests, it has `idleValue`. */
 export function protocolSeries(start, field, idleValue) {
   const points = pointsSince(start);
   const protocols = new Set(points.flatMap((point) => point.protocols.map((traffic) => traffic.protocol)));

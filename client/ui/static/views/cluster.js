@@ -9,6 +9,7 @@ import { replicaGrid } from "./grid.js";
 import { hashRing } from "./ring.js";
 
 const EVENTS_SHOWN = 6;
+const ROUTINE_EVENTS = ["election started", "leader stepped down"]; // every change of leader has them
 const KEY_LENGTH_MAX = 500;
 
 const lookup = { key: "", location: null }; // `location` is the reply to /api/locate
@@ -24,10 +25,13 @@ async function lookUp(key) {
 function nodeFacts(node) {
   const { shards } = store.cluster;
   const replicas = shards.filter((shard) => shard.replicas.some((replica) => replica.node === node.name)).length;
-  if (node.status !== "up") return [plural(replicas, "replica"), node.trouble || "no reply"];
+  if (node.status !== "up") return [`holds ${plural(replicas, "shard")}`, node.trouble || "no reply"];
   const led = shards.filter((shard) => workingLeader(shard) === node.name).length;
   const { resident_bytes: memoryBytes, cpu_cores: cores } = node.sample;
-  return [`leads ${led} of ${plural(replicas, "replica")}`, `${Math.round(memoryBytes / 2 ** 20)} MiB · ${Math.round(cores * 100)}% CPU`];
+  return [
+    `leads ${led} of ${plural(replicas, "shard")}`,
+    `${Math.round(memoryBytes / 2 ** 20)} MiB · ${Math.round(cores * 100)}% CPU`,
+  ];
 }
 
 /** Return short labels for what is unusual about a node, such as the faults that name it. */
@@ -44,22 +48,44 @@ function nodeCard(node) {
   return h(
     "li",
     { key: node.name, class: `card node ${node.status}`, "aria-label": `Node ${node.name}` },
-    h("div", { class: "node-title" }, h("h2", {}, nodeName(node.name)), h("span", { class: "muted" }, node.sample.zone), statusBadge(node)),
+    h(
+      "div",
+      { class: "node-title" },
+      h("h2", {}, nodeName(node.name)),
+      h("span", { class: "muted" }, node.sample.zone),
+      statusBadge(node),
+    ),
     h("p", {}, placement),
-    remarks ? h("p", { class: "remark", title: remarks }, `▲ ${remarks}`) : h("p", { class: "muted", title: resources }, resources),
-    h("div", { class: "buttons" }, node.buttons.map((button) => actionButton(button, { subject: node.name }))),
+    remarks
+      ? h("p", { class: "remark", title: remarks }, `▲ ${remarks}`)
+      : h("p", { class: "muted", title: resources }, resources),
+    h(
+      "div",
+      { class: "buttons" },
+      node.buttons.map((button) => actionButton(button, { subject: node.name })),
+    ),
   );
 }
 
 function stoppedBanner() {
   const start = actionButton({ ...store.setup.heal, label: "Start all nodes" }, { className: "primary" });
-  return h("p", { class: "banner tone-warning" }, "The cluster is stopped. Its data is kept, and this page follows when it starts again.", start);
+  return h(
+    "p",
+    { class: "banner tone-warning" },
+    "The cluster is stopped. Its data is kept, and this page follows when it starts again.",
+    start,
+  );
 }
 
 function lookupResult() {
   const { location } = lookup;
   const shard = location && store.cluster.shards.find((candidate) => candidate.shard === location.shard);
-  if (!shard) return h("span", { class: "muted" }, "A key's hash is a point on the ring. The shard at that point stores the key.");
+  if (!shard)
+    return h(
+      "span",
+      { class: "muted" },
+      "A key's hash is a point on the ring. The shard at that point stores the key.",
+    );
   const leader = workingLeader(shard);
   const followers = shard.replicas.map((replica) => replica.node).filter((node) => node !== leader);
   return [
@@ -67,7 +93,7 @@ function lookupResult() {
     leader ? `, led by ${leader}` : ", which has no leader",
     followers.length > 0 && `, with replicas on ${followers.join(", ")}`,
     ". ",
-    h("span", { class: "muted" }, location.tag ? `Only the tag {${location.tag}} is hashed.` : `The hash is ${location.hash.slice(0, 8)}….`),
+    h("span", { class: "muted" }, location.tag && `Only the tag {${location.tag}} is hashed.`),
   ];
 }
 
@@ -92,7 +118,7 @@ function ringCard() {
 export function clusterView() {
   const { nodes, shards } = store.cluster;
   const addNode = h("li", { class: "add-node" }, actionButton(store.setup.add_node));
-  const events = store.events.slice(-EVENTS_SHOWN);
+  const events = store.events.filter((event) => !ROUTINE_EVENTS.includes(event.name)).slice(-EVENTS_SHOWN);
   return [
     nodes.every((node) => node.status === "down") && stoppedBanner(),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
@@ -101,7 +127,9 @@ export function clusterView() {
       : card({ title: "Shards" }, emptyState("The shards appear as soon as a node responds.")),
     card(
       { title: "Latest events", aside: h("a", { href: "#traffic" }, "All events") },
-      events.length ? eventList(events) : emptyState("Nothing has happened yet. Kill a node to see its shards elect new leaders."),
+      events.length
+        ? eventList(events)
+        : emptyState("Nothing has happened yet. Kill a node to see its shards elect new leaders."),
     ),
   ];
 }

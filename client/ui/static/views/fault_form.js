@@ -5,24 +5,74 @@ import { card, commandLine } from "../components.js";
 import { h } from "../render.js";
 import { redraw, runAction, store } from "../store.js";
 
-// For each kind: its title, what it does, and the fields that it has besides its target and duration.
+// `fields` are the settings that a kind has besides its target and its duration, with their initial values.
 const NODE_FAULTS = {
-  partition: ["Network partition", "Cuts the node off from other nodes. Clients still reach it.", { peer: "", direction: "both" }],
-  latency: ["Slow network", "Delays every message between the node and other nodes.", { peer: "", amount: "80ms" }],
-  "slow-disk": ["Slow disk", "Makes every fsync of the node take longer.", { amount: "50ms" }],
-  "disk-full": ["Full disk", "Makes the node's writes fail as on a full disk.", {}],
-  clock: ["Clock skew", "Sets the node's clock ahead, or back if the skew is negative.", { amount: "5m" }],
+  partition: {
+    title: "Network partition",
+    effect: "Cuts the node off from other nodes. Clients still reach it.",
+    fields: { peer: "", direction: "both" },
+  },
+  latency: {
+    title: "Slow network",
+    effect: "Delays every message between the node and other nodes.",
+    fields: { peer: "", amount: "80ms" },
+  },
+  "slow-disk": {
+    title: "Slow disk",
+    effect: "Makes every fsync of the node take longer.",
+    fields: { amount: "50ms" },
+  },
+  "disk-full": {
+    title: "Full disk",
+    effect: "Makes the node's writes fail as on a full disk.",
+    fields: {},
+  },
+  clock: {
+    title: "Clock skew",
+    effect: "Sets the node's clock ahead, or back if the skew is negative.",
+    fields: { amount: "5m" },
+  },
 };
 const PROTOCOL_FAULTS = {
-  slow: ["Slow requests", "Delays requests before they are executed.", { amount: "200ms", op: "", rate: "" }],
-  error: ["Server errors", "Answers with the protocol's own retriable error.", { op: "", rate: "0.2" }],
-  throttle: ["Throttling", "Answers with the protocol's own throttling error.", { op: "", rate: "0.2" }],
-  "lose-reply": ["Lost replies", "Executes requests, then drops the connection instead of replying.", { op: "", rate: "0.2" }],
+  slow: {
+    title: "Slow requests",
+    effect: "Delays requests.",
+    fields: { op: "", rate: "", amount: "200ms" },
+  },
+  error: {
+    title: "Server errors",
+    effect: "Answers with the protocol's own retriable error.",
+    fields: { op: "", rate: "0.2" },
+  },
+  throttle: {
+    title: "Throttling",
+    effect: "Answers with the protocol's own throttling error.",
+    fields: { op: "", rate: "0.2" },
+  },
+  "lose-reply": {
+    title: "Lost replies",
+    effect: "Executes requests, then drops the connection instead of replying.",
+    fields: { op: "", rate: "0.2" },
+  },
+  duplicate: {
+    title: "Duplicates",
+    effect: "Delivers messages again, as at-least-once delivery allows.",
+    fields: { rate: "0.2" },
+  },
+  "stale-reads": {
+    title: "Stale reads",
+    effect: "Makes eventually consistent reads lag behind writes.",
+    fields: { amount: "2s" },
+  },
 };
 const FAULTS = { ...NODE_FAULTS, ...PROTOCOL_FAULTS };
-const DIRECTIONS = [["both", "both ways"], ["in", "only incoming"], ["out", "only outgoing"]];
+const DIRECTIONS = [
+  ["both", "both ways"],
+  ["in", "only incoming"],
+  ["out", "only outgoing"],
+];
 
-const form = { kind: "partition", node: "", protocol: "", duration: "30s", fields: { ...FAULTS.partition[2] } };
+const form = { kind: "partition", node: "", protocol: "", duration: "30s", fields: { ...FAULTS.partition.fields } };
 const preview = { request: "", command: "" };
 
 function currentAction() {
@@ -48,6 +98,20 @@ async function submit(event) {
   await runAction({ action, command });
 }
 
+/** Return the protocols that have the chosen kind of fault. */
+function protocols() {
+  return Object.keys(store.setup.fault_targets[form.kind]);
+}
+
+function operations() {
+  return store.setup.fault_targets[form.kind][form.protocol];
+}
+
+/** Return choices whose labels are their values. */
+function named(values) {
+  return values.map((value) => [value, value]);
+}
+
 function options(choices) {
   return choices.map(([value, label]) => h("option", { key: value, value }, label));
 }
@@ -56,7 +120,7 @@ function options(choices) {
 function field(label, tag, object, name, attributes, ...children) {
   function oninput(event) {
     object[name] = event.target.value;
-    if (name === "kind") form.fields = { ...FAULTS[form.kind][2] };
+    if (name === "kind") form.fields = { ...FAULTS[form.kind].fields };
     redraw();
   }
   const control = h(tag, { id: `fault-${name}`, value: object[name], oninput, ...attributes }, ...children);
@@ -64,19 +128,28 @@ function field(label, tag, object, name, attributes, ...children) {
 }
 
 function kindField() {
-  const group = (label, faults) => h("optgroup", { label }, options(Object.entries(faults).map(([kind, [title]]) => [kind, title])));
-  return field("Fault", "select", form, "kind", {}, group("At a node", NODE_FAULTS), group("At a protocol", PROTOCOL_FAULTS));
+  const group = (label, faults) =>
+    h("optgroup", { label }, options(Object.entries(faults).map(([kind, { title }]) => [kind, title])));
+  return field(
+    "Fault",
+    "select",
+    form,
+    "kind",
+    {},
+    group("At a node", NODE_FAULTS),
+    group("At a protocol", PROTOCOL_FAULTS),
+  );
 }
 
 function settingFields(nodes) {
   const { fields } = form;
-  const peers = [["", "all other nodes"], ...nodes.filter((node) => node !== form.node).map((node) => [node, node])];
+  const peers = [["", "all other nodes"], ...named(nodes.filter((node) => node !== form.node))];
   const text = (label, name, placeholder) => field(label, "input", fields, name, { placeholder, spellcheck: "false" });
   return [
     "peer" in fields && field("Other side", "select", fields, "peer", {}, options(peers)),
     "direction" in fields && field("Direction", "select", fields, "direction", {}, options(DIRECTIONS)),
     "amount" in fields && text(form.kind === "clock" ? "Skew" : "Delay", "amount", "such as 80ms"),
-    "op" in fields && text("Operation", "op", "any"),
+    "op" in fields && field("Operation", "select", fields, "op", {}, options([["", "any"], ...named(operations())])),
     "rate" in fields && text("Share of requests", "rate", "all"),
   ];
 }
@@ -85,7 +158,9 @@ function settingFields(nodes) {
 function correctChoices(nodes) {
   if (!nodes.includes(form.node)) [form.node = ""] = nodes;
   if (form.fields.peer && (form.fields.peer === form.node || !nodes.includes(form.fields.peer))) form.fields.peer = "";
-  form.protocol ||= store.setup.protocols[0];
+  if (form.kind in NODE_FAULTS) return;
+  if (!protocols().includes(form.protocol)) [form.protocol] = protocols();
+  if (form.fields.op && !operations().includes(form.fields.op)) form.fields.op = "";
 }
 
 export function faultForm() {
@@ -93,8 +168,8 @@ export function faultForm() {
   correctChoices(nodes);
   const targetField =
     form.kind in NODE_FAULTS
-      ? field("Node", "select", form, "node", {}, options(nodes.map((node) => [node, node])))
-      : field("Protocol", "select", form, "protocol", {}, options(store.setup.protocols.map((name) => [name, name])));
+      ? field("Node", "select", form, "node", {}, options(named(nodes)))
+      : field("Protocol", "select", form, "protocol", {}, options(named(protocols())));
   const durationField = field("Lasts for", "input", form, "duration", { placeholder: "such as 30s", required: true });
   return card(
     { title: "Inject a fault" },
@@ -102,8 +177,13 @@ export function faultForm() {
       "form",
       { class: "fault-form", onsubmit: submit, updated: refreshPreview },
       h("div", { class: "fields" }, kindField(), targetField, settingFields(nodes), durationField),
-      h("p", { class: "muted" }, FAULTS[form.kind][1]),
-      h("div", { class: "submit" }, commandLine(preview.command), h("button", { type: "submit", class: "button primary" }, "Inject")),
+      h("p", { class: "muted" }, FAULTS[form.kind].effect),
+      h(
+        "div",
+        { class: "submit" },
+        commandLine(preview.command),
+        h("button", { type: "submit", class: "button primary" }, "Inject"),
+      ),
     ),
   );
 }

@@ -25,7 +25,15 @@ function nodeRow(node) {
     h("td", {}, nodeName(node.name)),
     h("td", {}, statusBadge(node)),
     h("td", { class: "muted" }, contactText(node)),
-    h("td", {}, h("div", { class: "buttons" }, node.buttons.map((button) => actionButton(button, { subject: node.name })))),
+    h(
+      "td",
+      {},
+      h(
+        "div",
+        { class: "buttons" },
+        node.buttons.map((button) => actionButton(button, { subject: node.name })),
+      ),
+    ),
   );
 }
 
@@ -35,9 +43,13 @@ function faultRow(fault) {
     { key: fault.id },
     h("td", {}, badge(fault.kind, "warning")),
     h("td", {}, fault.target, " ", h("span", { class: "muted" }, fault.settings)),
-    h("td", { class: "number" }, formatNumber(fault.hits)),
+    h("td", { class: "number" }, fault.hits ? formatNumber(fault.hits) : "–"),
     h("td", { class: "number" }, formatDuration(Math.ceil(fault.expires_in_s))),
-    h("td", {}, h("div", { class: "buttons" }, actionButton(fault.remove, { subject: `${fault.kind} ${fault.target}` }))),
+    h(
+      "td",
+      {},
+      h("div", { class: "buttons" }, actionButton(fault.remove, { subject: `${fault.kind} ${fault.target}` })),
+    ),
   );
 }
 
@@ -70,7 +82,10 @@ function activityCard() {
 }
 
 export function faultsView() {
-  const nodes = card({ title: "Nodes" }, table(["Node", "State", "Connected to", ""], store.cluster.nodes.map(nodeRow)));
+  const nodes = card(
+    { title: "Nodes" },
+    table(["Node", "State", "Connected to", ""], store.cluster.nodes.map(nodeRow)),
+  );
   const traffic = card({ title: "Requests per second" }, requestsChart(timeAxis(WINDOW_S), 170));
   return [
     h("div", { class: "halves controls" }, nodes, faultForm()),

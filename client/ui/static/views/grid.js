@@ -74,7 +74,11 @@ export function replicaGrid(selectedShard) {
     "table",
     { class: "grid", css: { "--nodes": nodes.length } },
     h("thead", {}, h("tr", {}, h("td", {}), headings, h("td", {}))),
-    h("tbody", {}, shards.map((shard) => shardRow(shard, shard.shard === selectedShard))),
+    h(
+      "tbody",
+      {},
+      shards.map((shard) => shardRow(shard, shard.shard === selectedShard)),
+    ),
   );
   return card(
     { title: "Replicas", aside: h("span", { class: "muted" }, "−12 means 12 log entries behind the leader") },

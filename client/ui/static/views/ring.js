@@ -12,6 +12,7 @@ const INNER_RADIUS = 106;
 const FOLLOWER_SPACING = 7;
 const FOLLOWERS_SHOWN = 4;
 const GAP_TURNS = 0.003;
+const HASH_DIGITS_SHOWN = 8;
 const LABELLED_SHARDS_MAX = 32;
 
 /** Return the coordinates at a fraction of the circle, clockwise from the top. */
@@ -32,7 +33,11 @@ function label(turns, radius, className, text) {
 function followerArc(replica, index, start, end) {
   const radius = INNER_RADIUS - FOLLOWER_SPACING * (index + 1);
   const className = `ring-follower ${toneClass(nodeTone(replica.node))} ${replica.role ? "" : "absent"}`;
-  return h("path", { key: replica.node, class: className, d: `M${pointAt(start, radius)}${arcTo(start, end, radius)}` });
+  return h("path", {
+    key: replica.node,
+    class: className,
+    d: `M${pointAt(start, radius)}${arcTo(start, end, radius)}`,
+  });
 }
 
 function shardArc(shard, shardCount, isSelected) {
@@ -73,13 +78,16 @@ function needle(location) {
 export function hashRing(location) {
   const shards = store.cluster.shards.filter((shard) => shard.shard !== METADATA_SHARD);
   const viewBox = [-VIEW_RADIUS, -VIEW_RADIUS, 2 * VIEW_RADIUS, 2 * VIEW_RADIUS].join(" ");
+  const [title, subtitle] = location
+    ? [shardName(location.shard), `hash ${location.hash.slice(0, HASH_DIGITS_SHOWN)}`]
+    : [plural(shards.length, "shard"), `${plural(store.cluster.replication_factor, "replica")} each`];
   const description = "The hash ring. The table of replicas has the same information.";
   return h(
     "svg",
     { class: "ring", viewBox, role: "img", "aria-label": description },
     shards.map((shard) => shardArc(shard, shards.length, shard.shard === location?.shard)),
-    h("text", { y: -8, class: "ring-title" }, plural(shards.length, "shard")),
-    h("text", { y: 14, class: "ring-number" }, `${plural(store.cluster.replication_factor, "replica")} each`),
+    h("text", { y: -8, class: "ring-title" }, title),
+    h("text", { y: 14, class: "ring-number" }, subtitle),
     location && needle(location),
   );
 }

@@ -35,6 +35,7 @@ async function refresh(service, query) {
 
 function cellContent(cell, service) {
   if (cell.style === "badge") return badge(cell.text, cell.tone);
+  if (cell.detail) return h("details", {}, h("summary", {}, cell.text), h("pre", { class: "value" }, cell.detail));
   const text = cell.link ? h("a", { href: serviceLink(service, cell.link) }, cell.text) : cell.text;
   if (cell.meter === undefined) return text;
   const bar = h("span", { css: { width: `${Math.min(1, cell.meter) * 100}%` } });
@@ -49,7 +50,12 @@ function dataTable({ title, columns, rows }, service) {
     const cells = row.map((cell, index) => {
       const note = cell.note && h("span", { class: "muted note" }, ` ${cell.note}`);
       const className = isNumeric(index) ? "number" : `${cell.style ?? "text"}-cell`;
-      return h("td", { class: className, title: cell.style === "code" ? cell.text : null }, cellContent(cell, service), note);
+      return h(
+        "td",
+        { class: className, title: cell.style === "code" && !cell.detail ? cell.text : null },
+        cellContent(cell, service),
+        note,
+      );
     });
     return h("tr", { key: `${seen.get(row[0].text)} ${row[0].text}` }, cells);
   };
@@ -77,9 +83,23 @@ function pager(page, service, query) {
     location.hash = linkTo(previousCursors.get(linkTo(query.cursor)));
   }
   const button = (label, isEnabled, onclick) =>
-    h("button", { type: "button", class: "button", "aria-disabled": isEnabled ? null : "true", onclick: isEnabled ? onclick : null }, label);
+    h(
+      "button",
+      {
+        type: "button",
+        class: "button",
+        "aria-disabled": isEnabled ? null : "true",
+        onclick: isEnabled ? onclick : null,
+      },
+      label,
+    );
   const canGoForward = page.cursor && page.cursor !== query.cursor; // They are equal while the next page loads.
-  return h("nav", { class: "buttons", "aria-label": "Pages" }, button("Previous", query.cursor, goBack), button("Next", canGoForward, goForward));
+  return h(
+    "nav",
+    { class: "buttons", "aria-label": "Pages" },
+    button("Previous", query.cursor, goBack),
+    button("Next", canGoForward, goForward),
+  );
 }
 
 function emptyPage(page, query) {
@@ -89,7 +109,9 @@ function emptyPage(page, query) {
 }
 
 function pageBody(page, service, query) {
-  const facts = Object.entries(page.facts).map(([name, value]) => h("div", { key: name }, h("dt", {}, name), h("dd", {}, value)));
+  const facts = Object.entries(page.facts).map(([name, value]) =>
+    h("div", { key: name }, h("dt", {}, name), h("dd", {}, value)),
+  );
   const tables = page.tables.filter((candidate) => candidate.rows.length);
   return h(
     "div",
@@ -118,7 +140,12 @@ function pageCard({ name: service, title }, query) {
   return h(
     "section",
     { key: shown.entry, class: "card service", "aria-label": title },
-    h("header", { class: "card-header" }, h("h2", {}, query.name ? trail : title), h("div", { class: "buttons" }, controls)),
+    h(
+      "header",
+      { class: "card-header" },
+      h("h2", {}, query.name ? trail : title),
+      h("div", { class: "buttons" }, controls),
+    ),
     shown.error && errorBanner(),
     page ? pageBody(page, service, query) : !shown.error && emptyState("Loading…"),
   );

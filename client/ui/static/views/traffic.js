@@ -6,9 +6,22 @@ import { h } from "../render.js";
 import { redraw, store } from "../store.js";
 import { leaderLanes, protocolSeries, protocolTone, timeAxis } from "../timeline.js";
 
-const WINDOWS = [[60, "1 min"], [300, "5 min"], [900, "15 min"]];
-const QUANTILES = [["p50_s", "median"], ["p99_s", "p99"]];
-const CATEGORIES = [["", "All"], ["election", "Elections"], ["node", "Nodes"], ["fault", "Faults"], ["membership", "Membership"]];
+const WINDOWS = [
+  [60, "1 min"],
+  [300, "5 min"],
+  [900, "15 min"],
+];
+const QUANTILES = [
+  ["p50_s", "median"],
+  ["p99_s", "p99"],
+];
+const CATEGORIES = [
+  ["", "All"],
+  ["election", "Elections"],
+  ["node", "Nodes"],
+  ["fault", "Faults"],
+  ["membership", "Membership"],
+];
 const EVENTS_SHOWN = 200;
 const NO_REQUESTS = "No requests in this period";
 
@@ -23,12 +36,18 @@ function chooser(label, name, options) {
 
 /** The chart of requests per second, which the Faults view shows too. */
 export function requestsChart(axis, height) {
-  const options = { label: "Requests per second", height, empty: `${NO_REQUESTS}. Run any client against the cluster.` };
+  const options = {
+    label: "Requests per second",
+    height,
+    empty: `${NO_REQUESTS}. Run any client against the cluster.`,
+  };
   return chart(TimeChart, options, { ...axis, series: protocolSeries(axis.start, "requests_per_s", 0) });
 }
 
 function errorsCard(axis) {
-  const series = protocolSeries(axis.start, "errors_per_s", 0).filter(({ points }) => points.some(([, value]) => value));
+  const series = protocolSeries(axis.start, "errors_per_s", 0).filter(({ points }) =>
+    points.some(([, value]) => value),
+  );
   const options = { label: "Errors per second", height: 170, empty: "No errors in this period" };
   return card({ title: options.label }, chart(TimeChart, options, { ...axis, series }));
 }
@@ -60,7 +79,11 @@ function operationRow(traffic) {
 
 function operationsCard() {
   const { operations } = store.cluster;
-  const columns = ["Protocol", "Operation", ...["Per second", "Errors", "Median", "Worst p99"].map((number) => ({ number }))];
+  const columns = [
+    "Protocol",
+    "Operation",
+    ...["Per second", "Errors", "Median", "Worst p99"].map((number) => ({ number })),
+  ];
   return card(
     { title: "Operations", aside: h("span", { class: "muted" }, "last 10 seconds") },
     operations.length

@@ -1,0 +1,155 @@
+"""The dashboard in headless Chromium, beside a real cluster. Each test leaves the cluster healthy."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from tenfold import SyncClient
+from tests.browser import browser, page  # noqa: F401  # They are fixtures.
+from tests.client.ui.dashboard_world import MARKUP, make_dead_letter, parse_command, running_dashboard
+from tests.process.command import LIMIT_S, run_json
+
+pytestmark = pytest.mark.long
+
+SHARDS = 3
+
+
+@pytest.fixture(scope="module")
+def dashboard(browser, tmp_path_factory):  # noqa: F811  # Without a browser, no cluster is started.
+    with running_dashboard(tmp_path_factory.mktemp("page") / "cluster", nodes=3, shards=SHARDS) as running:
+        yield running
+
+
+@pytest.fixture
+def ui(page, dashboard):  # noqa: F811  # The name of the fixture.
+    """The page of a healthy cluster."""
+    page.goto(dashboard.url)
+    expect_health(page, "Healthy")
+    yield page
+    dashboard.call("actions", {"action": "heal"})
+
+
+@pytest.fixture
+def client(dashboard):
+    with SyncClient.from_directory(dashboard.directory, deadline_s=LIMIT_S) as connected:
+        yield connected
+
+
+def expect_health(ui, text):
+    expect(ui.locator(".health")).to_contain_text(text)
+
+
+def press(ui, name):
+    ui.get_by_role("button", name=name, exact=True).click()
+
+
+def open_view(ui, *links):
+    for name in links:
+        ui.get_by_role("link", name=name, exact=True).click()
+
+
+def test_killing_a_node_shows_new_leaders(ui, dashboard):
+    victim = ui.locator("td:has(.chip.leader)").first.get_attribute("data-node")
+    press(ui, f"Kill {victim}")
+    expect(ui.get_by_label("Latest action")).to_contain_text(f"tenfold kill {victim}")
+    expect(ui.get_by_label(f"Node {victim}")).to_contain_text("down")
+    expect(ui.locator(f"td:not([data-node={victim}]) .chip.leader")).to_have_count(SHARDS + 1)
+    expect(ui.locator(".ring-leader").filter(has_text=re.compile(f"{victim}|none"))).to_have_count(0)
+    states = {node["node"]: node["state"] for node in run_json(dashboard.directory, "status")["nodes"]}
+    assert states[victim] == "down"
+
+    open_view(ui, "Traffic")
+    expect(ui.get_by_role("region", name="Events")).to_contain_text(f"{victim} is down")
+    chart = ui.get_by_role("region", name="Requests per second")
+    expect(chart.locator(".chart-plot .chart-mark")).not_to_have_count(0)
+    expect(chart.locator(".chart-plot .chart-band")).not_to_have_count(0)
+    chart.get_by_role("img").focus()
+    expect(chart.locator(".chart-readout")).to_contain_text(f"{victim} down")
+
+    open_view(ui, "Cluster")
+    press(ui, f"Start {victim}")
+    expect_health(ui, "Healthy")
+
+
+def test_a_dead_letter_is_redriven(ui, client):
+    make_dead_letter(client, "jobs", "failed", MARKUP)
+    open_view(ui, "Services", "Queues")
+    ui.get_by_role("link", name="failed").first.click()
+    expect(ui.get_by_role("cell", name=MARKUP)).to_be_visible()
+    press(ui, "Redrive dead letters")
+    expect(ui.get_by_text("This queue is empty.")).to_be_visible()
+    assert client.queue.receive("jobs", wait=LIMIT_S).body == MARKUP.encode()
+
+
+def test_markup_in_a_key_and_its_value_stays_text(ui, client):
+    client.kv.put(MARKUP, "<script>alert(2)</script>")
+    open_view(ui, "Services", MARKUP)
+    expect(ui.get_by_role("heading", name=f"Keys / {MARKUP}")).to_be_visible()
+    expect(ui.locator("pre")).to_have_text("<script>alert(2)</script>")
+    assert ui.locator("#app img, #app script").count() == 0
+
+
+def test_updates_keep_the_focus_the_text_and_the_scroll_position(ui, client):
+    for number in range(30):
+        client.kv.put(f"paged/{number:02}", "old")
+    open_view(ui, "Services")
+    field = ui.get_by_label("Key prefix")
+    field.press_sequentially("paged/")
+    field.press("ArrowLeft")
+    expect(ui.locator("footer code")).to_contain_text("--prefix paged/ ")
+    ui.evaluate("scrollTo(0, 40)")
+    client.kv.put("paged/00", "new")
+    expect(ui.get_by_role("cell", name="new")).to_be_attached()
+    expect(field).to_be_focused()
+    assert field.evaluate("field => [field.value, field.selectionStart, scrollY]") == ["paged/", 5, 40]
+    press(ui, "Next")
+    expect(ui.locator("tbody tr")).to_have_count(5)
+    press(ui, "Previous")
+    expect(ui.locator("tbody tr")).to_have_count(25)
+
+
+def test_a_partition_is_injected_and_healed(ui, dashboard):
+    open_view(ui, "Faults")
+    form = ui.get_by_role("region", name="Inject a fault")
+    form.get_by_label("Node", exact=True).select_option("n2")
+    form.get_by_label("Other side").select_option("n3")
+    form.get_by_label("Direction").select_option("out")
+    form.get_by_label("Lasts for").fill("10m")
+    expect(form.locator("code")).to_contain_text("tenfold fault partition n2 --from n3 --direction out --for 10m")
+    parse_command(form.locator("code").text_content())
+    press(ui, "Inject")
+    expect(ui.get_by_role("region", name="Active faults")).to_contain_text("n2 -> n3")
+    assert [fault["kind"] for fault in run_json(dashboard.directory, "fault", "list")["faults"]] == ["partition"]
+    press(ui, "Heal everything")
+    expect(ui.get_by_role("region", name="Active faults")).to_contain_text("No fault is active")
+
+
+def test_the_page_works_without_a_majority_and_across_a_restart(ui, dashboard, client):
+    client.kv.put("survivor", "still here")
+    press(ui, "Pause n1")
+    expect(ui.get_by_label("Node n1")).to_contain_text("paused")
+    press(ui, "Kill n2")
+    expect_health(ui, f"{SHARDS + 1} shards without a majority")
+    ui.get_by_label("Find a key").fill("survivor")
+    expect(ui.get_by_label("Location of the key")).to_contain_text("which has no leader")
+    press(ui, "Kill n1")
+    expect(ui.get_by_label("Node n1")).to_contain_text("down")
+    assert "out of date" in dashboard.browse("keys")["notice"]
+
+    press(ui, "Kill n3")
+    expect_health(ui, "Cluster is stopped")
+    press(ui, "Start all nodes")
+    expect_health(ui, "Healthy")
+    open_view(ui, "Services")
+    ui.get_by_label("Key prefix").fill("surv")
+    expect(ui.get_by_role("cell", name="still here")).to_be_visible()
+
+
+def test_replicas_move_to_an_added_node(ui):
+    """This test comes last, because the others expect three nodes."""
+    press(ui, "Add node")
+    expect(ui.locator(".move", has_text="→ n4")).not_to_have_count(0)
+    expect(ui.locator("td[data-node=n4] :is(.follower, .leader)")).not_to_have_count(0)
+    open_view(ui, "Faults")
+    expect(ui.get_by_role("region", name="Commands")).to_contain_text("Added n4 and moved")
