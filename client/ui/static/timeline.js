@@ -6,6 +6,8 @@ import { latestTime, store } from "./store.js";
 /** Every protocol has its own colour, whichever others are in use. */
 const PROTOCOL_ORDER = ["native", "redis", "kafka", "s3", "sqs", "dynamodb", "postgres", "elasticsearch", "edge"];
 
+export const NO_LEADER = { label: "no leader", tone: "bad", dashed: true };
+
 export function protocolTone(protocol) {
   return PROTOCOL_ORDER.includes(protocol) ? PROTOCOL_ORDER.indexOf(protocol) : "muted";
 }
@@ -68,7 +70,9 @@ export function leaderLanes(start) {
   return store.cluster.shards.map(({ shard }, index) => ({
     label: shardName(shard),
     spans: spansOf(points, (point) => point.leaders.slice(index, index + 1)).map((span) =>
-      span.label ? { ...span, tone: nodeTone(span.label) } : { ...span, label: "no leader", tone: "bad", dashed: true },
+      span.label
+        ? { ...span, tone: nodeTone(span.label) }
+        : { ...span, ...NO_LEADER, label: "", detail: NO_LEADER.label },
     ),
   }));
 }

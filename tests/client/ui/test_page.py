@@ -55,7 +55,7 @@ def test_killing_a_node_shows_new_leaders(ui, dashboard):
     expect(ui.get_by_label("Latest action")).to_contain_text(f"tenfold kill {victim}")
     expect(ui.get_by_label(f"Node {victim}")).to_contain_text("down")
     expect(ui.locator(f"td:not([data-node={victim}]) .chip.leader")).to_have_count(SHARDS + 1)
-    expect(ui.locator(".ring-leader").filter(has_text=re.compile(f"{victim}|none"))).to_have_count(0)
+    expect(ui.locator(".ring-leader").filter(has_text=re.compile(f"{victim}|×"))).to_have_count(0)
     states = {node["node"]: node["state"] for node in run_json(dashboard.directory, "status")["nodes"]}
     assert states[victim] == "down"
 

@@ -48,7 +48,7 @@ function shardState(shard) {
   const move = store.moves.get(shard.shard);
   if (!hasMajority(shard)) return badge("no majority", "bad");
   if (!shard.leader) return badge("no leader", "warning");
-  if (move) return h("span", { class: "move" }, `${move.from ?? "copy"} → ${move.to}`);
+  if (move) return h("span", { class: "move" }, `${move.from ?? "new"} → ${move.to}`);
   return h("span", { class: "muted" }, `term ${shard.term}`);
 }
 

@@ -58,7 +58,7 @@ function shardArc(shard, shardCount, isSelected) {
     h("path", { class: "ring-arc", d: outline }),
     followers.slice(0, FOLLOWERS_SHOWN).map((replica, index) => followerArc(replica, index, start, end)),
     shardCount <= LABELLED_SHARDS_MAX && [
-      label(middle, (OUTER_RADIUS + INNER_RADIUS) / 2, "ring-leader", leader || "none"),
+      label(middle, (OUTER_RADIUS + INNER_RADIUS) / 2, "ring-leader", leader || "×"),
       label(middle, LABEL_RADIUS, "ring-number", shard.shard),
     ],
   );

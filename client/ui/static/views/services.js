@@ -127,7 +127,8 @@ function pageBody(page, service, query) {
 
 function errorBanner() {
   const consequence = shown.page ? "This is the last data that could be read." : "This cannot be read now.";
-  return h("p", { class: "banner tone-warning", role: "alert" }, `${consequence} The cluster reports: ${shown.error}`);
+  const [cause] = shown.error.split("; run `tenfold status`"); // The Cluster view shows the same as that command.
+  return h("p", { class: "banner tone-warning", role: "alert" }, `${consequence} The cause: ${cause}.`);
 }
 
 function pageCard({ name: service, title }, query) {

@@ -4,7 +4,7 @@ import { LaneChart, TimeChart, formatDuration, formatNumber, toneClass } from ".
 import { card, chart, emptyState, eventList, segmented, table } from "../components.js";
 import { h } from "../render.js";
 import { redraw, store } from "../store.js";
-import { leaderLanes, protocolSeries, protocolTone, timeAxis } from "../timeline.js";
+import { NO_LEADER, leaderLanes, protocolSeries, protocolTone, timeAxis } from "../timeline.js";
 
 const WINDOWS = [
   [60, "1 min"],
@@ -109,6 +109,9 @@ export function trafficView() {
     card({ title: "Requests per second", aside: chooser("Period", "windowS", WINDOWS) }, requestsChart(axis, 200)),
     h("div", { class: "halves" }, errorsCard(axis), latencyCard(axis)),
     h("div", { class: "halves" }, operationsCard(), eventsCard()),
-    card({ title: "Leaders" }, chart(LaneChart, leaderOptions, { ...axis, lanes: leaderLanes(axis.start) })),
+    card(
+      { title: "Leaders" },
+      chart(LaneChart, leaderOptions, { ...axis, lanes: leaderLanes(axis.start), legend: [NO_LEADER] }),
+    ),
   ];
 }
