@@ -33,7 +33,15 @@ class AdminClient:
         self._rotation = 0
         self._leader = ""  # The presumed leader's address, or "" if it is unknown.
 
-    async def call(self, method: str, request: Message, timeout_s: float = TIMEOUT_S, *, service: str = "Node") -> Any:
+    async def call(
+        self,
+        method: str,
+        request: Message,
+        timeout_s: float = TIMEOUT_S,
+        *,
+        service: str = "Node",
+        attempt_timeout_s: float = ATTEMPT_TIMEOUT_S,
+    ) -> Any:
         """Call a method of `service` on the leader, with retries. The reply's type depends on the method.
 
         Raises the leader's TenfoldError, or Unavailable if no node is running. Raises DeadlineExceeded with the last
@@ -46,7 +54,7 @@ class AdminClient:
         while (remaining_s := deadline - loop.time()) > 0:
             address = self._leader or self._next_address()
             try:
-                attempt_s = min(remaining_s, ATTEMPT_TIMEOUT_S)
+                attempt_s = min(remaining_s, attempt_timeout_s)
                 reply = await self._nodes.call(address, method, request, attempt_s, service=service)
             except TenfoldError as error:
                 if not error.retriable and error.code not in DEADLINE_CODES:

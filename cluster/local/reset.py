@@ -9,6 +9,8 @@ from tenfold.cluster.local.admin import AdminClient
 from tenfold.proto.gen.reset_pb2 import ResetReply, ResetRequest
 
 RESET_TIMEOUT_S = 60.0
+ATTEMPT_S = 2.5
+"""A leader replies within a second even if the reset is unfinished, so one that takes this long is probably paused."""
 
 
 async def reset_cluster(admin: AdminClient, timeout_s: float) -> None:
@@ -18,7 +20,8 @@ async def reset_cluster(admin: AdminClient, timeout_s: float) -> None:
     reply = ResetReply()
     try:
         while not reply.finished:
-            reply = await admin.call("Run", ResetRequest(reset=reply.reset), deadline - now(), service="Reset")
+            request = ResetRequest(reset=reply.reset)
+            reply = await admin.call("Run", request, deadline - now(), service="Reset", attempt_timeout_s=ATTEMPT_S)
     except TenfoldError as error:
         if error.code is not Code.DEADLINE_EXCEEDED:
             raise

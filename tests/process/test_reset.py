@@ -21,6 +21,8 @@ from tests.process.reset_services import CHECKS, WITHOUT_DATA, Clients
 def running():
     with SyncLocalCluster(nodes=3, shards=3) as cluster:
         yield cluster
+        cluster.faults.heal()
+        cluster.kill(*cluster.nodes)  # A graceful stop of Postgres would take seconds.
 
 
 @pytest.fixture

@@ -18,6 +18,7 @@ from tenfold.node.protocols.edge.server import EdgeServer
 from tenfold.node.protocols.endpoints.registry import Endpoints
 
 PURGE_PREFIX = f"{PREFIX}purge/".encode()
+NODE_PREFIX = f"{PREFIX}node/".encode()
 REGISTRATION_TTL_S = 180  # a node that is gone for good drops out of the other nodes' tables after this time
 REGISTRATION_RENEWAL_S = 60
 REGISTRATION_RETRY_S = 0.2
@@ -50,7 +51,8 @@ class ConfigurationFollower(ResetHook):
 
     async def drop_caches(self) -> None:
         self._edge.cache.purge_all()  # Also before the wait, which fails on a node that cannot reach the store.
-        if self._edge.listeners:  # Otherwise the edge is starting or stopping, and serves no routes.
+        is_configured = any(not key.startswith(NODE_PREFIX) for key in self._edge.stored_values)
+        if is_configured and self._edge.listeners:  # Without listeners, the edge is starting or stopping.
             self._task.cancel()
             loaded = asyncio.Event()
             self._task = self._edge.spawn(follow_configuration(self._edge, loaded.set))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from tenfold.client.cache import DATABASES, default_settings
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
@@ -36,4 +37,6 @@ class RedisReset(ResetHook):
 
     async def drop_caches(self) -> None:
         await self._scripts.on_flush(Context())
-        await self._settings.load()
+        defaults = self._engine.map.current.defaults
+        if self._engine.settings != [default_settings(db, defaults) for db in range(DATABASES)]:
+            await self._settings.load()  # The watch would get there too, but perhaps only after the reset has ended.
