@@ -60,11 +60,11 @@ class ClusterFixture(SyncLocalCluster):
         """Injects faults, as in `with tenfold.faults.partition("n1")`."""
         return _RecordedFaults(self)
 
-    def kill(self, *nodes: str) -> None:  # type: ignore[override]  # The base class has a descriptor for this method.
+    def kill(self, *nodes: str) -> None:
         """Kill the nodes with SIGKILL. They are started again before the next test."""
         self.faults.kill(*nodes)
 
-    def pause(self, *nodes: str) -> None:  # type: ignore[override]  # as above
+    def pause(self, *nodes: str) -> None:
         """Freeze the nodes with SIGSTOP, until `resume` or the next test."""
         self.faults.pause(*nodes)
 
@@ -157,13 +157,13 @@ class _RecordedFaults(SyncLocalFaults):
         super().__init__(cluster._facade.faults, cluster._run)
         self._fault_log = cluster._fault_log
 
-    def kill(self, *nodes: str) -> SyncHandle:  # type: ignore[override]  # The base class assigns a function here.
+    def kill(self, *nodes: str) -> SyncHandle:
         """Kill the nodes with SIGKILL. Removing the fault starts them again."""
         handle = SyncLocalFaults.kill(self, *nodes)
         self._fault_log.record("kill", nodes)
         return handle
 
-    def pause(self, *nodes: str) -> SyncHandle:  # type: ignore[override]  # as above
+    def pause(self, *nodes: str) -> SyncHandle:
         """Freeze the nodes with SIGSTOP. Removing the fault resumes them."""
         handle = SyncLocalFaults.pause(self, *nodes)
         self._fault_log.record("pause", nodes)
