@@ -239,4 +239,4 @@ CHECKS = {
 }
 """The check that covers each package under node/."""
 
-WITHOUT_DATA = {"engines/reset", "protocols/aws", "protocols/endpoints", "protocols/http"}
+WITHOUT_DATA = {"engines/reset", "protocols/aws", "protocols/endpoints", "protocols/http", "protocols/metrics"}
