@@ -20,12 +20,12 @@ SHIPPED_TIMEOUTS = replace(DEFAULT, driver_ms=3_600_000)
 LARGE = b"x" * MIB
 
 
-def limit_bandwidth(monkeypatch, bytes_per_s):
+def limit_bandwidth(world, monkeypatch, bytes_per_s):
     write = SimStream.write
 
     async def write_slowly(stream, message):
         if isinstance(message, peer_pb2.Frame):
-            await asyncio.sleep(message.ByteSize() / bytes_per_s)
+            await world.advance_time(message.ByteSize() / bytes_per_s)
         await write(stream, message)
 
     monkeypatch.setattr(SimStream, "write", write_slowly)
@@ -53,7 +53,7 @@ async def test_large_writes_on_starved_nodes_cost_no_election_and_no_extra_log(m
         if nodes_down:
             await world.crash((await world.follower()).config.node)
         term, log_bytes = first_replica(leader).core.term, leader.log.total_bytes
-        limit_bandwidth(monkeypatch, MIB)
+        limit_bandwidth(world, monkeypatch, MIB)
 
         async def write(number):
             async with world.client() as client:
@@ -114,7 +114,7 @@ async def test_a_congested_shard_refuses_large_writes_at_once_and_takes_small_on
     async with ClusterWorld(limits=SHIPPED_TIMEOUTS) as world:
         session = await open_session(world)
         leader = await world.wait_for_leader()
-        limit_bandwidth(monkeypatch, 700 * KIB)
+        limit_bandwidth(world, monkeypatch, 700 * KIB)
         await send(leader, put_request(world, b"a", LARGE, session, 1), deadline_ms=1100)
         started_at = world.loop.time()
         large, small = put_request(world, b"b", LARGE, session, 2), put_request(world, b"b", b"v", session, 3)
