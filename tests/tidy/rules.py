@@ -37,6 +37,7 @@ ADAPTERS = (
 """Code that uses the real event loop, threads or processes. The simulator replaces it or does not run it."""
 
 FILE_OPENERS = (
+    "bench/fixture.py",
     "node/backup/",
     "node/engines/reset/",
     "node/engines/search/",
