@@ -39,7 +39,6 @@ ADAPTERS = (
 FILE_OPENERS = (
     "bench/fixture.py",
     "node/backup/",
-    "node/engines/reset/",
     "node/engines/search/",
     "node/storage/",
     "cluster/protocols.py",
