@@ -90,7 +90,10 @@ def _heading(test: UserTest) -> Heading:
 
 
 def _failure_section(run: ProcessRun, identifiers: Set[str]) -> Html:
-    introduction = [element("code", shorten(run.command, COMMAND_CHARACTERS_MAX)), f" {_describe_ending(run)}."]
+    introduction: Content = [
+        element("code", shorten(run.command, COMMAND_CHARACTERS_MAX)),
+        f" {_describe_ending(run)}.",
+    ]
     return section(f"Output of {run.name}", introduction, _output(run, identifiers, OUTPUT_CHARACTERS_MAX))
 
 
@@ -153,7 +156,7 @@ def _describe_ending(run: ProcessRun) -> str:
     if run.ending != "exited":
         return {"killed": "killed by a fault", "stopped": "stopped at the end", "timed out": "timed out"}[run.ending]
     exit_code = run.exit_code or 0
-    if exit_code < 0 and -exit_code in iter(signal.Signals):
+    if exit_code < 0 and -exit_code in list(signal.Signals):
         return f"died of {signal.Signals(-exit_code).name}"
     return f"exited with code {exit_code}"
 

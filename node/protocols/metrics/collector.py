@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
+from typing import TypeVar
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
@@ -20,7 +21,8 @@ from tenfold.node.replication.replica import Replica
 PREFIX = "tenfold_"
 BUCKET_LABELS = (*map(str, BOUNDS_S), "+Inf")
 
-Labels = tuple[str, ...]
+Labels = TypeVar("Labels", bound=tuple[str, ...])
+"""The values of a sample's labels."""
 
 
 class NodeCollector:
