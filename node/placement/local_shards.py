@@ -305,7 +305,7 @@ def _replica_status(replica: Replica, digests: bool) -> node_pb2.ReplicaStatus:
                 match_index=progress.match,
                 state=progress.state,
                 node=replica.node_of.get(peer, ""),
-                catch_up=replica.throttle.phase_of(peer),
+                catch_up=replica.throttle.phase_of(peer) or "",
                 slows_writes=replica.throttle.is_slowed_by(peer),
             )
             for peer, progress in core.progress.items()
