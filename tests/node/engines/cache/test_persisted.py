@@ -79,14 +79,14 @@ async def test_write_back_loses_nothing_that_the_store_refuses_for_a_while(monke
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "back") as database:
         replica = database.state.replica
         limits = replica.limits
-        replica.limits = replace(replica.limits, proposals_pending_max=0)
+        replica.proposals._limits = replace(replica.limits, proposals_pending_max=0)
         attempts = []
         propose = replica.propose
         monkeypatch.setattr(replica, "propose", lambda proposal: (attempts.append(proposal), propose(proposal)))
         await database.query("RPUSH", "list", *range(1000))
         await world.until(lambda: attempts and attempts[0].outcome, "it is refused")
         await database.query("RPUSH", "list", 1000)
-        replica.limits = limits
+        replica.proposals._limits = limits
         while not await database.stored("list"):
             await asyncio.sleep(0.01)
         await world.until(lambda: not (database.space.dirty or database.space.flushes_in_flight), "all is written")

@@ -118,10 +118,10 @@ async def test_a_rejected_write_also_fails_the_commands_that_saw_it():
         engine = CacheEngine(world.endpoints[leader.config.node])
         await engine.wait_for_lease(1)
         limits = replica.limits
-        replica.limits = replace(replica.limits, proposals_pending_max=0)
+        replica.proposals._limits = replace(replica.limits, proposals_pending_max=0)
         first = engine.serve(Context(db=1), [b"SET", b"key", b"lost"])
         await asyncio.sleep(0)  # The log has rejected it, and the keyspace does not know yet.
-        replica.limits = limits
+        replica.proposals._limits = limits
         second = engine.serve(Context(db=1), [b"APPEND", b"key", b"!"])
         for reply in first, second:
             with pytest.raises(ConnectionError):
