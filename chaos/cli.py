@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 WORKLOAD_NAMES = ", ".join(workloads_with("workload"))
+ALL_SERVICES = "kv,lock,bank,sqs,s3,kafka,redis,postgres,elastic,edge"
+ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock"
 DEFAULT_REPLICAS = 3
 DURATION_S_MIN = 1.0
 DURATION_S_MAX = 86_400.0
@@ -105,7 +107,6 @@ def _parse_faults(text: str, choices: Iterable[str]) -> tuple[str, ...]:
 
 
 async def run(
-    context: typer.Context,
     output: Output,
     name: str = "",
     load: Workloads = DEFAULT_WORKLOAD,
@@ -113,8 +114,9 @@ async def run(
         str,
         typer.Option(
             help="Inject these comma-separated faults: kill, pause, partition (network partition), clock (clock "
-            "jumps), full (full disks), holder (kill only lock holders). The following run in rounds after the "
-            "others: members (add and remove nodes), rolling (rolling restart), damage (corrupt object files), "
+            "jumps), full (full disks), latency (between nodes), slow-disk, holder (kill only lock holders). "
+            "The following run in rounds after the others: members (add and remove nodes), "
+            "rolling (rolling restart), damage (corrupt object files), "
             "disk (lose a disk), standby (lagging Postgres standbys)."
         ),
     ] = "kill",
@@ -152,8 +154,6 @@ async def run(
     check_settings(nodes, replicas, shards, [])
     kinds = _parse_faults(faults, experiment.FAULTS)
     workloads = parse_names("load", load, load_modules("workload"))
-    source = context.get_parameter_source("faults")
-    faults_are_explicit = source is not None and source.name == "COMMANDLINE"
     options = experiment.Options(
         nodes=nodes,
         replicas=replicas,
@@ -164,7 +164,6 @@ async def run(
         fencing=fencing,
         faults=kinds,
         workloads=workloads,
-        optional_faults=() if faults_are_explicit else kinds,
     )
     directory = create_run_directory(out, f"{name or '-'.join(workloads)}-{options.seed}")
     outcome = await experiment.run(options, directory, note)
@@ -195,6 +194,17 @@ CLUSTER_PRESETS = (
         """,
         (),
         "",
+    ),
+    Preset(
+        "all",
+        """Load every service at once under every infrastructure fault, and give one verdict.
+
+        Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Meanwhile,
+        Tenfold's own client and the third-party clients use keys, locks, documents, SQS, S3, Kafka, Redis, Postgres,
+        Elasticsearch and the edge.
+        """,
+        (("load", ALL_SERVICES), ("faults", ALL_INFRASTRUCTURE_FAULTS), ("nodes", 3), ("shards", 4)),
+        "load faults rounds fencing",
     ),
     Preset(
         "kill",

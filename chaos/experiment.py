@@ -28,8 +28,8 @@ from tenfold.chaos.checkers.linearizability import Verdict
 from tenfold.chaos.checkers.result import CheckResult, Progress
 from tenfold.chaos.checkers.verdict import check_history
 from tenfold.chaos.faults.chunks import ChunkDamage, ChunkInspector
+from tenfold.chaos.faults.clocks import Clocks
 from tenfold.chaos.faults.convergence import wait_until_converged
-from tenfold.chaos.faults.environment import FaultEnvironment, prepare_fault_environment
 from tenfold.chaos.faults.injector import FaultInjector, PausableWorkers
 from tenfold.chaos.faults.rounds import CLUSTER_ROUNDS, Rounds
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND, plan_faults
@@ -84,8 +84,6 @@ class Options(msgspec.Struct, frozen=True):
     """Whether writes under a lock carry its fencing token."""
     faults: tuple[str, ...] = ("kill",)
     workloads: tuple[str, ...] = msgspec.field(default=(DEFAULT_WORKLOAD,), name="loads")
-    optional_faults: tuple[str, ...] = ()
-    """Faults that came from a default. If this machine cannot inject one, the verdict can still be ok."""
 
 
 class Outcome(NamedTuple):
@@ -112,11 +110,9 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
         options.nodes, options.replicas, options.shards, cluster_directory, repair_after_s=_repair_after_s(options)
     )
     try:
-        async with prepare_fault_environment(cluster, options.faults, options.seed) as environment, cluster:
-            for kind, reason in environment.skipped.items():
-                progress(f"skipped: {standard_fault_name(kind)}: {reason}")
+        async with cluster:
             try:
-                await _Experiment(cluster, environment, options, directory, progress).record_history(timeline)
+                await _Experiment(cluster, options, directory, progress).record_history(timeline)
             except RecoveryError as error:
                 recovery_error = str(error)
             progress("stopping the nodes")
@@ -138,28 +134,22 @@ def _repair_after_s(options: Options) -> float | None:
 class _Experiment:
     """The part of an experiment in which the cluster is running."""
 
-    def __init__(
-        self,
-        cluster: LocalCluster,
-        environment: FaultEnvironment,
-        options: Options,
-        directory: Path,
-        progress: Progress,
-    ) -> None:
+    def __init__(self, cluster: LocalCluster, options: Options, directory: Path, progress: Progress) -> None:
         self._cluster = cluster
-        self._environment = environment
+        self._clocks = Clocks(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
         self._options = options
         self._progress = progress
         self._history_path = directory / HISTORY
         self._worker_histories = directory / "parts"
         self._logs = directory / "logs"
         self._start_ns = time.monotonic_ns()
-        self._possible_faults = [kind for kind in options.faults if kind not in environment.skipped]
 
     async def record_history(self, timeline: ClusterTimeline) -> None:
         """Run the workloads under faults and leave one merged history file. Raises RecoveryError."""
         header = await self._make_header()
-        fault_names = ", ".join(map(standard_fault_name, self._possible_faults)) or "none"
+        if self._clocks is not None:
+            await self._clocks.start()
+        fault_names = ", ".join(map(standard_fault_name, self._options.faults)) or "none"
         self._progress(f"workload: {', '.join(self._options.workloads)}; faults: {fault_names}")
         try:
             async with AsyncExitStack() as stack:
@@ -176,10 +166,9 @@ class _Experiment:
             shutil.rmtree(self._worker_histories, ignore_errors=True)
 
     async def _make_header(self) -> Header:
-        """Return the history's header: the options, the faults that are unavailable, and the cluster's layout."""
+        """Return the history's header: the options and the cluster's layout."""
         options = msgspec.to_builtins(self._options)
-        options["skipped"] = self._environment.skipped
-        options["lying_clocks"] = self._environment.clocks is not None  # whether the nodes run under libfaketime
+        options["lying_clocks"] = self._clocks is not None  # whether the nodes' clocks are skewed throughout
         return make_header(self._options.seed, options, await describe_cluster(self._cluster))
 
     async def _open_workload(
@@ -192,7 +181,7 @@ class _Experiment:
             addresses=self._cluster.addresses,
             history_directory=self._worker_histories / name,
             start_ns=self._start_ns,
-            faults=self._possible_faults,
+            faults=options.faults,
             fencing=options.fencing,
             variables=self._cluster.env(),
             logs=self._logs,
@@ -211,8 +200,7 @@ class _Experiment:
         injector = FaultInjector(
             self._cluster,
             recorder,
-            links=self._environment.links,
-            clocks=self._environment.clocks,
+            clocks=self._clocks,
             worker_pools=[workload for workload in workloads if isinstance(workload, PausableWorkers)],
         )
         faults = self._inject_faults(injector, recorder)
@@ -227,13 +215,13 @@ class _Experiment:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration equally."""
         options = self._options
         scheduled_kinds = [kind for kind in options.faults if kind in FAULTS_BY_KIND]
-        round_kinds = [kind for kind in self._possible_faults if kind in ROUNDS]
+        round_kinds = [kind for kind in options.faults if kind in ROUNDS]
         has_schedule = bool(scheduled_kinds) or not round_kinds
         phases = len(round_kinds) + 1 if has_schedule else len(round_kinds)
         phase_s = options.duration_s / phases
         if has_schedule:
             await injector.start()
-            await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds, self._environment.skipped), phase_s)
+            await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds), phase_s)
             await injector.settle()
         keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
         for kind in round_kinds:

@@ -25,7 +25,7 @@ EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_sql"})
 GROUPS = {
     **dict.fromkeys(("protocols/test_clients", "postgres/test_proxy"), "experiments"),
     **{f"process/{stem}": "experiments" for stem in EXPERIMENTS},
-    **{f"process/{stem}": "commands" for stem in ("test_keys", "test_links", "test_locks", "test_queues")},
+    **{f"process/{stem}": "commands" for stem in ("test_keys", "test_faults", "test_locks", "test_queues")},
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "process",
 }
@@ -36,7 +36,7 @@ The tests of one group run one after the other, because too many clusters at onc
 
 LONG = frozenset(
     {
-        *("test_adding", "test_clocks", "test_examples", "test_installed", "test_links"),
+        *("test_adding", "test_examples", "test_installed"),
         *("test_schedules", "test_shrink", "test_sim_cli"),
     }
 )

@@ -28,27 +28,24 @@ EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(
 def faults_not_run(history: History) -> dict[str, str]:
     """Return the requested kinds of faults that were never injected, each with the reason.
 
-    An optional kind that this machine cannot inject is left out.
+    Version 0.2.0 skipped the clock fault on some machines. For the lock workload, that did not count against the run.
     """
     options = history.header.options
     injected = {event.f for event in history.faults if event.type == "ok"}
     if options.get("lying_clocks"):  # the nodes started with skewed clocks
         injected.update(FAULTS_BY_KIND["clock"])
     skipped = options.get("skipped", {})
-    # An optional fault may be skipped without making the verdict unknown. Histories of version 0.2.0 lack this option;
-    # there, only the clock fault of the lock workload was optional.
-    optional = options.get("optional_faults", ["clock"] if options.get("loads") == ["lock"] else [])
     not_run = {}
     for kind in options.get("faults", ()):
         has_run = not injected.isdisjoint(EVIDENCE.get(kind, (kind,)))
-        is_exempt = kind in skipped and kind in optional
+        is_exempt = kind == "clock" and kind in skipped and options.get("loads") == ["lock"]
         if not has_run and not is_exempt:
             not_run[kind] = skipped.get(kind) or _likely_reason(kind)
     return not_run
 
 
 def _likely_reason(kind: str) -> str:
-    """Return advice for a kind of fault that this machine supports but that never ran."""
+    """Return advice for a kind of fault that never ran."""
     if kind == "holder":
         return "it needs `--workload lock` and a --duration of a few seconds"
     if kind in FAULTS_BY_KIND:

@@ -1,4 +1,4 @@
-"""Inject faults into nodes and undo them a moment later: kills, pauses, partitions, clock jumps and full disks.
+"""Inject faults into nodes and undo them a moment later: kills, pauses, and the rules of the fault table.
 
 Invariants:
 
@@ -20,13 +20,16 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import permutations
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from tenfold.chaos.faults.clocks import JUMP_S_MAX, Clocks
-from tenfold.chaos.faults.links import Links
 from tenfold.chaos.faults.schedule import PlannedFault, ReplicaSets, choose_victim, faults_of_same_kind
 from tenfold.chaos.faults.steps import RecoveryError, StepRunner
 from tenfold.chaos.history import Recorder
+from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.faults.kinds import Direction, Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.health import CatchUpGoal, describe_quarantined, voters_by_shard
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -43,9 +46,11 @@ OVERTIME_S = 2.0
 """How long the first fault of a kind still looks for a victim after the end of the run, once all nodes are back."""
 FAULT_DURATION_S = 2.5
 """The minimum duration of every fault except a kill. It is longer than an election and most leases."""
-
-Direction = tuple[str, str]
-"""The traffic from one node to another."""
+DELAY_S = (0.02, 0.3)
+"""The range of the delay of `latency` and `slow-disk`."""
+PARTITION_DIRECTIONS = {"cut-in": Direction.IN, "cut-out": Direction.OUT, "cut-off": Direction.BOTH}
+UNDO_STEPS = {Kind.PARTITION: "join", Kind.DISK_FULL: "make-room", Kind.LATENCY: "speed-up", Kind.SLOW_DISK: "speed-up"}
+"""The names under which the history records the end of a rule."""
 
 
 @runtime_checkable
@@ -76,22 +81,20 @@ class FaultInjector:
         recorder: Recorder,
         progress: Callable[[str], None] = lambda line: None,
         *,
-        links: Links | None = None,
         clocks: Clocks | None = None,
         worker_pools: Sequence[PausableWorkers] = (),
     ) -> None:
-        """Partitions need `links`, and clock jumps need `clocks`. `progress` gets one line per step."""
+        """Clock jumps need `clocks`. `progress` gets one line per step."""
         self._cluster = cluster
         self._recorder = recorder
         self._progress = progress
-        self._links = links
         self._clocks = clocks
         self._worker_pools = worker_pools
         self._steps = StepRunner(recorder, progress)
         self._replica_sets: ReplicaSets = {}
         self._down: set[str] = set()
         self._active_faults: dict[str, _ActiveFault] = {}  # by node
-        self._blocked: Counter[Direction] = Counter()  # how many active faults block each direction
+        self._rule_handles: dict[str, Handle] = {}  # by node
         self._recoveries: dict[str, asyncio.Task[None]] = {}  # by node
         self._recovery_ended = asyncio.Event()
         self.injected: Counter[str] = Counter()
@@ -179,18 +182,15 @@ class FaultInjector:
         if fault == "kill":
             work = cluster.kill(node)
             active = _ActiveFault("restart", partial(cluster.restart, node))
-        elif fault == "full":
-            work = cluster.fill(node)
-            active = _ActiveFault("make-room", partial(cluster.make_room, node))
         elif fault.startswith("pause"):
             resume_worker = self._pause_worker(detail_draw) if fault == "pause-both" else None
             work = cluster.pause(node)
             active = _ActiveFault("resume", partial(cluster.resume, node), resume_worker)
         else:
-            directions = self._directions_to_block(node, fault, detail_draw)
-            note = ", ".join(f"{source} > {target}" for source, target in directions)
-            work = self._block(directions)
-            active = _ActiveFault("join", partial(self._unblock, directions))
+            rule = self._choose_rule(node, fault, detail_draw)
+            note = self._describe_partition(rule) if rule.kind is Kind.PARTITION else rule.settings or note
+            work = self._add_rule(node, rule)
+            active = _ActiveFault(UNDO_STEPS[rule.kind], partial(self._remove_rule, node))
         self._active_faults[node] = active
         await self._steps.run(fault, node, work, note=note)
 
@@ -202,29 +202,32 @@ class FaultInjector:
         pool_index, worker_draw = divmod(draw * len(self._worker_pools), 1)
         return self._worker_pools[int(pool_index)].pause_worker(worker_draw)
 
-    def _directions_to_block(self, node: str, fault: str, draw: float) -> list[Direction]:
-        """Return the traffic that a partition of `node` blocks. `draw`, in [0, 1), selects the peer of `cut-pair`."""
-        peers = sorted(self._voters() - {node})
-        outbound = [(node, peer) for peer in peers]
-        inbound = [(peer, node) for peer in peers]
+    def _choose_rule(self, node: str, fault: str, draw: float) -> Rule:
+        """Return the rule for a fault. `draw`, in [0, 1), selects the delay, or the peer of `cut-pair`."""
+        if fault == "full":
+            return Rule(Kind.DISK_FULL, (node,))
         if fault == "cut-pair":
-            return [outbound[int(draw * len(outbound))]]
-        return {"cut-out": outbound, "cut-in": inbound, "cut-off": outbound + inbound}[fault]
+            peers = sorted(self._voters() - {node})
+            return Rule(Kind.PARTITION, (node,), (peers[int(draw * len(peers))],), Direction.OUT)
+        if fault in PARTITION_DIRECTIONS:
+            return Rule(Kind.PARTITION, (node,), direction=PARTITION_DIRECTIONS[fault])
+        shortest_s, longest_s = DELAY_S
+        delay_s = round(shortest_s + draw * (longest_s - shortest_s), 3)
+        return Rule(Kind(fault), (node,), amount_s=delay_s, jitter_s=round(delay_s / 2, 3))
 
-    async def _block(self, directions: list[Direction]) -> None:
-        """Hold the traffic in these directions. It is a coroutine because `StepRunner.run` needs one."""
-        assert self._links is not None, "partitions are planned only if there are links"
-        self._blocked.update(directions)
-        for source, target in directions:
-            self._links.block(source, target)
+    def _describe_partition(self, rule: Rule) -> str:
+        """List the traffic that a partition blocks, as in `n1 > n2, n1 > n3`."""
+        links = permutations(sorted(self._voters()), 2)
+        return ", ".join(f"{source} > {target}" for source, target in links if rule.affects_link(source, target))
 
-    async def _unblock(self, directions: list[Direction]) -> None:
-        """Unblock the directions, except those that another active fault also blocks."""
-        assert self._links is not None
-        self._blocked.subtract(directions)
-        for source, target in directions:
-            if self._blocked[source, target] <= 0:
-                self._links.unblock(source, target)
+    async def _add_rule(self, node: str, rule: Rule) -> None:
+        self._rule_handles[node] = await self._cluster.faults.add(rule)
+
+    async def _remove_rule(self, node: str) -> None:
+        """Remove the node's rule. There is none if adding it was interrupted."""
+        if node in self._rule_handles:
+            await self._rule_handles[node].remove()
+            del self._rule_handles[node]
 
     async def _inject_clock_jump(self, planned: PlannedFault) -> None:
         """Move the wall clock of one node by up to `JUMP_S_MAX` in either direction."""
@@ -234,11 +237,7 @@ class FaultInjector:
         node = self._clocks.jumping_nodes[int(planned.draw * len(self._clocks.jumping_nodes))]
         offset_s = round((2 * planned.detail_draw - 1) * JUMP_S_MAX, 1)
         self.injected["jump"] += 1
-        await self._steps.run("jump", node, self._set_clock(node, offset_s), note=f"{offset_s:+g} s from now on")
-
-    async def _set_clock(self, node: str, offset_s: float) -> None:
-        assert self._clocks is not None
-        self._clocks.jump(node, offset_s)
+        await self._steps.run("jump", node, self._clocks.jump(node, offset_s), note=f"{offset_s:+g} s from now on")
 
     # -- recovery ------------------------------------------------------------------------------------------------------
 
@@ -299,7 +298,7 @@ class FaultInjector:
         self._recoveries.clear()
 
     async def heal(self) -> None:
-        """Undo all active faults and reset the wall clocks, without waiting for nodes to catch up.
+        """Undo all active faults and reset the clocks, without waiting for nodes to catch up.
 
         Raises RecoveryError at the end if a fault could not be undone.
         """
@@ -315,7 +314,6 @@ class FaultInjector:
             except RecoveryError as error:
                 failures.append(str(error))
         if self._clocks is not None:
-            for node in self._clocks.jumping_nodes:
-                self._clocks.jump(node, 0.0)
+            await self._clocks.reset()
         if failures:
             raise RecoveryError("; ".join(failures))

@@ -17,6 +17,8 @@ FAULTS_BY_KIND: Mapping[str, tuple[str, ...]] = {
     "cut": ("cut-in", "cut-out", "cut-off", "cut-pair"),  # partitions: inbound, outbound, both, outbound to one peer
     "clock": ("jump",),  # moves the wall clock
     "full": ("full",),  # fills the disk
+    "latency": ("latency",),  # delays the messages between one node and the others
+    "slow-disk": ("slow-disk",),
     "holder": (),  # kills only lock holders, so that no leader changes
 }
 """The kinds that `--faults` can request, and the faults that each of them injects into nodes."""
@@ -45,30 +47,26 @@ class PlannedFault(NamedTuple):
     """How long a killed node stays down. Other faults last this much longer than their minimum."""
     fault: str = "kill"
     detail_draw: float = 0.0
-    """A number in [0, 1) that selects the peer of `cut-pair`, the worker of `pause-both`, or the size of `jump`."""
+    """A number in [0, 1) that selects the peer of `cut-pair`, the worker of `pause-both`, a delay or a jump."""
 
 
-def plan_faults(
-    seed: int, duration_s: float, kinds: Collection[str] = ("kill",), impossible: Collection[str] = ()
-) -> Iterator[PlannedFault]:
+def plan_faults(seed: int, duration_s: float, kinds: Collection[str] = ("kill",)) -> Iterator[PlannedFault]:
     """Yield the faults of a run in order.
 
-    Faults are dealt from a shuffled deck, so each comes once before any comes twice. Kinds that are `impossible` on
-    this machine are removed after shuffling, which leaves the order of the others unchanged.
+    Faults are dealt from a shuffled deck, so each comes once before any comes twice.
     """
     rng = Random(seed)
     # The suffixes only make the generators independent. Changing one would change the schedule of every seed.
     deck_rng = Random(f"{seed}/storm")
     detail_rng = Random(f"{seed}/more")
     requested = [fault for kind, faults in FAULTS_BY_KIND.items() if kind in kinds for fault in faults]
-    skipped = {fault for kind in impossible for fault in FAULTS_BY_KIND[kind]}
-    if skipped.issuperset(requested):
+    if not requested:
         return
     deck: list[str] = []
     at_s = FIRST_FAULT_S
     while at_s < duration_s:
         if not deck:
-            deck = [fault for fault in deck_rng.sample(requested, len(requested)) if fault not in skipped]
+            deck = deck_rng.sample(requested, len(requested))
         fault = deck.pop()
         aims_at_leader = rng.random() < LEADER_SHARE or fault == "pause-both"
         yield PlannedFault(

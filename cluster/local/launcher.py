@@ -65,8 +65,6 @@ class Launcher:
         """The nodes whose data was missing at the last `start`. They run with their replicas quarantined."""
         self.moved: dict[str, int] = {}
         """The old port of each protocol that the last `start` moved because the port was in use."""
-        self.variables: dict[str, dict[str, str]] = {}
-        """Additional environment variables for the next process of each node."""
         self.doors: Callable[[ProtocolSettings | None], ProtocolSettings] = _default_protocol_settings
         """A function from the stored protocol settings to those to start with. "Doors" is the released term."""
         self._children: dict[str, subprocess.Popen[bytes]] = {}
@@ -286,7 +284,6 @@ class Launcher:
             self.layout.node_directory(node),
             self.layout.log_path(node),
             die_with_parent=self.die_with_parent,
-            variables=self.variables.get(node, {}),
         )
 
     async def _wait_until_listening(self, waiting: set[str], failures: dict[str, _StartFailure]) -> None:

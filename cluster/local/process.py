@@ -39,10 +39,8 @@ def environment() -> dict[str, str]:
     return variables
 
 
-def spawn(
-    directory: Path, log: Path, *, die_with_parent: bool, variables: Mapping[str, str]
-) -> subprocess.Popen[bytes]:
-    """Start the node in `directory` in a new session, with `variables` in its environment and its output in `log`.
+def spawn(directory: Path, log: Path, *, die_with_parent: bool) -> subprocess.Popen[bytes]:
+    """Start the node in `directory` in a new session, with its output in `log`.
 
     The node inherits no file descriptors. With `die_with_parent`, it asks the kernel for SIGKILL when its parent dies.
     For the kernel, the parent is the spawning thread, so call this from a thread that lives as long as the cluster.
@@ -54,7 +52,7 @@ def spawn(
             stdout=output,
             stderr=output,
             cwd=directory,
-            env={**environment(), **variables, PARENT_VARIABLE: str(os.getpid())},
+            env={**environment(), PARENT_VARIABLE: str(os.getpid())},
             start_new_session=True,
             close_fds=True,
         )

@@ -1,8 +1,7 @@
 """Streams between processes on one host, over Unix sockets.
 
 gRPC's threads and copies cost three times as much. A node that serves host:port also listens on a Unix socket named
-after that address. If nothing listens there, because the node is on another host or behind a fault-injection proxy,
-gRPC carries the stream.
+after that address. If nothing listens there, because the node is on another host, gRPC carries the stream.
 
 A frame consists of its kind, its size and a body: a protobuf message or an encoded error. This module carries large
 messages, and `frames.py` carries small ones.

@@ -4,9 +4,6 @@ import json
 import signal
 from pathlib import Path
 
-import pytest
-
-from tenfold.chaos.faults.clocks import LIBFAKETIME_MISSING, find_libfaketime
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.history import read_history
 from tests.process.command import cluster_pids, run_json, running_cluster, start_command, tenfold, wait_until
@@ -146,7 +143,7 @@ def test_search_documents_survive_kills_and_partitions(tmp_path):
 
 
 def test_locks_survive_faults_of_nodes_and_holders(tmp_path):
-    """Nodes and holders are killed, paused and partitioned. Clocks are skewed if libfaketime is installed."""
+    """Nodes and holders are killed, paused and partitioned, and clocks are skewed."""
     out = tmp_path / "run"
     result, history = run_experiment(out, "lock", "--nodes", 3, "--shards", 2, "--duration", "6s", "--seed", 18)
     assert (result["overlaps"], result["stale_tokens_accepted"], result["freed_late"]) == (0, 0, 0)
@@ -160,10 +157,7 @@ def test_locks_survive_faults_of_nodes_and_holders(tmp_path):
     )
     options = history.header.options
     assert history.feed and options["fencing"] is True and options["faults"] == ["kill", "pause", "cut", "clock"]
-    assert result["skipped"] == ([] if options["lying_clocks"] else ["clock"])
-    if find_libfaketime() is None:
-        assert f"* skipped: clock: {LIBFAKETIME_MISSING}" in (out / "report.md").read_text()
-        pytest.skip(LIBFAKETIME_MISSING)
+    assert result["skipped"] == []
     assert options["lying_clocks"]
 
 

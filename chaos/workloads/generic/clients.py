@@ -199,7 +199,8 @@ Config = TypeVar("Config", bound=WorkerConfig)
 @contextmanager
 def open_worker_history(config_type: type[Config]) -> Iterator[tuple[Config, BaseWorkload]]:
     """Read this worker's configuration from stdin. Yield it with a workload that records into the worker's history."""
-    config = msgspec.json.decode(sys.stdin.readline(), type=config_type)
+    with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as stdin:  # unbuffered, since more may follow
+        config = msgspec.json.decode(stdin.readline(), type=config_type)
     header = make_header(config.seed, {}, {})
     with Recorder(Path(config.history), header, start=config.start_ns, buffered=False) as recorder:
         workload = BaseWorkload(recorder)

@@ -33,7 +33,7 @@ class ProcessContext(NamedTuple):
     start_ns: int
     """The start of the run on the machine's monotonic clock."""
     faults: Sequence[str]
-    """The requested kinds of faults that this machine can inject."""
+    """The requested kinds of faults."""
     fencing: bool = True
     """Whether writes under a lock carry its fencing token."""
     variables: Mapping[str, str] = MappingProxyType({})

@@ -10,35 +10,36 @@ from __future__ import annotations
 import asyncio
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
 
 import msgspec
 
-from tenfold.chaos.faults.links import Gate, Link
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import Json, Recorder
 from tenfold.chaos.workloads.generic.clients import BaseWorkload, WorkerConfig
 from tenfold.chaos.workloads.generic.interface import ProcessContext, WorkloadContext
+from tenfold.cluster.faults.kinds import Direction
 
 READY_TIMEOUT_S = 60.0
 EXIT_TIMEOUT_S = 30.0
-PARTITION_DIRECTIONS = {"out": ("forward",), "in": ("reverse",), "off": ("forward", "reverse")}
-"""For each kind of partition, the gates of a `Link` that it holds: the worker's outbound traffic, inbound, or both."""
+PARTITION_DIRECTIONS = {"out": Direction.OUT, "in": Direction.IN, "off": Direction.BOTH}
+"""The partitions of a worker, by the names that histories record."""
+HEAL = "heal"
+"""On a worker's stdin, this line ends a partition. A key of `PARTITION_DIRECTIONS` begins one."""
 
 Undo = Callable[[], None]
 """Ends a fault."""
 
 
 class Worker:
-    """A worker process, with the proxies through which it reaches the nodes. Its name is `KIND-NUMBER`."""
+    """A worker process. Its name is `KIND-NUMBER`."""
 
-    def __init__(self, name: str, process: Process, links: Sequence[Link] = ()) -> None:
+    def __init__(self, name: str, process: Process) -> None:
         self.name = name
         self.process = process
-        self.links = links
         self.active_faults = 0  # never decremented after a kill or a request to exit
         self.counted_bytes = 0  # how much of its history is included in the workload's outcome counts
 
@@ -64,18 +65,16 @@ class Worker:
     def partition(self, direction: str) -> Undo:
         """Partition it from all nodes. `direction` is a key of `PARTITION_DIRECTIONS`.
 
-        Return the function that ends the partition.
+        The worker applies this to its own connections. Return the function that ends the partition.
         """
-        gate_names = PARTITION_DIRECTIONS[direction]
-        gates: list[Gate] = [getattr(link, name) for link in self.links for name in gate_names]
-        for gate in gates:
-            gate.hold()
+        self._send_line(direction)
+        return partial(self._send_line, HEAL)
 
-        def heal() -> None:
-            for gate in gates:
-                gate.release()
-
-        return heal
+    def _send_line(self, line: str) -> None:
+        """Write a line to its stdin, unless that is closed."""
+        assert self.process.stdin is not None
+        if not self.process.stdin.is_closing():
+            self.process.stdin.write(f"{line}\n".encode())
 
     async def wait_until_ready(self) -> str:
         """Return the line that it prints when it is ready, or "" if it exits. Raises RecoveryError on a timeout."""
@@ -88,10 +87,7 @@ class Worker:
             raise RecoveryError(message) from None
 
     async def wait_for_exit(self) -> None:
-        """Wait until the process has exited, then close its links."""
         await self.process.wait()
-        for link in self.links:
-            await link.close()
 
 
 class WorkerPool(BaseWorkload):
@@ -129,9 +125,7 @@ class WorkerPool(BaseWorkload):
         for outcome in self.outcome_counts:
             self.outcome_counts[outcome] += new_lines.count(f'"type":"{outcome}"'.encode())
 
-    async def start_worker(
-        self, kind: str, module: str, config_type: type[WorkerConfig], links: Sequence[Link] = (), **fields: Json
-    ) -> Worker:
+    async def start_worker(self, kind: str, module: str, config_type: type[WorkerConfig], **fields: Json) -> Worker:
         """Start `python -m module` and send it its configuration. `fields` are those that `config_type` adds."""
         self._workers_started += 1
         name = f"{kind}-{self._workers_started}"
@@ -146,7 +140,7 @@ class WorkerPool(BaseWorkload):
         process = await asyncio.create_subprocess_exec(sys.executable, "-m", module, stdin=PIPE, stdout=PIPE)
         assert process.stdin is not None
         process.stdin.write(msgspec.json.encode(config) + b"\n")
-        return Worker(name, process, links)
+        return Worker(name, process)
 
     async def start_replacement(self, worker: Worker, /) -> Worker:
         """Start a worker in place of one that has exited."""

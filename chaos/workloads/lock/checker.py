@@ -102,7 +102,7 @@ def check_invariants(history: History) -> Findings:
     invariants.check_deadlocks(evidence)
     stale_writes = invariants.check_hold_bounds(evidence) + invariants.check_remote_fences(evidence)
     waiters_checked = invariants.check_waiters(evidence)
-    has_skewed_clocks = options.get("lying_clocks")  # whether the nodes ran under libfaketime
+    has_skewed_clocks = options.get("lying_clocks")  # whether the run had clock faults
     orphans = check_killed_holders(evidence, history, drift if has_skewed_clocks else 0.0)
     return Findings(evidence, stale_writes, waiters_checked, sorted(invariants.expiry_delays_ms(evidence)), orphans)
 

@@ -2,9 +2,6 @@
 
 Nodes and lock holders are killed, paused and partitioned, and clocks jump. The checker verifies that a lock never has
 two holders and that no stale write is accepted.
-
-Clock faults need libfaketime. Without it they are skipped and the report says so. If you named `clock` in --faults, the
-verdict is then unknown.
 """
 
 # The docstring is the command's help text. `load` is the parameter behind --workload, and `cut` is a partition.

@@ -4,38 +4,48 @@ Holders are killed and replaced, paused for longer than their leases, and partit
 directions.
 
 Each holder runs this module as a program. It reads its `HolderConfig` from the first line of stdin, prints a line when
-it has reached a node, and writes its own part of the history. When stdin closes, it finishes its turns and exits.
+it has reached a node, and writes its own part of the history. Further lines begin and end partitions, which it applies
+with a fault table of its own. When stdin closes, it finishes its turns and exits.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import random
+import secrets
 import sys
 from collections.abc import Callable
 
+import structlog
+
 from tenfold.chaos.checkers.leaders import LeaderWatch
-from tenfold.chaos.faults.links import Link
 from tenfold.chaos.workloads.generic import clients
 from tenfold.chaos.workloads.generic.clients import BaseWorkload, open_worker_history, start_task
 from tenfold.chaos.workloads.generic.interface import ClientSlot, WorkloadContext
-from tenfold.chaos.workloads.generic.workers import PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
+from tenfold.chaos.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
 from tenfold.chaos.workloads.lock.clients import LockClients, Options
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, Unreachable
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.wire.channel import dial
+from tenfold.node.faults.channels import faulty_dial
+from tenfold.node.faults.network import Network
+from tenfold.node.faults.table import FaultTable
 
 HOLDER_COUNT = 4
 KILL_INTERVAL_S = (1.4, 2.2)
 FAULT_INTERVAL_S = (1.5, 4.0)
 """The range of the time between the end of one pause or partition and the start of the next."""
 FAULT_DURATION_S = (1.0, 4.0)
+STDIN_BYTES = 65_536
 
 
 class HolderConfig(clients.WorkerConfig, kw_only=True):
-    """The settings of a holder process. `routes` maps each node's address to a proxy that can partition the holder."""
+    """The settings of a holder process."""
 
-    routes: dict[str, str]
+    addresses: list[str]
     shards: int
     options: Options
 
@@ -69,15 +79,10 @@ class HolderProcesses(LockClients, WorkerPool):
         await self.stop_workers()
 
     async def start_replacement(self, worker: Worker | None = None) -> Worker:
-        """Start a holder process, behind proxies of its own if the run includes partitions."""
-        addresses = self._process_context.addresses.values()
-        has_partitions = "cut" in self._process_context.faults
-        links = [Link("holder", address, address) for address in addresses] if has_partitions else []
-        for link in links:
-            await link.open()
-        routes = {address: address for address in addresses} | {link.address: link.proxy for link in links}
-        settings = {"routes": routes, "shards": self._context.shards, "options": self.options}
-        return await self.start_worker("holder", __name__, HolderConfig, links, **settings)
+        """Start a holder process."""
+        addresses = list(self._process_context.addresses.values())
+        settings = {"addresses": addresses, "shards": self._context.shards, "options": self.options}
+        return await self.start_worker("holder", __name__, HolderConfig, **settings)
 
     async def _kill_periodically(self) -> None:
         """Keep killing and replacing a random holder, if the run includes such faults."""
@@ -105,14 +110,23 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     ended = asyncio.Event()
     loop = asyncio.get_running_loop()
 
-    def on_stdin_closed() -> None:
-        loop.remove_reader(sys.stdin)
-        ended.set()
+    faults = FaultTable(config.name)
+    network = Network(faults)
+    network.node_at = lambda address: address
+
+    def read_stdin() -> None:
+        lines = os.read(sys.stdin.fileno(), STDIN_BYTES).decode().split()  # short writes to a pipe are atomic
+        for line in lines:
+            set_partition(faults, line)
+        if not lines:
+            set_partition(faults, HEAL)
+            loop.remove_reader(sys.stdin)
+            ended.set()
 
     def new_client() -> Client:
-        return Client(list(config.routes), dial=lambda address: dial(config.routes.get(address, address)))
+        return Client(config.addresses, dial=faulty_dial(network, dial))
 
-    loop.add_reader(sys.stdin, on_stdin_closed)
+    loop.add_reader(sys.stdin, read_stdin)
     client = await connect_when_reachable(new_client, ended)
     if client is None:
         return
@@ -127,6 +141,14 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     finally:
         await lock_clients.close()
         await client.close()
+
+
+def set_partition(faults: FaultTable, line: str) -> None:
+    """End the holder's partition, and begin the one that `line` names unless it is HEAL."""
+    for rule_id in list(faults.entries):
+        faults.remove(rule_id)
+    if line != HEAL:
+        faults.add(Rule(Kind.PARTITION, (faults.node,), direction=PARTITION_DIRECTIONS[line], id=secrets.token_hex(4)))
 
 
 async def connect_when_reachable(new_client: Callable[[], Client], ended: asyncio.Event) -> Client | None:
@@ -145,5 +167,6 @@ async def connect_when_reachable(new_client: Callable[[], Client], ended: asynci
 
 
 if __name__ == "__main__":
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The fault table would log to stdout.
     with open_worker_history(HolderConfig) as (config, workload):
         asyncio.run(run_holder(config, workload))

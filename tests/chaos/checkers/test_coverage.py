@@ -11,9 +11,8 @@ from tenfold.chaos.cli import app
 from tenfold.chaos.history import Recorder, make_header
 from tenfold.chaos.workloads.registry import load_modules
 from tenfold.client.cli.output import run_app
-from tenfold.cluster.errors import invalid
 
-NO_FAKETIME = {"clock": "libfaketime is not installed"}
+NO_FAKETIME = {"clock": "libfaketime is not installed"}  # as version 0.2.0 recorded it
 
 
 @pytest.fixture
@@ -52,9 +51,7 @@ def check(tmp_path, capsys):
         ({"faults": ["holder"]}, [], ["holder"]),
         ({"faults": ["members", "disk"]}, ["kill", "refill"], ["members"]),
         ({"faults": ["clock"], "lying_clocks": True}, [], []),
-        ({"faults": ["kill", "clock"], "skipped": NO_FAKETIME, "optional_faults": []}, ["kill"], ["clock"]),
-        ({"faults": ["kill", "clock"], "skipped": NO_FAKETIME, "optional_faults": ["kill", "clock"]}, ["kill"], []),
-        ({"faults": ["kill"], "optional_faults": ["kill"]}, [], ["kill"]),
+        ({"faults": ["kill", "clock"], "skipped": NO_FAKETIME}, ["kill"], ["clock"]),
     ],
 )
 def test_faults_that_never_ran_make_the_verdict_unknown(check, options, injected, not_run):
@@ -91,16 +88,3 @@ def test_the_verdict_of_rolling_restarts_covers_failed_operations(check, outcome
 def test_no_workload_passes_an_empty_history(tmp_path, workload):
     Recorder(tmp_path / "history.jsonl", make_header(1, {"loads": [workload]}, {})).close()
     assert run_app(app, ["check", str(tmp_path / "history.jsonl")]) == 2
-
-
-@pytest.mark.parametrize(("arguments", "optional"), [([], True), (["--faults", "kill,pause,cut,clock"], False)])
-def test_only_default_faults_may_be_skipped(tmp_path, monkeypatch, arguments, optional):
-    runs = []
-
-    async def record_options(options, directory, report):
-        runs.append(options)
-        raise invalid("nodes", "this test starts none")
-
-    monkeypatch.setattr(experiment, "run", record_options)
-    run_app(app, ["run", "lock", "--out", str(tmp_path), *arguments])
-    assert ("clock" in runs[0].optional_faults) is optional

@@ -1,21 +1,41 @@
 """A cluster without processes, for testing the fault injector."""
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import NodeStatus
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.proto.gen import node_pb2
 
 
+class FakeFaults(Faults):
+    """Keeps the rules in lists instead of sending them to nodes."""
+
+    def __init__(self):
+        super().__init__({})
+        self.added = []
+        self.active = []
+
+    async def add(self, rule):
+        async def remove():
+            self.active.remove(rule)
+
+        self.added.append(rule)
+        self.active.append(rule)
+        return Handle(remove)
+
+
 class FakeCluster:
     """Five nodes. A restarted node lags for `lag_looks` status calls, and the nodes in `refuse` fail to restart.
 
-    A paused node or one with a full disk counts as dead. `most_down` lists the dead and lagging nodes after each kill.
+    A paused node counts as dead. `most_down` lists the dead and lagging nodes after each kill.
     """
 
     def __init__(self, replicas=3, shards=6, lag_looks=2):
         self.nodes = [f"n{i}" for i in range(1, 6)]
         self.map = first_map(b"0" * 16, [(name, f"{name}:1", "") for name in self.nodes], shards, replicas)
+        self.faults = FakeFaults()
         self.up = set(self.nodes)
         self.refuse = set()
         self.lag_looks = lag_looks
@@ -37,8 +57,8 @@ class FakeCluster:
             self._lag[node] = self.lag_looks
         return []
 
-    pause = fill = kill
-    resume = make_room = restart
+    pause = kill
+    resume = restart
 
     async def shard_map(self):
         return self.map

@@ -2,50 +2,30 @@
 
 import asyncio
 from collections import Counter
-from pathlib import Path
+from itertools import permutations
 
 import pytest
 
-from tenfold.chaos.faults import clocks as clocks_module
-from tenfold.chaos.faults import environment, injector
+from tenfold.chaos.faults import injector
 from tenfold.chaos.faults.clocks import Clocks
 from tenfold.chaos.faults.convergence import wait_until_converged
-from tenfold.chaos.faults.links import Links
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND, PlannedFault, keeps_majorities
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import Recorder, make_header, read_history
-from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.chaos.faults.fake_cluster import FakeCluster
 
 ALL_FAULTS = [fault for faults in FAULTS_BY_KIND.values() for fault in faults]
-ADDRESSES = {f"n{i}": f"127.0.0.1:{i}" for i in range(1, 6)}
-
-
-class TrackedLinks(Links):
-    """Links without sockets. `largest_blocked` is the largest set of directions that were blocked at once."""
-
-    largest_blocked: frozenset[tuple[str, str]] = frozenset()
-
-    def closed(self):
-        pairs = [(a, b) for a in ADDRESSES for b in ADDRESSES if a != b]
-        return frozenset((a, b) for a, b in pairs if self.link(a, b).forward.held and self.link(b, a).reverse.held)
-
-    def block(self, source, target):
-        super().block(source, target)
-        self.largest_blocked = max(self.largest_blocked, self.closed(), key=len)
 
 
 class Harness:
-    """An injector with a fake cluster, links and clocks. It also acts as a workload with one worker."""
+    """An injector with a fake cluster. It also acts as a workload with one worker."""
 
     def __init__(self, directory, cluster):
-        self.cluster, self.links, self.stops, self.stopped = cluster, TrackedLinks(ADDRESSES), 0, False
+        self.cluster, self.stops, self.stopped = cluster, 0, False
         self.path = directory / "history.jsonl"
         self.recorder = Recorder(self.path, make_header(1, {}, {}))
-        self.clocks = Clocks(Path("/none.so"), directory / "clocks", cluster.nodes, 3)
-        self.injector = injector.FaultInjector(
-            cluster, self.recorder, links=self.links, clocks=self.clocks, worker_pools=[self]
-        )
+        clocks = Clocks(cluster.faults, cluster.nodes, 3)
+        self.injector = injector.FaultInjector(cluster, self.recorder, clocks=clocks, worker_pools=[self])
 
     def pause_worker(self, draw):
         self.stops, self.stopped = self.stops + 1, True
@@ -66,10 +46,8 @@ class Harness:
 
     @property
     def broken(self):
-        """The clocks, links, nodes and workers that still have a fault."""
-        files = [self.path.parent / "clocks" / f"{node}.faketime" for node in self.clocks.jumping_nodes]
-        moved_clocks = [file for file in files if file.read_text().strip() != "+0.0"]
-        return [*moved_clocks, *self.links.closed(), *set(self.cluster.nodes) - self.cluster.up, *[self] * self.stopped]
+        """The rules, nodes and workers that still have a fault."""
+        return [*self.cluster.faults.active, *set(self.cluster.nodes) - self.cluster.up, *[self] * self.stopped]
 
 
 @pytest.fixture
@@ -111,7 +89,8 @@ async def test_all_faults_are_injected_and_undone(harness):
 async def test_a_partition_blocks_the_directions_that_it_records(harness, fault, directions):
     await harness.run([fault], 0.05)
     cut = next(event for event in harness.events if event.f == fault)
-    closed = harness.links.largest_blocked
+    [rule] = harness.cluster.faults.added
+    closed = {link for link in permutations(harness.cluster.nodes, 2) if rule.affects_link(*link)}
     assert closed == {tuple(direction.split(" > ")) for direction in (cut.note or "").split(", ")}
     assert (sum(a == cut.node for a, _ in closed), sum(b == cut.node for _, b in closed)) == directions
 
@@ -137,13 +116,11 @@ async def test_a_node_counts_as_down_until_it_has_caught_up(harness):
 async def test_a_fault_is_recorded_before_it_is_injected(harness, monkeypatch, fault):
     seen = []
 
-    async def kill(node):
+    async def record(target):
         seen.append([event.f for event in harness.events])
 
-    monkeypatch.setattr(harness.cluster, "kill", kill)
-    monkeypatch.setattr(
-        harness.links, "block", lambda source, target: seen.append([event.f for event in harness.events])
-    )
+    monkeypatch.setattr(harness.cluster, "kill", record)
+    monkeypatch.setattr(harness.cluster.faults, "add", record)
     await harness.injector.start()
     await harness.injector.inject("n2", fault)
     assert seen == [[fault]]
@@ -204,24 +181,3 @@ async def test_convergence_waits_for_every_replica_and_names_the_problem():
     cluster.up.discard("n4")
     with pytest.raises(RecoveryError, match="n4 does not respond"):
         await wait_until_converged(cluster, 0.05)
-
-
-async def test_unavailable_faults_are_skipped_with_a_reason(tmp_path, monkeypatch):
-    async def refuse(self):
-        raise OSError("no sockets")
-
-    cluster = LocalCluster(3, 3, 1, tmp_path / "c")
-    async with environment.prepare_fault_environment(cluster, ("cut", "clock"), 1) as prepared:
-        assert prepared.links is not None, "in place before the nodes start"
-        assert all((cluster.layout.node_directory(node) / "routes.json").exists() for node in cluster.nodes)
-        assert clocks_module.find_libfaketime() is None or set(cluster.launcher.variables) == set(cluster.nodes)
-    cluster.launcher.variables = {}
-    monkeypatch.setattr(clocks_module, "LIBFAKETIME_PATHS", ())
-    monkeypatch.setattr(Links, "__aenter__", refuse)
-    async with environment.prepare_fault_environment(cluster, ("kill", "cut", "clock"), 1) as prepared:
-        assert (prepared.links, prepared.clocks) == (None, None) and set(prepared.skipped) == {"cut", "clock"}
-        assert (
-            prepared.skipped["clock"] == clocks_module.LIBFAKETIME_MISSING and "no sockets" in prepared.skipped["cut"]
-        )
-    async with environment.prepare_fault_environment(cluster, ("kill",), 1) as prepared:
-        assert prepared.skipped == {} and not cluster.launcher.variables

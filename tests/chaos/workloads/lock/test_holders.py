@@ -14,16 +14,17 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tenfold.chaos.faults.links import Link
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.history import Recorder, make_header, read_history
 from tenfold.chaos.workloads.generic.interface import ProcessContext, WorkloadContext
 from tenfold.chaos.workloads.generic.workers import PARTITION_DIRECTIONS, Worker
-from tenfold.chaos.workloads.lock.holders import HolderProcesses, connect_when_reachable
+from tenfold.chaos.workloads.lock.holders import HolderProcesses, connect_when_reachable, set_partition
 from tenfold.client.client import Client
+from tenfold.node.faults.network import Network
+from tenfold.node.faults.table import FaultTable
 from tests.client.fake_cluster import FakeCluster
 
-IDLE_PROCESS = [sys.executable, "-S", "-c", "import sys; sys.stdin.read()"]
+IDLE_PROCESS = [sys.executable, "-S", "-c", "import os\nwhile data := os.read(0, 99): os.write(1, data)"]
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ async def holders(tmp_path: Path) -> AsyncIterator[HolderProcesses]:
         )
         for name in ("holder-one", "holder-two"):
             process = await asyncio.create_subprocess_exec(*IDLE_PROCESS, stdin=PIPE, stdout=PIPE)
-            holders.workers.append(Worker(name, process, [Link(name, node, "127.0.0.1:1") for node in ("n1", "n2")]))
+            holders.workers.append(Worker(name, process))
         workers = list(holders.workers)
         yield holders
         for worker in workers:
@@ -62,16 +63,16 @@ async def test_a_holder_gets_one_fault_at_a_time_and_recovers(
     first, second = holders.workers
     undo = [holders.pause_worker(0.0), holders.partition_worker(0.0, direction), holders.pause_worker(0.0)]
     await wait_until_paused(first, True)
-    held = [
-        {side for side in ("forward", "reverse") if getattr(link, side).held} for link in first.links + second.links
-    ]
-    assert held == [set()] * 2 + [set(PARTITION_DIRECTIONS[direction])] * 2, "partitioned from all nodes"
+    faults_of_holder = FaultTable("holder")
+    set_partition(faults_of_holder, (await second.process.stdout.readline()).decode().strip())
+    route = Network(faults_of_holder).route("n1")
+    assert (bool(route.outbound.blocking), bool(route.inbound.blocking)) == (direction != "in", direction != "out")
     expected = ["pause-holder holder-one", "cut-holder holder-two"]
     assert faults(tmp_path) == [f"invoke {fault}" for fault in expected], "the third fault finds no free holder"
     for heal in undo:
         heal()
     await wait_until_paused(first, False)
-    assert not any(link.forward.held or link.reverse.held for link in second.links)
+    assert await second.process.stdout.readline() == b"heal\n"
     assert faults(tmp_path)[2:] == [f"ok {fault}" for fault in expected]
 
 
