@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 WORKLOAD_NAMES = ", ".join(workloads_with("workload"))
-ALL_SERVICES = "kv,lock,bank,sqs,s3,kafka,redis,postgres,elastic,edge"
+ALL_SERVICES = "kv,bank,sqs,s3,redis,postgres,elastic,edge,kafka,lock"  # The last two begin their work when opened.
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock"
 DEFAULT_REPLICAS = 3
 DURATION_S_MIN = 1.0

@@ -65,6 +65,9 @@ REPAIR_AFTER_S_WITH_OTHER_FAULTS = 20.0
 CLIENTS = 4
 RATE_PER_S = 800.0
 """Operations per second of all workloads together."""
+FULL_RATE_WORKLOADS_MAX = 4
+REDUCED_INTENSITY = 0.2
+"""More workloads run at this share of their rates. Otherwise they would starve a small host, and the faults too."""
 HEAL_TIMEOUT_S = 60.0
 PROGRESS_INTERVAL_S = 5.0
 
@@ -177,6 +180,7 @@ class _Experiment:
         """Create and open a workload. `stack` closes it."""
         options = self._options
         (self._worker_histories / name).mkdir(parents=True)
+        intensity = 1.0 if len(options.workloads) <= FULL_RATE_WORKLOADS_MAX else REDUCED_INTENSITY
         processes = ProcessContext(
             addresses=self._cluster.addresses,
             history_directory=self._worker_histories / name,
@@ -185,8 +189,9 @@ class _Experiment:
             fencing=options.fencing,
             variables=self._cluster.env(),
             logs=self._logs,
+            intensity=intensity,
         )
-        rate_per_s = RATE_PER_S / len(options.workloads)
+        rate_per_s = intensity * RATE_PER_S / len(options.workloads)
         context = WorkloadContext(
             recorder.for_workload(name), slots, options.shards, options.seed, rate_per_s, processes
         )

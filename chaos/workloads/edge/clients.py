@@ -55,6 +55,7 @@ class EdgeClients(WorkerPool):
         self._client = context.slots[0].client
         self._seed = context.seed
         self._url = self._process_context.variables["TENFOLD_EDGE_URL"]
+        self._intensity = self._process_context.intensity
         self._service_addresses: dict[str, str] = {}
 
     async def open(self) -> None:
@@ -110,7 +111,7 @@ class EdgeClients(WorkerPool):
         """Keep replacing the main route, and adding and removing its sibling."""
         rng = random.Random(f"{self._seed}/changes")
         process = LogicalProcess(self)
-        while not await self.stopped_within(ROUTE_CHANGE_INTERVAL_S):
+        while not await self.stopped_within(ROUTE_CHANGE_INTERVAL_S / self._intensity):
             await self._change_route(rng, process)
             if rng.random() < REMOVE_SIBLING_SHARE:
                 await process.call("beside", SIBLING_PATH, _without_result(self._client.edge.remove(SIBLING_PATH)))
@@ -142,7 +143,7 @@ class EdgeClients(WorkerPool):
         process = LogicalProcess(self)
         count = 0
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(RESPONSE_TIMEOUT_S)) as session:
-            while not await self.stopped_within(rng.uniform(0, 2 * MEAN_REQUEST_INTERVAL_S)):
+            while not await self.stopped_within(rng.uniform(0, 2 * MEAN_REQUEST_INTERVAL_S / self._intensity)):
                 count += 1
                 request_id = f"{number}-{count}"
                 is_post = rng.random() < POST_SHARE

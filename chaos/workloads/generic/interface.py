@@ -40,6 +40,8 @@ class ProcessContext(NamedTuple):
     """The environment variables that `tenfold env` prints."""
     logs: Path | None = None
     """The directory for the workers' logs, which is kept after the run. It may not exist yet."""
+    intensity: float = 1.0
+    """A workload that has a rate of its own multiplies it by this. It is below 1 if many workloads share the host."""
 
 
 class WorkloadContext(NamedTuple):

@@ -54,7 +54,9 @@ class HolderProcesses(LockClients, WorkerPool):
     """Starts the holder processes and injects their faults. It runs no turns itself, but records feeds and leaders."""
 
     def __init__(self, context: WorkloadContext) -> None:
-        super().__init__(context, Options(fencing=context.processes is None or context.processes.fencing))
+        assert context.processes is not None
+        turns_per_s = context.processes.intensity * Options().turns_per_s
+        super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
         self._rng = random.Random(f"{context.seed}/holders")
         self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from tenfold.chaos.checkers.register import check_registers
 from tenfold.chaos.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.workloads.generic.register import RegisterOptions, RegisterWorkload
@@ -22,7 +24,8 @@ class S3Workload(RegisterWorkload):
         self._objects = S3Registers(
             context.processes.variables, context.slots[0].client.blob, context.shards, context.seed
         )
-        super().__init__(context.recorder, [self._objects], context.shards, context.seed, OPTIONS)
+        options = replace(OPTIONS, rate_per_s=context.processes.intensity * OPTIONS.rate_per_s)
+        super().__init__(context.recorder, [self._objects], context.shards, context.seed, options)
 
     async def open(self) -> None:
         await self._objects.open()

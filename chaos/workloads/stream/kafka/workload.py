@@ -59,7 +59,7 @@ class KafkaWorkload(WorkerPool):
         # Imported late, because confluent_kafka is an optional dependency.
         from tenfold.chaos.workloads.stream.kafka.member import MemberConfig
 
-        records_per_s = RECORDS_PER_S / WRITERS if kind == "writer" else 0
+        records_per_s = self._process_context.intensity * RECORDS_PER_S / WRITERS if kind == "writer" else 0
         return await self.start_worker(
             kind,
             "tenfold.chaos.workloads.stream.kafka.member",

@@ -1,0 +1,82 @@
+"""`python -m tenfold.bench.faults`: how exact an injected latency is, and what fault injection costs without a rule.
+
+The cost is too small to show in the difference of two runs. It is therefore measured on its own, for one peer frame,
+and compared with the CPU time that the nodes spend per frame under single puts, where frames are most frequent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import time
+from typing import Any
+
+from tenfold.client.client import Client
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.ports import Stream
+from tenfold.node.faults.channels import FaultyStream
+from tenfold.node.faults.network import faultless_network
+
+PUTS = 2000
+PUTS_PER_DELAY = 40
+DELAYS_S = (0.005, 0.02, 0.08)
+WRAPPED_WRITES = 200_000
+
+
+class _IdleStream:
+    """A stream that does nothing, so that only the wrapper around it takes time."""
+
+    async def write(self, message: Any) -> None:
+        pass
+
+    def write_now(self, message: Any) -> bool:
+        return True
+
+    async def read(self) -> None:
+        pass
+
+    def cancel(self) -> None:
+        pass
+
+
+async def _cpu_s_per_write(stream: Stream) -> float:
+    started = time.process_time()
+    for _ in range(WRAPPED_WRITES):
+        await stream.write(None)
+    return (time.process_time() - started) / WRAPPED_WRITES
+
+
+async def _median_put_s(client: Client, count: int) -> float:
+    durations = []
+    for _ in range(count):
+        started = time.perf_counter()
+        await client.kv.put("key", "value")
+        durations.append(time.perf_counter() - started)
+    return statistics.median(durations)
+
+
+async def _cpu_s_and_frames(cluster: LocalCluster) -> tuple[float, int]:
+    replies = [status.reply for status in await cluster.status() if status.reply is not None]
+    return sum(reply.cpu_seconds for reply in replies), sum(reply.counters["peer_frames_sent"] for reply in replies)
+
+
+async def main() -> None:
+    """Print both measurements."""
+    network = faultless_network()
+    wrapped = FaultyStream(_IdleStream(), network, lambda: network.route(""))
+    wrapper_s = await _cpu_s_per_write(wrapped) - await _cpu_s_per_write(_IdleStream())
+    async with LocalCluster(nodes=3, shards=1) as cluster, Client(cluster.addresses) as client:
+        cpu_before_s, frames_before = await _cpu_s_and_frames(cluster)
+        plain_put_s = await _median_put_s(client, PUTS)
+        cpu_after_s, frames_after = await _cpu_s_and_frames(cluster)
+        frame_s = (cpu_after_s - cpu_before_s) / (frames_after - frames_before)
+        share = wrapper_s / frame_s
+        print(f"without a rule: {wrapper_s * 1e9:.0f} ns of {frame_s * 1e6:.0f} us of CPU per frame, or {share:.2%}")
+        for delay_s in DELAYS_S:
+            async with cluster.faults.latency((await cluster.leaders())[1], by=delay_s):
+                added_s = await _median_put_s(client, PUTS_PER_DELAY) - plain_put_s
+            print(f"latency of {delay_s * 1e3:g} ms: a put takes {added_s * 1e3:.1f} ms longer, of {delay_s * 2e3:g}")
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,74 @@
+"""A rule is valid or refused by the name of its field, and it survives the wire."""
+
+from datetime import timedelta
+from itertools import permutations
+
+import pytest
+
+from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.faults.durations import format_seconds, to_seconds
+from tenfold.cluster.faults.rule import Rule
+
+NAN = float("nan")
+
+
+@pytest.mark.parametrize(
+    ("inject", "field"),
+    [
+        (lambda faults: faults.partition(), "nodes"),
+        (lambda faults: faults.partition("n1,"), "nodes"),
+        (lambda faults: faults.partition("n1", peers=["n2", "n1"]), "peers"),
+        (lambda faults: faults.partition("n1", direction="up"), "direction"),
+        (lambda faults: faults.partition("n1", duration=0), "duration"),
+        (lambda faults: faults.disk_full("n1", duration="2d"), "duration"),
+        (lambda faults: faults.latency("n1", by=NAN), "by"),
+        (lambda faults: faults.latency("n1", by="-1s"), "by"),
+        (lambda faults: faults.slow_disk("n1", by="5 minutes"), "by"),
+        (lambda faults: faults.clock("n1", skew=float("inf")), "skew"),
+        (lambda faults: faults.clock("n1", rate=0), "rate"),
+        (lambda faults: faults.error("sqs", rate=NAN), "rate"),
+        (lambda faults: faults.error("sqs", first=1.5), "first"),
+        (lambda faults: faults.error("sqs", skip=-1), "skip"),
+        (lambda faults: faults.error("sqs", seed=2**64), "seed"),
+        (lambda faults: faults.error("sqs", resource="\udcff"), "resource"),
+        (lambda faults: faults.error("sqs", operation="SendMessage"), "operation"),
+        (lambda faults: faults.add(Rule("disk-full", ("n1",), first=1)), "first"),
+        (lambda faults: faults.add(Rule("flood", ("n1",))), "kind"),
+    ],
+)
+def test_a_mistake_is_refused_before_any_node_is_called(inject, field):
+    with pytest.raises(InvalidArgument, match=f"^{field}: "):
+        inject(Faults({}))
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        Rule("latency", ("n1",), ("n2", "n3"), "out", amount_s=0.08, jitter_s=0.02, id="a"),
+        Rule("error", protocol="sqs", op="SendMessage", rate=0.5, seed=0, skip=2),
+        Rule("lose-reply", protocol="s3", resource="photos", first=1, writes_only=True),
+    ],
+)
+def test_a_rule_is_the_same_after_the_wire(rule):
+    assert Rule.from_message(rule.to_message()) == rule
+
+
+@pytest.mark.parametrize(
+    ("nodes", "peers", "direction", "links"),
+    [
+        ("a", "", "both", "ab ac ba ca"),
+        ("a", "", "in", "ba ca"),
+        ("a", "b", "out", "ab"),
+        ("ab", "", "both", "ac bc ca cb"),
+    ],
+)
+def test_a_partition_affects_only_the_links_between_its_sides(nodes, peers, direction, links):
+    rule = Rule("partition", tuple(nodes), tuple(peers), direction)
+    assert ["".join(link) for link in permutations("abc", 2) if rule.affects_link(*link)] == links.split()
+
+
+@pytest.mark.parametrize(("text", "seconds"), {"80ms": 0.08, "90s": 90, "-5m": -300, "2h": 7200, "1500ms": 1.5}.items())
+def test_durations_are_read_and_printed(text, seconds):
+    assert to_seconds("by", text) == to_seconds("by", timedelta(seconds=seconds)) == seconds
+    assert format_seconds(seconds) == text

@@ -1,0 +1,176 @@
+"""Streams, calls and connections under partitions and latency, and the node's clock."""
+
+import asyncio
+import socket
+import time
+
+import pytest
+
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.node.faults import channels, connections, network
+from tenfold.node.faults.node_faults import NodeFaults
+from tenfold.proto.gen.node_pb2 import CallFrame
+
+LATENCY = Rule("latency", ("n2",), amount_s=0.02, jitter_s=0.01, id="latency")
+
+
+def partition(direction):
+    return Rule("partition", ("n1",), direction=direction, id="partition")
+
+
+class Echo:
+    """A channel, and also its one stream, whose peer returns what it receives."""
+
+    def __init__(self):
+        self.received = []
+        self._replies = asyncio.Queue()
+
+    async def call(self, service, method, request, *, timeout_s):
+        self.received.append(request.number)
+        return request
+
+    async def replies(self, service, method, request):
+        while (reply := await self._replies.get()) is not None:
+            yield reply
+
+    def stream(self, service, method):
+        return self
+
+    async def write(self, message):
+        self.received.append(message.number)
+        self._replies.put_nowait(message)
+
+    async def read(self):
+        return await self._replies.get()
+
+    def cancel(self):
+        self._replies.put_nowait(None)
+
+
+@pytest.fixture
+async def faults(monkeypatch):
+    monkeypatch.setattr(network, "CONNECT_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(channels, "CONNECT_TIMEOUT_S", 0.01)
+    faults = NodeFaults("n1")
+    faults.network.node_at = lambda address: address
+    return faults
+
+
+@pytest.fixture
+def peer():
+    return Echo()
+
+
+@pytest.fixture
+def channel(faults, peer):
+    return channels.FaultyChannel(peer, faults.network, "n2")
+
+
+async def is_pending(task):
+    await asyncio.wait([task], timeout=0.05)
+    return not task.done()
+
+
+async def test_latency_delays_an_open_stream_both_ways_and_keeps_its_order(faults, peer, channel):
+    stream = channel.stream("Peer", "Frames")
+    faults.add(LATENCY)
+    started_at = time.monotonic()
+    for number in range(200):
+        await stream.write(CallFrame(number=number))
+    assert peer.received == [], "the writer does not wait for each message"
+    assert (await stream.read()).number == 0 and time.monotonic() - started_at > 0.019
+    faults.remove(LATENCY.id)
+    await stream.write(CallFrame(number=200))
+    assert [(await stream.read()).number for _ in range(200)] == list(range(1, 201))
+    stream.cancel()
+
+
+@pytest.mark.parametrize(("direction", "received"), [("out", []), ("in", [1])])
+async def test_a_short_partition_holds_one_direction(faults, peer, channel, monkeypatch, direction, received):
+    monkeypatch.setattr(channels, "STALL_LIMIT_S", 600)
+    stream = channel.stream("Peer", "Frames")
+    reading = asyncio.create_task(stream.read())
+    faults.add(partition(direction))
+    await stream.write(CallFrame(number=1))
+    assert await is_pending(reading) and peer.received == received
+    with pytest.raises(ChannelBroken) as refusal:
+        await channel.stream("Peer", "Frames").write(CallFrame(number=2))
+    assert not refusal.value.sent
+    faults.remove("partition")
+    assert (await reading).number == 1
+    stream.cancel()
+
+
+async def test_a_long_partition_breaks_streams(faults, peer, channel, monkeypatch):
+    monkeypatch.setattr(channels, "STALL_LIMIT_S", 0.01)
+    stream, replies = channel.stream("Peer", "Frames"), channel.replies("Node", "Watch", CallFrame())
+    await stream.write(CallFrame(number=1))
+    assert (await anext(replies)).number == 1
+    faults.add(partition("in"))
+    for read in (replies.__anext__, stream.read):
+        await peer.write(CallFrame(number=2))
+        with pytest.raises(ChannelBroken):
+            await read()
+
+
+@pytest.mark.parametrize(("direction", "received"), [("out", []), ("in", [1])])
+async def test_a_failed_call_says_whether_it_was_sent(faults, peer, channel, monkeypatch, direction, received):
+    monkeypatch.setattr(channels, "STALL_LIMIT_S", 0.01)
+    faults.add(partition(direction))
+    with pytest.raises(ChannelBroken) as failure:
+        await channel.call("Node", "Call", CallFrame(number=1), timeout_s=60)
+    assert (failure.value.sent, peer.received) == (bool(received), received)
+
+
+async def open_pair(faults):
+    """Return the reader and writer of n1's end of a connection to n2, and those of n2's end."""
+    loop = asyncio.get_running_loop()
+    near, far = socket.socketpair()
+    reader = asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    connection = connections.through(faults.network.route("n2"), protocol)
+    await loop.create_connection(lambda: connection, sock=near)
+    return reader, asyncio.StreamWriter(connection, protocol, reader, loop), *await asyncio.open_connection(sock=far)
+
+
+async def test_a_connection_holds_data_and_its_end_with_backpressure(faults, monkeypatch):
+    monkeypatch.setattr(connections, "WINDOW_BYTES", 4)
+    reader, writer, far_reader, far_writer = await open_pair(faults)
+    faults.add(partition("both"))
+    writer.write(b"request")
+    far_writer.write(b"reply")
+    tasks = [asyncio.create_task(work) for work in (writer.drain(), far_reader.read(7), reader.read(5))]
+    assert all([await is_pending(task) for task in tasks])
+    faults.remove("partition")
+    assert await asyncio.gather(*tasks) == [None, b"request", b"reply"]
+    faults.add(LATENCY)
+    far_writer.write(b"bye")
+    far_writer.close()
+    assert await reader.read() == b"bye"
+
+
+async def test_an_aborted_connection_delivers_nothing_that_was_held(faults):
+    """The Postgres relay fences a primary this way."""
+    reader, writer, far_reader, far_writer = await open_pair(faults)
+    faults.add(partition("both"))
+    writer.write(b"acknowledgement")
+    far_writer.write(b"wal")
+    reading = asyncio.create_task(reader.read())
+    assert await is_pending(reading)
+    writer.transport.abort()
+    faults.remove("partition")
+    assert (await reading, await far_reader.read()) == (b"", b"")
+    far_writer.close()
+
+
+async def test_a_skew_moves_only_the_wall_clock_and_a_rate_never_sets_the_monotonic_one_back(faults, monkeypatch):
+    now = [100.0]
+    monkeypatch.setattr("tenfold.node.faults.clock.time", type("Time", (), {"monotonic": lambda: now[0]}))
+    faults.add(Rule("clock", ("n2",), amount_s=999, id="elsewhere"))
+    faults.add(Rule("clock", ("n1",), amount_s=-60, clock_rate=2, id="clock"))
+    now[0] += 10
+    assert (faults.clock.monotonic(), faults.clock.wall_offset_ms()) == (120, -50_000)
+    faults.remove("clock")
+    now[0] += 1
+    assert (faults.clock.monotonic(), faults.clock.wall_offset_ms()) == (121, 0)
