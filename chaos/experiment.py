@@ -66,7 +66,7 @@ CLIENTS = 4
 RATE_PER_S = 800.0
 """Operations per second of all workloads together."""
 FULL_RATE_WORKLOADS_MAX = 4
-REDUCED_INTENSITY = 0.2
+REDUCED_INTENSITY = 0.1
 """More workloads run at this share of their rates. Otherwise they would starve a small host, and the faults too."""
 HEAL_TIMEOUT_S = 60.0
 PROGRESS_INTERVAL_S = 5.0

@@ -42,6 +42,8 @@ POLL_S = 0.1
 VICTIM_POLL_S = 0.3
 """How often a fault that is due looks for a node that the cluster can spare."""
 RECOVERY_TIMEOUT_S = 60.0
+STATUS_TIMEOUT_S = 10.0
+"""Long, because a node that seems not to respond cannot be spared, and the workloads may starve this process."""
 OVERTIME_S = 2.0
 """How long the first fault of a kind still looks for a victim after the end of the run, once all nodes are back."""
 FAULT_DURATION_S = 2.5
@@ -107,7 +109,7 @@ class FaultInjector:
     async def start(self) -> None:
         """Read the replica sets. A node that does not respond now counts as down and is left alone."""
         self._replica_sets = voters_by_shard(await self._cluster.shard_map())
-        self._down = {status.node for status in await self._cluster.status() if status.reply is None}
+        self._down = {status.node for status in await self._cluster.status(STATUS_TIMEOUT_S) if status.reply is None}
 
     async def run(self, schedule: Iterable[PlannedFault], duration_s: float) -> None:
         """Inject the planned faults for `duration_s` seconds. Raises RecoveryError if a node does not recover.
@@ -286,7 +288,7 @@ class FaultInjector:
 
     async def _status_replies(self) -> dict[str, node_pb2.StatusReply]:
         """Return the status of each node that responds. Raises RecoveryError if a node has exited by itself."""
-        statuses = await self._cluster.status()
+        statuses = await self._cluster.status(STATUS_TIMEOUT_S)
         for status in statuses:
             if status.condition is Condition.DOWN and status.node not in self._down:
                 raise RecoveryError(f"{status.node} exited unexpectedly; see its log")

@@ -20,6 +20,7 @@ from tenfold.cluster.local.layout import Layout, make_directory
 from tenfold.cluster.local.local_faults import LocalFaults
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.members import MemberOperations
+from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import NodeClient, current_leaders
 from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
 from tenfold.cluster.local.rolling import Restarted, RollingRestart
@@ -315,11 +316,11 @@ class LocalCluster(MemberOperations):
         """Return the status reply of each node that responds."""
         return {status.node: status.reply for status in await self.status() if status.reply is not None}
 
-    async def status(self) -> list[NodeStatus]:
-        """Return the status of every node. Running nodes are queried for their details."""
+    async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
+        """Return the status of every node. Running nodes are queried, and get `timeout_s` seconds to answer."""
         conditions = self.launcher.conditions(self.nodes)
         running = [node for node, (condition, _) in conditions.items() if condition is Condition.RUNNING]
-        replies = await self._node_client.statuses({node: self.launcher.address(node) for node in running})
+        replies = await self._node_client.statuses({node: self.launcher.address(node) for node in running}, timeout_s)
         statuses = []
         for entry in self.cluster.nodes:
             condition, process = conditions[entry.node]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.controller import Faults
@@ -12,20 +13,25 @@ from tenfold.cluster.faults.hits import Hit, read_logged_hits
 from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names
 
 
+def _nodes_in(launcher: Launcher, condition: Condition) -> list[str]:
+    conditions = launcher.conditions(launcher.cluster.names)
+    return [node for node, (current, _) in conditions.items() if current is condition]
+
+
+def _running_addresses(launcher: Launcher) -> dict[str, str]:
+    return {node: launcher.address(node) for node in _nodes_in(launcher, Condition.RUNNING)}
+
+
 class LocalFaults(Faults):
     """The `faults` attribute of `LocalCluster`."""
 
     def __init__(self, launcher: Launcher) -> None:
-        super().__init__(self._running_addresses)
+        super().__init__(partial(_running_addresses, launcher))  # A bound method would be a reference cycle.
         self._launcher = launcher
-
-    def _running_addresses(self) -> dict[str, str]:
-        return {node: self._launcher.address(node) for node in self.nodes_in(Condition.RUNNING)}
 
     def nodes_in(self, condition: Condition) -> list[str]:
         """Return the nodes whose process is in this condition."""
-        conditions = self._launcher.conditions(self._launcher.cluster.names)
-        return [node for node, (current, _) in conditions.items() if current is condition]
+        return _nodes_in(self._launcher, condition)
 
     def kill(self, *nodes: str) -> Injection[Handle]:
         """Kill the nodes with SIGKILL. Removing the fault starts them again. It does not expire."""

@@ -42,12 +42,14 @@ class NodeClient:
             return None
         return reply
 
-    async def statuses(self, addresses: Mapping[str, str]) -> dict[str, node_pb2.StatusReply]:
+    async def statuses(
+        self, addresses: Mapping[str, str], timeout_s: float = TIMEOUT_S
+    ) -> dict[str, node_pb2.StatusReply]:
         """Query the nodes concurrently and return the replies by node.
 
         A reply under another name is dropped, because a different node may have taken over the port.
         """
-        replies = await asyncio.gather(*(self.status(address) for address in addresses.values()))
+        replies = await asyncio.gather(*(self.status(address, timeout_s) for address in addresses.values()))
         return {
             node: reply
             for node, reply in zip(addresses, replies, strict=True)

@@ -11,7 +11,8 @@ The operations of the history:
 
 get, post  a client's request, with its ID as the key; the value is the service that answered
 serve      a service received the POST with this ID
-socket     one WebSocket connection, with the node as the key and the service as the value
+socket     one WebSocket connection, with the node as the key and the service as the value; if it broke, the version
+           is the last time at which it was certainly open
 route      a change of the main route; the value lists its services
 beside     a change of a second route, which must not disturb the main one
 """
@@ -134,7 +135,8 @@ def _is_acceptable(operation: Operation, faults: FaultPeriods) -> bool:
     if operation.f == "socket":
         node = operation.key
         service = operation.value or ANY_SERVICE
-        return any(faults.affected(target, end_ns, end_ns) for target in (node, service) if target)
+        open_at_ns = operation.version or end_ns  # It broke between then and the time when the client noticed.
+        return any(faults.affected(target, open_at_ns, end_ns) for target in (node, service) if target)
     return faults.affected(ANY_TARGET, start_ns, end_ns)
 
 

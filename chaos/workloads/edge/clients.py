@@ -186,15 +186,18 @@ class EdgeClients(WorkerPool):
                 node = nodes[number % len(nodes)]
                 service_name = None
                 complete = process.begin("socket", node)
+                open_at_ns = self.recorder.now_ns()  # the last time at which the connection was certainly open
                 try:
                     address = (await self._edge_addresses())[node]
                     async with session.ws_connect(f"http://{address}{PATH}") as websocket:
                         service_name = await websocket.receive_str(timeout=RESPONSE_TIMEOUT_S)
                         while not await self.stopped_within(MESSAGE_INTERVAL_S):
+                            sent_at_ns = self.recorder.now_ns()
                             await websocket.send_str("still there?")
                             await websocket.receive_str(timeout=RESPONSE_TIMEOUT_S)
+                            open_at_ns = sent_at_ns
                 except (aiohttp.ClientError, TimeoutError, OSError, TypeError) as error:  # TypeError: it was closed
-                    complete("info", value=service_name, error=f"{type(error).__name__}: {error}")
+                    complete("info", value=service_name, version=open_at_ns, error=f"{type(error).__name__}: {error}")
                 else:
                     complete("ok", value=service_name, error=None)
                 await self.stopped_within(RETRY_DELAY_S)

@@ -63,7 +63,7 @@ class FakeCluster:
     async def shard_map(self):
         return self.map
 
-    async def status(self):
+    async def status(self, timeout_s=1.0):
         for node, looks in self._lag.items():
             self._lag[node] = max(0, looks - 1)
         return [
