@@ -156,10 +156,12 @@ class FaultService:
         """Return a peer's reply, or None if it gives none. The peer then counts as unresponsive until it does."""
         if address not in self._channels:
             self._channels[address] = self._dial(address)
+        channel = self._channels[address]
         try:
-            reply = await self._channels[address].call("Fault", method, request, timeout_s=CALL_TIMEOUT_S)
+            reply = await channel.call("Fault", method, request, timeout_s=CALL_TIMEOUT_S)
         except (ChannelBroken, TimeoutError, TenfoldError):
-            self._unresponsive.add(node)
+            if self._channels.get(address) is channel:  # Otherwise this node has closed it.
+                self._unresponsive.add(node)
             return None
         self._unresponsive.discard(node)
         return reply
@@ -167,5 +169,5 @@ class FaultService:
     async def _disconnect(self) -> None:
         channels = [*self._channels.values()]
         self._channels.clear()
-        await asyncio.gather(*(channel.close() for channel in channels), *self._exchanges.values())
         self._unresponsive.clear()
+        await asyncio.gather(*(channel.close() for channel in channels), *self._exchanges.values())

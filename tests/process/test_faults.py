@@ -89,6 +89,7 @@ def shared_cluster():
         clients.aws("sqs").create_queue(QueueName="q")
         clients.aws("s3").create_bucket(Bucket="bucket")
         yield cluster
+        cluster.kill(*cluster.nodes)  # This is faster than a clean stop.
 
 
 @pytest.fixture

@@ -49,7 +49,7 @@ class FaultPeriods:
         self._periods: dict[str, list[Interval]] = defaultdict(list)
         started_ns: dict[str, int] = {}
         for event in history.faults:
-            if event.node is None:
+            if event.node is None or event.f == "jump":  # A clock jump excuses nothing.
                 continue
             if event.type == "invoke":
                 started_ns.setdefault(event.node, event.time)

@@ -50,6 +50,8 @@ SERVED = ("serve", "1", 1.5, 1.5, "ok", {})
         ([POST, SERVED, SERVED], "POST 1 was served 2 times"),
         ([interrupted("socket", "n1", 12, value="service-1")], ""),
         ([interrupted("socket", "n2", 20.5, value="service-2")], ""),
+        ([interrupted("socket", "n2", 25, value="service-2", version=19 * SECOND_NS)], ""),
+        ([interrupted("socket", "n2", 25, value="service-2", version=24 * SECOND_NS)], "socket n2 at service-2 failed"),
         ([interrupted("socket", "n2", 12, value="service-1")], "socket n2 at service-1 failed"),
         ([interrupted("socket", "n2", 20.5, value="service-3")], "socket n2 at service-3 failed"),
     ],
