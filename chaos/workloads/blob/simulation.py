@@ -35,7 +35,7 @@ SCALE_DOWN_PATCHES = (
     Patch(repair, "FULL_SCAN_EVERY_S", 3.0),
     Patch(garbage, "FLOOR_EVERY_S", 3.0),
     Patch(garbage, "READER_GRACE_S", 0.2),
-    Patch(garbage, "LOW_SPACE_READER_GRACE_S", 0.2),
+    Patch(garbage, "READER_GRACE_MAX_S", 0.2),
     Patch(garbage, "UPLOAD_GRACE_MS", 1000),
     Patch(bodies, "CHUNK_BYTES", BLOCK_BYTES),
 )

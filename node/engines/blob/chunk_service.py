@@ -57,6 +57,7 @@ class ChunkService:
         """The files that are believed to be intact, in the order of their arrival, each with a sequence number."""
         self._last_number = len(self.names)
         self._fast_scrub_files_left = 0
+        self._recently_read: set[str] = set()
         self.busy: set[str] = set()
         """The files that are being written or removed."""
         self.lost: set[str] = set()
@@ -134,10 +135,18 @@ class ChunkService:
             log.warning("chunks lost", count=len(lost), first=lost[0], why=reason, left=len(self.names))
 
     async def read_range(self, name: str, start: int, end: int) -> AsyncIterator[bytes]:
-        """Yield the bytes from `start` up to but excluding `end`, or up to the end of the file.
+        """Yield the bytes from `start` up to but excluding `end`, or up to the end of the file."""
+        async for block in self._read_verified(name, start, end):
+            self._recently_read.add(name)
+            yield block
 
-        A file that turns out to be missing or damaged is marked as lost, which triggers its repair.
-        """
+    def take_recently_read(self) -> set[str]:
+        """Return the files that clients have read since the last call."""
+        names, self._recently_read = self._recently_read, set()
+        return names
+
+    async def _read_verified(self, name: str, start: int, end: int) -> AsyncIterator[bytes]:
+        """Yield a range of a file. If it is missing or damaged, mark it as lost, which triggers its repair."""
         number = start // BLOCK_BYTES
         end_number = math.ceil(end / BLOCK_BYTES)
         while number < end_number:
@@ -168,8 +177,8 @@ class ChunkService:
         """Read every file once, so that bit rot is found while the other copies are still intact."""
         for name in list(self.names):
             self._fast_scrub_files_left = max(0, self._fast_scrub_files_left - 1)
-            with suppress(TenfoldError):  # `read_range` has marked a damaged file for repair
-                async for block in self.read_range(name, 0, CHUNK_BYTES):
+            with suppress(TenfoldError):  # A damaged file has been marked for repair.
+                async for block in self._read_verified(name, 0, CHUNK_BYTES):
                     rate = bytes_per_s * (FAST_SCRUB_FACTOR if self._fast_scrub_files_left else 1)
                     await asyncio.sleep(max(len(block), SCRUB_COST_BYTES_MIN) / rate)
 

@@ -10,6 +10,7 @@ each shard's floor, so that abandoned uploads become garbage too.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import defaultdict
 
 import structlog
@@ -24,9 +25,10 @@ from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 FLOOR_EVERY_S = 3600.0
 UPLOAD_GRACE_MS = 86_400_000
 """How far the floor stays behind the clock. This is how long the upload of one body may take."""
-READER_GRACE_S = 3600.0
-"""How long garbage is kept, so that a client can finish reading an object that was deleted meanwhile."""
-LOW_SPACE_READER_GRACE_S = 60.0
+READER_GRACE_S = 50.0
+"""How long garbage is kept after its deletion, and after a client last read any garbage on this node."""
+READER_GRACE_MAX_S = 3600.0
+"""How long a client can keep reading an object that was deleted meanwhile."""
 BODIES_PER_QUERY = 200
 """A query of this size takes the shard a few milliseconds."""
 NAMES_PER_YIELD = 500
@@ -45,6 +47,7 @@ class GarbageCollector:
         """When this node last advanced the floor, by shard."""
         self._garbage_since_s: dict[str, float] = {}
         """When this node learned that a file is garbage. Shard time would not do, since it stops in an idle shard."""
+        self._garbage_read_at_s = -math.inf
 
     async def sweep(self) -> int:
         """Remove the files that have been garbage for the readers' grace period, and return how many there were."""
@@ -57,13 +60,22 @@ class GarbageCollector:
                     await self._advance_floor(shard)
         garbage = await find_garbage(self._blob, names)
         self._garbage_since_s = {name: self._garbage_since_s.get(name, now_s) for name in names if name in garbage}
-        grace_s = LOW_SPACE_READER_GRACE_S if await self._chunks.is_low_on_space() else READER_GRACE_S
+        grace_s = await self._choose_grace_s(garbage, now_s)
         expired = [name for name, since_s in self._garbage_since_s.items() if now_s - since_s >= grace_s]
         for name in expired:
             await self._chunks.remove(name)
         if expired:
             log.info("swept", garbage=len(expired))
         return len(expired)
+
+    async def _choose_grace_s(self, garbage: set[str], now_s: float) -> float:
+        """Return how long garbage is kept. While a client reads some, it may need any of the rest next."""
+        if not garbage.isdisjoint(self._chunks.take_recently_read()):
+            self._garbage_read_at_s = now_s
+        has_reader = now_s - self._garbage_read_at_s < READER_GRACE_S
+        if has_reader and not await self._chunks.is_low_on_space():
+            return READER_GRACE_MAX_S
+        return READER_GRACE_S
 
     async def _advance_floor(self, shard: int) -> None:
         """Commit a new floor, and repeat the operation until the shard has pruned all rows below it."""

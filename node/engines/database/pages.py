@@ -14,6 +14,7 @@ from typing import NamedTuple
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.database.deltas import DELTA_HEADER, PAGE_BYTES, ZERO_PAGE, DeltaMismatch, decode, encode
 from tenfold.node.engines.database.errors import CommitTooLarge
+from tenfold.node.engines.database.free_pages import newly_freed_pages
 
 CHANGED_BYTES_MAX = 4096 * PAGE_BYTES
 """The most that one delta may replace, however well it compresses. More would stall every replica."""
@@ -68,6 +69,10 @@ class AppliedPages:
         if not pages:
             pages = decode(delta, self.read_pages)
         view.put_all(PAGE_PREFIX, map(PAGE_KEY.pack, pages), pages.values())
+        if ZERO_PAGE in pages.values():  # A page that is not stored reads as zeros.
+            for number, page in pages.items():
+                if page == ZERO_PAGE:
+                    view.delete(PAGE_PREFIX + PAGE_KEY.pack(number))
         view.put(HEADER_KEY, HEADER.pack(page_count, commit))
         self._recent.update(pages)
         for number in range(page_count, self.page_count):
@@ -153,7 +158,7 @@ class PageStore:
 
         Raises CommitTooLarge, and changes nothing, if the delta is longer than `bytes_max`.
         """
-        delta = self.build_delta()
+        delta = self._build_delta_erasing_freed_pages(bytes_max) or self.build_delta()
         if delta is None:
             return None
         if len(delta) > bytes_max:
@@ -164,6 +169,20 @@ class PageStore:
         self._pending_deltas.append((delta, self.overlay))
         self.overlay = {}
         return delta
+
+    def _build_delta_erasing_freed_pages(self, bytes_max: float) -> bytes | None:
+        """Zero the pages that the overlay has freed, and encode it. Return None if there are none, or no room."""
+        freed = newly_freed_pages(self.overlay, lambda number: self._read_below_overlay((number,))[0])
+        spare_pages = CHANGED_BYTES_MAX // PAGE_BYTES - len(self.overlay)
+        if not freed or spare_pages <= 0:
+            return None
+        written = self.overlay
+        self.overlay = written | dict.fromkeys(freed[:spare_pages], ZERO_PAGE)
+        delta = self.build_delta()
+        if delta is not None and len(delta) <= bytes_max:
+            return delta
+        self.overlay = written
+        return None
 
     def pop_pending(self, delta: bytes) -> dict[int, bytes] | None:
         """Remove a delta that is being applied and return its pages. Return None if it was not created here."""

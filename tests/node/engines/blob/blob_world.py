@@ -112,6 +112,8 @@ class Nodes:
             return SimpleNamespace(blob=self.blobs[name])
 
         node = SimpleNamespace(config=config, ports=ports, shards=shards, limits=DEFAULT)
+        node.faults = SimpleNamespace(disk=None)
+        node.backup_service = SimpleNamespace(in_progress=False)
         return SimpleNamespace(client=client, node=node)
 
     def set_voters(self, *nodes):

@@ -13,7 +13,7 @@ from tenfold.cluster.formats.chunks import BLOCK_BYTES, fragment_names
 from tenfold.cluster.wire.local import SEND_BUFFER_BYTES
 from tenfold.node.engines.blob import chunk_service
 from tenfold.node.engines.blob.background import Background, apply_lifecycle_rules
-from tenfold.node.engines.blob.garbage import LOW_SPACE_READER_GRACE_S, READER_GRACE_S
+from tenfold.node.engines.blob.garbage import READER_GRACE_MAX_S, READER_GRACE_S
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, Block
 from tests.node.engines.blob.blob_world import DATA, Nodes
 
@@ -116,13 +116,19 @@ async def test_garbage_is_removed_after_the_grace_period_for_readers(nodes, monk
     assert [await collector.sweep() for collector in collectors] == [0, 0, 0]
     await blob.delete("b-1", "k")
     assert [await collector.sweep() for collector in collectors] == [0, 0, 0], "a client may still be reading it"
-    nodes.ahead_s = LOW_SPACE_READER_GRACE_S
-    nodes.reserve(monkeypatch, n1=1 << 60, n2=1)
-    assert [await collector.sweep() for collector in collectors[:2]] == [1, 0], (
-        "only the node that is low on space sweeps early"
-    )
+    for collector in collectors[:2]:
+        await read_only_file(collector)
     nodes.ahead_s = READER_GRACE_S
-    assert [await collector.sweep() for collector in collectors] == [0, 1, 1], "although shard time has not advanced"
+    nodes.reserve(monkeypatch, n1=1 << 60, n2=1, n3=1)
+    assert [await collector.sweep() for collector in collectors] == [1, 0, 1], "n2 has a reader and enough space"
+    await read_only_file(collectors[1])
+    nodes.ahead_s = READER_GRACE_MAX_S
+    assert await collectors[1].sweep() == 1, "although shard time has not advanced, and the reader continues"
+
+
+async def read_only_file(collector):
+    (name,) = collector._chunks.names
+    assert [block async for block in collector._chunks.read_range(name, 0, 1)]
 
 
 async def test_a_misplaced_file_is_removed_once_all_its_holders_have_it(tmp_path, monkeypatch):

@@ -309,7 +309,8 @@ def test_delta_round_trip(allow_lz4):
         follower[b"h"] = HEADER.pack(300, 0)
         other = MemoryView(follower)
         AppliedPages(follower).apply(delta, follower)
-        assert follower == {b"h": HEADER.pack(300, 1)} | {b"p" + PAGE_KEY.pack(number): new[number] for number in new}
+        stored_pages = {b"p" + PAGE_KEY.pack(number): page for number, page in new.items() if any(page)}
+        assert follower == {b"h": HEADER.pack(300, 1)} | stored_pages
         other |= {key: rng.randbytes(PAGE_BYTES) for key in list(other)[:1] if size}
         try:
             AppliedPages(other).apply(delta, other)
