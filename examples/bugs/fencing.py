@@ -9,7 +9,6 @@ import os
 import sys
 import time
 from collections import Counter
-from typing import cast
 
 import redis
 
@@ -33,12 +32,8 @@ append_if_newest = database.register_script(
 )
 
 
-def count_invoices() -> int:
-    return cast(int, database.llen("invoices"))
-
-
 def issue_invoice(token: int) -> None:
-    number = count_invoices() + 1
+    number = database.llen("invoices") + 1
     time.sleep(RENDERING_S)
     if NAIVE:
         database.rpush("invoices", number)
@@ -47,7 +42,7 @@ def issue_invoice(token: int) -> None:
 
 
 def work() -> None:
-    while count_invoices() < INVOICES:
+    while database.llen("invoices") < INVOICES:
         if token := acquire(args=[LOCK_EXPIRY_MS]):
             issue_invoice(token)
             release(args=[token])
@@ -56,9 +51,9 @@ def work() -> None:
 
 
 def check() -> None:
-    numbers = Counter(cast(list[str], database.lrange("invoices", 0, -1)))
+    numbers = Counter(map(int, database.lrange("invoices", 0, -1)))
     if duplicates := [number for number, count in numbers.items() if count > 1]:
-        sys.exit(f"these invoice numbers were issued twice: {', '.join(duplicates)}")
+        sys.exit(f"these invoice numbers were issued twice: {duplicates}")
     if len(numbers) < INVOICES:
         sys.exit(f"only {len(numbers)} of {INVOICES} invoices were issued")
 
