@@ -109,7 +109,14 @@ class Fault:
         """Return the services that an endpoint fault aims at. Without a target, those are all that support it."""
         if self.target:
             return [self.target]
-        return [service for service in TARGETS if _supports(service, Kind(self.kind), self.op)]
+        return [service for service in TARGETS if self._is_supported_by(service)]
+
+    def _is_supported_by(self, service: str) -> bool:
+        try:
+            check_target(Kind(self.kind), service, self.op, self.resource, writes_only=self.writes_only)
+        except TenfoldError:
+            return False
+        return True
 
     def to_rule(self, target: str, duration_s: float, seed: int = 0) -> Rule:
         """Return the rule that applies this fault to one node or service. Raises InvalidArgument."""
@@ -193,14 +200,6 @@ def is_node_target(target: str) -> bool:
     return target in tuple(NodeChoice) or NODE_NAME.fullmatch(target) is not None
 
 
-def _supports(service: str, kind: Kind, op: str) -> bool:
-    try:
-        check_target(kind, service, op)
-    except TenfoldError:
-        return False
-    return True
-
-
 def describe_unknown(word: str, what: str, choices: Iterable[str]) -> str:
     """Return a message about a word that is not among `choices`, with the closest choice if there is one."""
     names = list(choices)
@@ -221,9 +220,7 @@ def check_fault(fault: Fault, nodes: list[str], processes: Mapping[str, Process]
     """Raise InvalidArgument unless the fault can be injected with these nodes and processes."""
     if fault.scope is Scope.SERVICE:
         if not fault.services():
-            raise invalid(
-                "op", f"no service has a {fault.kind} fault for {fault.op!r}; add a target to see its choices"
-            )
+            raise invalid("op", f"no service has a {fault.kind} fault for {fault.op!r}; add a target to learn why")
         for service in fault.services():
             fault.to_rule(service, DEFAULT_DURATION_S)
         return

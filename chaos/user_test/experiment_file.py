@@ -162,8 +162,8 @@ def _read_processes(value: Value) -> dict[str, Process]:
     for name, entry in value.entries().items():
         if not PROCESS_NAME.fullmatch(name):
             raise entry.error("the name of a process is a letter and up to 63 letters, digits, dashes and underscores")
-        if is_node_target(name):
-            raise entry.error("this name stands for a node; choose another for the process")
+        if is_node_target(name) or name in STEP_KEYS:
+            raise entry.error("this name stands for a node or a step; choose another for the process")
         processes[name] = _read_process(entry) if entry.is_mapping else Process(_read_command(entry))
     return processes
 

@@ -7,6 +7,7 @@ as `no` or `010` as it was written.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -23,7 +24,8 @@ from tenfold.cluster.faults.durations import to_seconds
 FILE_BYTES_MAX = 1 << 20
 NULL_TAG = "tag:yaml.org,2002:null"
 MERGE_TAG = "tag:yaml.org,2002:merge"
-STANDARD_TAG_PREFIX = "tag:yaml.org,2002:"
+UNUSABLE_CHARACTER = re.compile(r"[\x00\ud800-\udfff]")
+NO_BREAK_SPACE = "\xa0"
 BOOLEANS = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 
 
@@ -64,10 +66,10 @@ class Value:
     def text(self) -> str:
         if not isinstance(self.node, yaml.ScalarNode):
             raise self.error("must be a single value; put text that contains `: ` or starts with `[` or `{` in quotes")
-        if not self.node.tag.startswith(STANDARD_TAG_PREFIX):
-            raise self.error(f"YAML reads {self.node.tag} as a tag; put the text in quotes")
-        if "\0" in self.node.value:
-            raise self.error("contains a NUL character")
+        if _has_tag(self.node):
+            raise self.error("YAML drops a leading `!`, which starts a tag; put the text in quotes")
+        if unusable := UNUSABLE_CHARACTER.search(self.node.value):
+            raise self.error(f"contains the character U+{ord(unusable[0]):04X}")
         return str(self.node.value)
 
     def choice(self, what: str, choices: Iterable[str]) -> str:
@@ -149,6 +151,12 @@ class Value:
         return entries
 
 
+def _has_tag(node: yaml.Node) -> bool:
+    """Return whether a value was written with a tag. The parser leaves no trace of a lone `!`, as in `! grep x`."""
+    mark = node.start_mark
+    return mark is not None and mark.buffer is not None and mark.buffer[mark.pointer] == "!"
+
+
 def read_yaml(path: Path) -> Value:
     """Return the top-level value of a file. Raises InvalidArgument if it cannot be read or is not YAML."""
     text = _read_text(path)
@@ -177,7 +185,9 @@ def _read_text(path: Path) -> str:
     size = 0
     try:
         with path.open("rb") as file:
-            for _, line in read_text_lines(file, FILE_BYTES_MAX):
+            for number, line in read_text_lines(file, FILE_BYTES_MAX):
+                if NO_BREAK_SPACE in line.partition("#")[0]:
+                    raise _error_at(path, number, "contains a no-break space (U+00A0); replace it with a plain space")
                 lines.append(line.rstrip("\r\n") + "\n")
                 size += len(line)
                 if size > FILE_BYTES_MAX:

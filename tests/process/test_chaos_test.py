@@ -37,6 +37,19 @@ timeline:
   - {fault: error, target: sqs}
   - {fault: pause, target: n2}
 """
+SERVER = """
+processes:
+  server:
+    command: echo started >> "$TENFOLD_SCRATCH/starts"; exec sleep 600
+    ready: test -e "$TENFOLD_SCRATCH/starts"
+command: until test "$(wc -l < "$TENFOLD_SCRATCH/starts")" -ge 3; do sleep 0.05; done
+until: command
+duration: 10m
+drain: touch "$TENFOLD_SCRATCH/drained"
+check: test -e "$TENFOLD_SCRATCH/drained" && test "$1" = --naive
+timeline:
+  - {at: 100ms, every: 200ms, fault: kill, target: server}
+"""
 INCREMENT = """
 import os, redis
 from redis.backoff import NoBackoff
@@ -106,6 +119,13 @@ def test_a_hanging_command_fails_with_its_last_output(cluster, tmp_path):
     assert "last output of command:\n  waiting for ever\n" in process.stdout.decode()
     assert "the command did not finish in time" in process.stdout.decode()
     assert is_healed(cluster)
+
+
+def test_a_timeline_kills_a_server_repeatedly_until_the_command_ends(cluster, tmp_path):
+    (tmp_path / "server.yaml").write_text(SERVER)
+    code, result = chaos_test(tmp_path, tmp_path / "server.yaml", "--dir", cluster, "--", "--naive")
+    assert (code, result["notes"]) == (0, []), result
+    assert [(fault["kind"], fault["target"]) for fault in result["faults"][:2]] == [("kill", "server.1")] * 2
 
 
 @pytest.mark.long
