@@ -24,6 +24,8 @@ USED_PROTOCOLS_DIRECTORY = "opened"
 """The folder in a node's directory that holds an empty file for each protocol that has had a client."""
 INTERNAL_PRINCIPAL_PREFIX = "tenfold-"
 """Marks the native clients of nodes and tools. Their requests are not counted, and no endpoint fault hits them."""
+INTERNAL_HEADER = "tenfold-internal"
+"""The same mark on the requests that such a client sends to the Elasticsearch endpoint."""
 
 
 class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):

@@ -105,7 +105,7 @@ class Batcher:
         self._clock = clock
         self._random = random
         self._limits = limits
-        self._principal = principal
+        self.principal = principal
         self._pending_ops = 0
         self._pending_bytes = 0
         self._queues: dict[tuple[int, bool], ShardQueue] = {}  # by shard and whether it is for stale reads
@@ -350,7 +350,7 @@ class Batcher:
         if sender.ready:  # Some requests did not fit into this call.
             self._start_worker_if_needed(sender)
         try:
-            request = node_pb2.CallRequest(cluster_id=router.cluster_id, principal=self._principal)
+            request = node_pb2.CallRequest(cluster_id=router.cluster_id, principal=self.principal)
             deadline = 0.0
             attempt = 0
             for _, group in contents:

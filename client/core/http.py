@@ -15,6 +15,7 @@ import msgspec
 
 from tenfold.client.core.context import ClientContext
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.protocols import INTERNAL_HEADER, INTERNAL_PRINCIPAL_PREFIX
 
 if TYPE_CHECKING:
     from aiohttp import ClientSession
@@ -93,7 +94,10 @@ class JsonHttpClient:
         from yarl import URL
 
         if self._session is None:
-            self._session = ClientSession(headers={"Content-Type": "application/json", "User-Agent": USER_AGENT})
+            headers = {"Content-Type": "application/json", "User-Agent": USER_AGENT}
+            if self._context.batcher.principal.startswith(INTERNAL_PRINCIPAL_PREFIX):
+                headers[INTERNAL_HEADER] = "1"
+            self._session = ClientSession(headers=headers)
             self._context.tasks.close_hooks[self._session.close] = None
         timeout = ClientTimeout(max(TIMEOUT_S_MIN, timeout_s))
         try:

@@ -11,7 +11,7 @@ from typing import TypeVar
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
-from tenfold.cluster.faults.targets import check_target
+from tenfold.cluster.faults.targets import PROTOCOL_ALIASES, check_target
 from tenfold.proto.gen import fault_pb2
 
 DEFAULT_DURATION_S = 300.0
@@ -91,6 +91,7 @@ class Rule:
         object.__setattr__(self, "nodes", _parse_names("nodes", self.nodes))
         object.__setattr__(self, "peers", _parse_names("peers", self.peers))
         object.__setattr__(self, "positions", tuple(self.positions))
+        object.__setattr__(self, "protocol", PROTOCOL_ALIASES.get(str(self.protocol), self.protocol))
         self._check_unused_fields()
         self._check_times()
         if not ID_PATTERN.fullmatch(self.id):

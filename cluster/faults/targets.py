@@ -61,6 +61,8 @@ TARGETS: Mapping[str, Target] = MappingProxyType(
 """By the protocol's name. `native` is the protocol of Tenfold's own client."""
 
 PROTOCOL_NAMES = tuple(TARGETS)
+PROTOCOL_ALIASES: Mapping[str, str] = MappingProxyType({"sql": "postgres"})
+"""The other names that `tenfold up --protocols` has for a protocol."""
 
 
 def operations_for(kind: Kind, protocol: str) -> tuple[str, ...]:

@@ -1,9 +1,11 @@
 """Endpoint faults on a real cluster, as unchanged clients of AWS, Redis, Elasticsearch, HTTP and Tenfold see them."""
 
+import asyncio
 import http.client
 import json
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -19,6 +21,8 @@ from redis.retry import Retry
 from tenfold.client.sync import SyncClient
 from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.wire.channel import dial
+from tenfold.proto.gen.telemetry_pb2 import TelemetryRequest
 from tests.process.endpoint_faults import HOUR, SLOW_S, eventually, hit_requests, seconds_for
 
 
@@ -35,7 +39,7 @@ def faults(cluster):
 
 @pytest.fixture(scope="module")
 def native(cluster):
-    with SyncClient(cluster.addresses, deadline_s=60) as client:
+    with SyncClient.from_directory(cluster.layout.root, deadline_s=60) as client:
         yield client
 
 
@@ -50,6 +54,23 @@ def aws(cluster):
         return session.client(service, endpoint_url=env["AWS_ENDPOINT_URL"], config=config)
 
     return connect
+
+
+def request_counts(cluster):
+    """Return the requests and errors of all nodes, by protocol and operation."""
+
+    async def fetch():
+        counts = Counter()
+        for address in cluster.addresses.values():
+            channel = dial(address)
+            reply = await channel.call("Telemetry", "Read", TelemetryRequest(), timeout_s=60)
+            await channel.close()
+            for row in reply.operations:
+                counts[row.protocol, row.operation, "requests"] += sum(row.latency.counts)
+                counts[row.protocol, row.operation, "errors"] += row.errors
+        return counts
+
+    return asyncio.run(fetch())
 
 
 def aws_error(action):
@@ -396,6 +417,32 @@ def test_a_native_fault_spares_the_other_protocols_and_the_tools(cluster, faults
         tool.kv.put("tool", "x")
         assert faults.list()
     assert not fault.hits()
+
+
+def test_the_requests_that_keep_an_attached_index_in_sync_are_spared(faults, native, search):
+    native.kv.put("users/1", '{"name": "Ada"}')
+    with faults.error("elasticsearch", op="bulk") as fault:
+        native.search.attach("kv/users/")
+        eventually(lambda: search.exists(index="users", id="users/1"))
+    assert not fault.hits()
+
+
+def test_every_request_is_counted_once_under_its_own_protocol(cluster, faults, native, dynamodb, keys):
+    before = request_counts(cluster)
+    add_one(dynamodb, "counted")
+    native.kv.put("counted", "1")
+    keys.pipeline(transaction=False).set("a", 1).set("b", 1).get("a").mget("a", "b").execute()
+    with faults.throttle("dynamodb"):
+        aws_error(lambda: add_one(dynamodb, "counted"))
+    expected = {
+        ("dynamodb", "UpdateItem", "requests"): 2,
+        ("dynamodb", "UpdateItem", "errors"): 1,
+        ("native", "kv.put", "requests"): 1,
+        ("redis", "SET", "requests"): 2,
+        ("redis", "GET", "requests"): 1,
+        ("redis", "MGET", "requests"): 1,
+    }
+    assert request_counts(cluster) - before == expected
 
 
 def test_a_native_queue_delivers_again_after_an_acknowledgement_that_it_reports_as_late(faults, native):

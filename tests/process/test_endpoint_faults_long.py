@@ -98,6 +98,13 @@ def test_a_failure_in_a_pipeline_undoes_the_statements_before_it_and_skips_those
     assert orders(connect) == [4]
 
 
+def test_a_failed_query_that_begins_a_transaction_leaves_it_aborted(faults, connect):
+    connection = connect(autocommit=True)
+    with faults.error("postgres"), pytest.raises(psycopg.errors.SerializationFailure):
+        connection.execute("BEGIN; INSERT INTO orders VALUES (1)")
+    assert connection.info.transaction_status is TransactionStatus.INERROR
+
+
 def test_postgres_loses_a_reply_only_after_the_commit(faults, connect):
     with faults.lose_reply("postgres", op="INSERT"):
         with pytest.raises(psycopg.OperationalError):
@@ -178,8 +185,8 @@ def test_a_lost_reply_duplicates_a_record_unless_the_producer_is_idempotent(faul
 
 def test_kafka_errors_are_retriable_and_keep_the_order_of_an_idempotent_producer(faults, kafka):
     with faults.error("kafka", op="Produce"):
-        (error,) = kafka.produce([b"rejected"], retries=0, **{"message.timeout.ms": 30_000})
-    assert error.code() == confluent_kafka.KafkaError.NOT_LEADER_FOR_PARTITION
+        (error,) = kafka.produce([b"rejected"], retries=0)
+    assert error.code() == confluent_kafka.KafkaError.NOT_ENOUGH_REPLICAS
     values = [b"%d" % number for number in range(10)]
     with faults.error("kafka", op="Produce", skip=2, first=2) as fault:
         assert not kafka.produce(values, **{"enable.idempotence": True})

@@ -23,7 +23,7 @@ from tenfold.client.kv import Kv
 from tenfold.client.search import Search
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.protocols import USER
+from tenfold.cluster.protocols import INTERNAL_HEADER, USER
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.faults.hook import REJECTIONS, RequestHook
@@ -92,6 +92,7 @@ class ElasticsearchEndpoint:
         content_type = accept if accept.startswith("application/vnd.elasticsearch+json") else "application/json"
         headers = {"X-Elastic-Product": "Elasticsearch", "Content-Type": content_type}
         authorization = request.headers.get("authorization", "").encode()
+        is_from_client = INTERNAL_HEADER not in request.headers
         pretty = False
         try:
             if self._expected_login and not hmac.compare_digest(authorization, self._expected_login):
@@ -102,7 +103,7 @@ class ElasticsearchEndpoint:
                     401,
                 )
             route, call = await self._parse_request(request)
-            if self._hook.has_rules:
+            if self._hook.has_rules and is_from_client:
                 await self._apply_faults(request, call)
             pretty = call.params.get("pretty", False)
             body = await route.handler(call)
@@ -118,8 +119,9 @@ class ElasticsearchEndpoint:
             error = translate_error(failure) or request_error(f"{type(failure).__name__}: {failure}", "exception", 500)
             status = error.status
             body = error_response(error)
-        failed = status >= 500 or status == 429 or request.loses_reply
-        self._hook.count(request.operation, perf_counter() - started_at, failed=failed)
+        if is_from_client:
+            failed = status >= 500 or status == 429 or request.loses_reply
+            self._hook.count(request.operation, perf_counter() - started_at, failed=failed)
         if isinstance(body, StreamedJson):
             return Response(status, headers, body.pieces, body.size)
         if isinstance(body, str):

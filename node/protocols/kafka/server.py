@@ -42,6 +42,8 @@ REQUESTS_IN_FLIGHT_MAX = 100
 """A connection with this many unanswered requests is not read until one is answered."""
 READ_BUFFER_BYTES = 1024 * 1024
 SHUTDOWN_TIMEOUT_S = 1.0
+ALL_REPLICAS = -1
+"""The value of `acks=all`."""
 
 log = structlog.get_logger("kafka")
 
@@ -120,7 +122,7 @@ class KafkaServer:
             response = _reject(api, request) if fault is Kind.ERROR else await api.handle(request, caller)
             if fault is Kind.LOSE_REPLY:
                 return None
-            failed = isinstance(response, KafkaError) and response.code == api.retriable_code
+            failed = fault is not None or (isinstance(response, KafkaError) and response.code == api.retriable_code)
             if isinstance(response, KafkaError):
                 response = api.error_response(request, response)
             if fault is Kind.THROTTLE and response is not None:
@@ -157,9 +159,10 @@ class KafkaServer:
 
 def _reject(api: Api[Any], request: object) -> KafkaError:
     """Return an injected error. Raises Disconnect for a Produce that expects no response, as a broker would."""
-    if getattr(request, "acks", None) == 0:
+    acks = getattr(request, "acks", None)
+    if acks == 0:
         raise Disconnect
-    return KafkaError(api.retriable_code, INJECTED)
+    return KafkaError(ErrorCode.not_enough_replicas if acks == ALL_REPLICAS else api.retriable_code, INJECTED)
 
 
 def _api_versions_error(request: ApiVersionsRequest, error: KafkaError) -> ApiVersionsResponse:

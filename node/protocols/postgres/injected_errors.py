@@ -25,10 +25,11 @@ CLEAN_UP = messages.encode(messages.QUERY, b"ROLLBACK; FETCH %b\0" % END_OF_CLEA
 ALL_ROWS = bytes(4)
 
 
-def failing_message(replaced_kind: bytes, fault: Kind) -> bytes:
-    """Return the message that takes the place of a Query or an Execute."""
+def failing_message(replaced_kind: bytes, fault: Kind, *, begins_block: bool) -> bytes:
+    """Return the message that takes the place of a Query or an Execute. A Query may also have begun a transaction."""
     if replaced_kind == messages.QUERY:
-        return messages.encode(messages.QUERY, b"FETCH %b\0" % CURSOR_NAMES[fault])
+        begin = b"BEGIN; " if begins_block else b""
+        return messages.encode(messages.QUERY, b"%bFETCH %b\0" % (begin, CURSOR_NAMES[fault]))
     return messages.encode(messages.EXECUTE, CURSOR_NAMES[fault] + b"\0" + ALL_ROWS)
 
 

@@ -35,6 +35,8 @@ class AfterSync(Enum):
     """What has to follow the end of the client's current group of messages."""
 
     NOTHING = auto()
+    RESUME = auto()
+    """The server skips the rest of the group after an error, so no other fault is chosen until then."""
     ROLL_BACK = auto()
     TERMINATE = auto()
 
@@ -114,10 +116,11 @@ class Interceptor:
         kind = message[:1]
         body = message[messages.HEADER.size :]
         text = self._text_to_execute(kind, body)
+        was_in_block = self._in_block
         fault = await self._choose_fault(text) if text and self._after_sync is AfterSync.NOTHING else None
         if fault in REJECTIONS:
             await self._start_rewriting()
-            message = failing_message(kind, fault)
+            message = failing_message(kind, fault, begins_block=self._in_block and not was_in_block)
         elif fault is Kind.LOSE_REPLY:
             self._server.discard_replies()
             self._after_sync = AfterSync.TERMINATE
@@ -158,8 +161,7 @@ class Interceptor:
         fault = await self._hook.intercept(request, REJECTIONS)
         if fault is not None:
             self._hook.count(request.operation, 0.0, failed=True)
-            if has_commit:
-                self._after_sync = AfterSync.ROLL_BACK
+            self._after_sync = AfterSync.ROLL_BACK if has_commit else AfterSync.RESUME
             return fault
         may_commit = has_commit or not self._in_block
         if may_commit and await self._hook.choose(Kind.LOSE_REPLY, request._replace(parts=committed_requests)):

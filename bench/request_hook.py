@@ -1,0 +1,130 @@
+"""`python -m tenfold.bench.request_hook BASELINE`: measure what the request hook and its counters cost without a rule.
+
+BASELINE is another checkout of this repository. Each checkout runs a cluster of one node, on which the hook is the
+largest share of a request. Short rounds of each load alternate between the two. The output has the node's CPU time per
+operation, and the median over the rounds of the ratio between this checkout and the baseline.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from statistics import median
+from urllib.parse import urlsplit
+
+from tenfold.client.cache import pack
+from tenfold.client.kv.results import Put
+from tenfold.client.sync import SyncClient
+from tenfold.client.sync_cluster import SyncLocalCluster
+
+CHECKOUT = Path(__file__).resolve().parents[1]
+VALUE = b"v" * 100
+SHARDS = 3
+
+Load = Callable[[], int]
+"""Runs one round, and returns the number of operations."""
+
+
+class Target:
+    """A running cluster of one node, and the loads that can be put on it."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        cluster = SyncLocalCluster.at(directory)
+        run_file = cluster.layout.read_run(cluster.nodes[0])
+        assert run_file is not None
+        self._threads = Path(f"/proc/{run_file.pid}/task")
+        self._client = stack.enter_context(SyncClient(cluster.addresses))
+        durable, cache = (_connect(cluster.env()[name], stack) for name in ("REDIS_URL", "REDIS_CACHE_URL"))
+        self.loads: dict[str, Load] = {
+            "put, one at a time": partial(self._put, calls=100, batch=1),
+            "put, batches of 100": partial(self._put, calls=50, batch=100),
+            "Redis cache SET, one at a time": partial(_set, cache, calls=1000, batch=1),
+            "Redis cache SET, pipelines of 100": partial(_set, cache, calls=200, batch=100),
+            "Redis durable SET, pipelines of 100": partial(_set, durable, calls=30, batch=100),
+        }
+
+    def _put(self, calls: int, batch: int) -> int:
+        puts = [Put(b"key%d" % number, VALUE) for number in range(batch)]
+        for _ in range(calls):
+            self._client.kv.batch(puts)
+        return calls * batch
+
+    def measure_us(self, load: str) -> float:
+        """Run one round of a load, and return the node's CPU time per operation."""
+        before_ns = self._cpu_ns()
+        operations = self.loads[load]()
+        return (self._cpu_ns() - before_ns) / 1000 / operations
+
+    def _cpu_ns(self) -> int:
+        """Read the scheduler's count, because the usual CPU times advance in steps of 10 ms."""
+        return sum(int(path.read_text().split()[0]) for path in self._threads.glob("*/schedstat"))
+
+
+def _connect(url: str, stack: ExitStack) -> socket.socket:
+    """Return a connection to the Redis database in `url`."""
+    address = urlsplit(url)
+    connection = stack.enter_context(socket.create_connection((address.hostname, address.port)))
+    _exchange(connection, pack([b"AUTH", (address.password or "").encode()]), 1)
+    _exchange(connection, pack([b"SELECT", address.path.strip("/").encode() or b"0"]), 1)
+    return connection
+
+
+def _exchange(connection: socket.socket, commands: bytes, count: int) -> None:
+    """Send commands, and wait until each has been answered with OK."""
+    connection.sendall(commands)
+    expected = b"+OK\r\n" * count
+    replies = connection.recv(len(expected), socket.MSG_WAITALL)
+    assert replies == expected, replies
+
+
+def _set(connection: socket.socket, calls: int, batch: int) -> int:
+    commands = b"".join(pack([b"SET", b"key%d" % number, VALUE]) for number in range(batch))
+    for _ in range(calls):
+        _exchange(connection, commands, batch)
+    return calls * batch
+
+
+@contextmanager
+def _cluster_of(checkout: Path) -> Iterator[Path]:
+    """Run a cluster with the code of `checkout`, and yield its directory."""
+    with tempfile.TemporaryDirectory() as directory:
+
+        def run(*arguments: str) -> None:
+            command = [sys.executable, "-m", "tenfold", *arguments, "--dir", directory]
+            environment = os.environ | {"PYTHONPATH": str(checkout)}
+            subprocess.run(command, cwd=checkout, env=environment, check=True, capture_output=True)
+
+        run("up", "--nodes", "1", "--shards", str(SHARDS))
+        try:
+            yield Path(directory)
+        finally:
+            run("down")
+
+
+def main() -> None:
+    """Measure each load, and print one line for it."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("baseline", type=Path, help="the checkout to compare with")
+    parser.add_argument("--rounds", type=int, default=40, help="rounds of each load (default: 40)")
+    arguments = parser.parse_args()
+    with ExitStack() as stack:
+        checkouts = arguments.baseline.resolve(), CHECKOUT
+        old, new = (Target(stack.enter_context(_cluster_of(checkout)), stack) for checkout in checkouts)
+        for load in new.loads:
+            rounds = [(old.measure_us(load), new.measure_us(load)) for _ in range(arguments.rounds + 1)]
+            del rounds[0]  # a warm-up
+            ratio = median(new_us / old_us for old_us, new_us in rounds)
+            old_us, new_us = map(median, zip(*rounds, strict=True))
+            sys.stdout.write(f"{load:40}{old_us:9.2f} us {new_us:9.2f} us {ratio - 1:+7.1%}\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,106 @@
+"""The catalogue of endpoint faults names exactly what the protocols serve, and refuses anything else."""
+
+import re
+from pathlib import Path
+from unittest.mock import Mock
+
+import botocore.session
+import pytest
+from elasticsearch import Elasticsearch
+from kio.index import load_request_schema
+
+from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.faults import operations
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.targets import TARGETS, operations_for
+from tenfold.cluster.protocols import SERVICE_NAMES
+from tenfold.node.engines.cache.commands.table import PUBLIC
+from tenfold.node.protocols.dynamodb.shapes import SHAPES as DYNAMODB_SHAPES
+from tenfold.node.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
+from tenfold.node.protocols.elasticsearch.faults import operation_name
+from tenfold.node.protocols.kafka.endpoint import build_apis
+from tenfold.node.protocols.kafka.faults import OPERATION_NAMES as KAFKA_NAMES
+from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
+from tenfold.node.protocols.s3.operations import OPERATIONS as S3_OPERATIONS
+from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
+from tenfold.node.services import operation_names
+
+REDIS_COMMANDS_WITHOUT_FAULTS = """AUTH CACHE CLIENT COMMAND CONFIG DISCARD HELLO INFO MULTI PSUBSCRIBE PUBSUB
+    PUNSUBSCRIBE QUIT SELECT SUBSCRIBE UNSUBSCRIBE UNWATCH"""
+
+
+def test_every_protocol_is_a_target_and_its_special_faults_name_its_operations():
+    assert set(TARGETS) == {Rule(Kind.ERROR, protocol=name).protocol for name in (*SERVICE_NAMES, "native")}
+    for protocol, target in TARGETS.items():
+        for kind in target.kinds:
+            assert set() < set(operations_for(kind, protocol)) <= set(target.operations)
+
+
+def test_sqs_and_dynamodb_have_the_operations_that_they_dispatch():
+    assert operations.SQS.keys() == SQS_SHAPES.keys()
+    assert operations.DYNAMODB.keys() == DYNAMODB_SHAPES.keys()
+
+
+def test_each_s3_operation_has_the_name_that_botocore_gives_its_request():
+    model = botocore.session.get_session().get_service_model("s3")
+    assert operations.S3.keys() == {"PostObject", *(operation.name for operation in S3_OPERATIONS)}
+    for operation in S3_OPERATIONS:
+        http = model.operation_model(operation.name).http
+        path, _, query = http["requestUri"].partition("?")
+        assert http["method"] == operation.method
+        assert ("{Key+}" in path) == (operation.target == "object")
+        assert query.partition("=")[0] in ("", *operation.selectors), operation.name
+        assert operations.S3[operation.name].is_write == (operation.method not in ("GET", "HEAD"))
+
+
+def test_kafka_has_its_apis_under_the_names_of_their_schemas():
+    apis = build_apis(Mock(), Mock())
+    assert operations.KAFKA.keys() == {KAFKA_NAMES[key] for key in apis}
+    for key, api in apis.items():
+        assert load_request_schema(key, api.newest).__name__ == f"{KAFKA_NAMES[key]}Request"
+
+
+def test_redis_has_every_command_that_does_not_manage_a_connection():
+    served = {name.decode() for name in (*PUBLIC, *CONNECTION_COMMANDS)}
+    assert operations.REDIS.keys() == served - set(REDIS_COMMANDS_WITHOUT_FAULTS.split())
+    for command in PUBLIC.values():
+        assert operations.REDIS[command.name].is_write == command.write
+
+
+def test_each_elasticsearch_route_is_named_like_a_method_of_the_official_client():
+    routes = ElasticsearchEndpoint(Mock(), Mock(), list, bool, "").routes
+    names = {operation_name(route, method) for route in routes for method in route.methods.split()}
+    assert operations.ELASTICSEARCH.keys() == names
+    client = Elasticsearch("http://127.0.0.1:1")  # It never connects.
+    for name in names:
+        namespace, _, method = name.rpartition(".")
+        assert hasattr(getattr(client, namespace) if namespace else client, method), name
+
+
+def test_the_native_protocol_has_the_operations_that_the_node_names():
+    source = Path(operation_names.__file__).read_text()
+    named = set(re.findall(r'"((?:kv|lock|queue|items|blob|stream)\.\w+)"', source))
+    assert operations.NATIVE.keys() == named | set(operation_names.KV_NAMES.values())
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "message"),
+    [
+        (Kind.ERROR, {"protocol": "dynamo"}, "protocol: 'dynamo' is unknown; did you mean dynamodb?"),
+        (Kind.ERROR, {"protocol": "sqs", "op": "SendMesage"}, "did you mean SendMessage?"),
+        (Kind.ERROR, {"protocol": "native", "op": "increment"}, "did you mean kv.increment?"),
+        (Kind.ERROR, {"protocol": "redis", "op": "AUTH"}, "op: 'AUTH' is not a redis operation that can fail"),
+        (Kind.DUPLICATE, {"protocol": "kafka"}, "'kafka' has no duplicate fault; choose from sqs, s3, native"),
+        (Kind.DUPLICATE, {"protocol": "sqs", "op": "SendMessage"}, "choose from ReceiveMessage"),
+        (Kind.DUPLICATE, {"protocol": "sqs", "resource": "a.fifo"}, "'a.fifo' is a FIFO queue"),
+        (Kind.STALE_READS, {"protocol": "s3", "amount_s": 1}, "'s3' has no stale-reads fault"),
+        (Kind.STALE_READS, {"protocol": "elasticsearch", "amount_s": 1, "resource": "a"}, "all indexes together"),
+        (Kind.LOSE_REPLY, {"protocol": "postgres", "op": "connect"}, "lose-reply does not affect postgres connect"),
+        (Kind.ERROR, {"protocol": "redis", "op": "GET", "writes_only": True}, "GET affects only reads"),
+        (Kind.ERROR, {"protocol": "native", "op": "items.put", "resource": "a"}, "do not name their table"),
+    ],
+)
+def test_a_rule_that_could_never_hit_is_refused(kind, fields, message):
+    with pytest.raises(InvalidArgument, match=re.escape(message)):
+        Rule(kind, **fields)
