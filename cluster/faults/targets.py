@@ -102,7 +102,7 @@ def _named_operations(kind: Kind, protocol: str, op: str) -> tuple[str, ...]:
         raise invalid("op", f"{kind} does not affect {protocol} {op}; choose from {', '.join(names)}")
     is_short = len(names) <= LISTED_OPERATIONS_MAX
     choices = f"choose from {', '.join(names)}" if is_short else "see docs/endpoint-faults.md"
-    raise invalid("op", f"{op!r} is not a {protocol} operation that can fail; {_suggest(op, list(names))}{choices}")
+    raise invalid("op", f"{op!r} is not an operation of {protocol} that can fail; {_suggest(op, list(names))}{choices}")
 
 
 def _suggest(misspelt: str, names: list[str]) -> str:

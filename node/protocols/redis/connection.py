@@ -20,6 +20,7 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.errors import wrong_password
 from tenfold.node.protocols.redis.stream import RespStream, log
+from tenfold.node.protocols.redis.tally import Tally
 
 UNSENT_MESSAGE_BYTES_MAX = 32 * MIB
 """A subscriber is disconnected if it falls this far behind."""
@@ -33,6 +34,7 @@ class Clients:
 
     def __init__(self, engine: CacheEngine, hook: RequestHook) -> None:
         self.hook = hook
+        self.tally = Tally(hook.counters)
         self._engine = engine
         self.connections: dict[Connection, None] = {}
         self._last_serial = 0
@@ -52,7 +54,7 @@ class Connection(RespStream):
     """The commands whose functions take the connection."""
 
     def __init__(self, engine: CacheEngine, clients: Clients, channels: Channels, scripts: ScriptCache) -> None:
-        super().__init__(engine, clients.hook)
+        super().__init__(engine, clients.hook, clients.tally)
         self.clients = clients
         self.channels = channels
         self.scripts = scripts
@@ -96,8 +98,7 @@ class Connection(RespStream):
     def connection_lost(self, error: Exception | None) -> None:
         self.ended = True
         self.clients.connections.pop(self, None)
-        if self.uncounted:
-            self.count_commands()
+        self.end_sample()
         self.channels.unsubscribe_all(self)
         self.session.disconnected()
 

@@ -112,6 +112,7 @@ class DispatchingConnection(Connection):
         if fault in REJECTIONS:
             self.hook.count(name.decode(), 0.0, failed=True)
             raise self._rejection(name, fault)
+        self.begin_sample()  # so that a lost reply is counted under its command
         reply = self._dispatch(name, args)
         return self.engine.spawn_reply(_lose(reply)) if fault is Kind.LOSE_REPLY else reply
 

@@ -1,8 +1,7 @@
-"""What the request hook needs to know about Redis: the keys of a command, the errors to inject, and how to count."""
+"""What the request hook needs to know about Redis: the keys of a command, and the errors to inject."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 
 from tenfold.cluster.faults.kinds import Kind
@@ -42,9 +41,3 @@ def injected_error(kind: Kind) -> RedisError:
     if kind is Kind.THROTTLE:
         return RedisError(f"BUSY Redis is busy running a script ({INJECTED})")
     return RedisError(f"LOADING Redis is loading the dataset in memory ({INJECTED})")
-
-
-def count_mixed_batch(hook: RequestHook, names: list[str], seconds: float) -> None:
-    """Count commands that were answered together."""
-    for name, count in Counter(names).items():
-        hook.counters[name].record(seconds, count)

@@ -25,8 +25,9 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, PendingReply, Reply
 from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest, write_pieces
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.redis.faults import count_mixed_batch
+from tenfold.node.metrics.requests import OTHER_OPERATION
 from tenfold.node.protocols.redis.inline import split_inline
+from tenfold.node.protocols.redis.tally import Tally
 
 REQUEST_BYTES_MAX = 64 * MIB + 64 * KIB
 """A value of 64 MiB, plus the rest of its command."""
@@ -40,7 +41,7 @@ READ_AHEAD_MAX = 64
 LINGER_S = 2.0
 """After a protocol error the socket stays open this long, so that the client can finish sending and read the error."""
 
-UNCOUNTED_MAX = 10_000
+SAMPLED_COMMANDS_MAX = 10_000
 FAILURES = (OUTCOME_UNKNOWN, b"-CLUSTERDOWN")
 """The replies that are counted as errors, besides injected ones."""
 
@@ -92,12 +93,13 @@ class RespStream(asyncio.Protocol):
 
     transport: asyncio.Transport
 
-    def __init__(self, engine: CacheEngine, hook: RequestHook) -> None:
+    def __init__(self, engine: CacheEngine, hook: RequestHook, tally: Tally) -> None:
         self.engine = engine
         self.hook = hook
-        self.uncounted: list[str] = []
-        """The names of the commands that have started since the last time that all were answered."""
-        self._batch_started_at = 0.0
+        self.tally = tally
+        self.uncounted = tally.untimed
+        """Receives the name of each command that starts. While a batch is timed, it is this connection's own list."""
+        self._sample_started_at = 0.0
         self.reader = Reader()
         self.replies: deque[Reply] = deque()
         """The replies that are not sent yet, in the order of their commands."""
@@ -263,9 +265,8 @@ class RespStream(asyncio.Protocol):
         engine = self.engine
         engine.turn += 1
         unsent_bytes = 0
-        uncounted = self.uncounted
-        if not uncounted:
-            self._batch_started_at = perf_counter()
+        if self.tally.wants_sample:
+            self.begin_sample()
         while True:
             context = self.fast_path_context()
             replies_before = len(replies)
@@ -276,7 +277,7 @@ class RespStream(asyncio.Protocol):
                     args = next_request()
                 else:
                     args = engine.serve_pipeline(
-                        context, next_request, replies, read_ahead=self._read_ahead, served=uncounted
+                        context, next_request, replies, read_ahead=self._read_ahead, served=self.uncounted
                     )
                 if args is False:
                     break
@@ -375,8 +376,8 @@ class RespStream(asyncio.Protocol):
         if self.ended or self.transport.is_closing():
             return
         write_pieces(self.transport, ready)
-        if self.uncounted and (not replies or len(self.uncounted) > UNCOUNTED_MAX):
-            self.count_commands()
+        if self._sample_started_at and (not replies or len(self.uncounted) > SAMPLED_COMMANDS_MAX):
+            self.end_sample()
         if self._paused_for is not None and self._paused_for.reply is not None:
             self._paused_for = None
             self._resume()
@@ -385,17 +386,21 @@ class RespStream(asyncio.Protocol):
 
     # Counting
 
-    def count_commands(self) -> None:
-        """Count the commands that were answered together. Timing each on its own would cost as much as running it."""
-        names = self.uncounted
-        seconds = perf_counter() - self._batch_started_at
-        if names.count(names[0]) == len(names):
-            self.hook.counters[names[0]].record(seconds, len(names))
-        else:
-            count_mixed_batch(self.hook, names, seconds)
-        names.clear()
+    def begin_sample(self) -> None:
+        """Time the commands from now until all are answered."""
+        self.tally.begin_sample()
+        if not self._sample_started_at:
+            self._sample_started_at = perf_counter()
+            self.uncounted = []
+
+    def end_sample(self) -> None:
+        """Count the timed commands, if there are any."""
+        if self._sample_started_at:
+            self.tally.end_sample(self.uncounted, perf_counter() - self._sample_started_at)
+            self._sample_started_at = 0.0
+            self.uncounted = self.tally.untimed
 
     def _count_failure(self) -> None:
-        """Count an error for the newest command, which is the one that failed unless the client uses a pipeline."""
-        if self.uncounted:
-            self.hook.counters[self.uncounted[-1]].errors += 1
+        """Count an error. Its command is known only in a timed batch, where it is taken to be the newest."""
+        is_known = self._sample_started_at and self.uncounted
+        self.hook.counters[self.uncounted[-1] if is_known else OTHER_OPERATION].errors += 1

@@ -90,7 +90,7 @@ def test_the_native_protocol_has_the_operations_that_the_node_names():
         (Kind.ERROR, {"protocol": "dynamo"}, "protocol: 'dynamo' is unknown; did you mean dynamodb?"),
         (Kind.ERROR, {"protocol": "sqs", "op": "SendMesage"}, "did you mean SendMessage?"),
         (Kind.ERROR, {"protocol": "native", "op": "increment"}, "did you mean kv.increment?"),
-        (Kind.ERROR, {"protocol": "redis", "op": "AUTH"}, "op: 'AUTH' is not a redis operation that can fail"),
+        (Kind.ERROR, {"protocol": "redis", "op": "AUTH"}, "op: 'AUTH' is not an operation of redis that can fail"),
         (Kind.DUPLICATE, {"protocol": "kafka"}, "'kafka' has no duplicate fault; choose from sqs, s3, native"),
         (Kind.DUPLICATE, {"protocol": "sqs", "op": "SendMessage"}, "choose from ReceiveMessage"),
         (Kind.DUPLICATE, {"protocol": "sqs", "resource": "a.fifo"}, "'a.fifo' is a FIFO queue"),

@@ -257,7 +257,7 @@ async def test_a_protocol_error_ends_the_connection(sent, message, monkeypatch):
 )
 def test_commands_are_parsed_however_the_input_is_split(pieces, commands):
     parsed = []
-    stream = RespStream(Mock(turn=0), Mock())
+    stream = RespStream(Mock(turn=0), Mock(), Mock(wants_sample=False))
     stream.handle_command = parsed.append
     stream.connection_made(Mock(is_closing=lambda: False))
     for piece in pieces:
