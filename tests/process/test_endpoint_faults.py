@@ -3,6 +3,8 @@
 import asyncio
 import http.client
 import json
+import subprocess
+import sys
 import threading
 import time
 from collections import Counter
@@ -415,7 +417,8 @@ def test_a_native_fault_spares_the_other_protocols_and_the_tools(cluster, faults
     with faults.error("native") as fault, SyncClient(cluster.addresses, principal="tenfold-ui") as tool:
         add_one(dynamodb, "spared")
         tool.kv.put("tool", "x")
-        assert faults.list()
+        command = [sys.executable, "-m", "tenfold", "status", "--json", "--dir", cluster.layout.root]
+        assert json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["faults"]
     assert not fault.hits()
 
 

@@ -17,7 +17,7 @@ from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite
 from tenfold.client.cli.output import Exit, Output, fail, format_count, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.protocols import SERVICE_NAMES
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster
@@ -304,8 +304,10 @@ async def _has_volatile_redis(cluster: LocalCluster) -> bool | None:
     """Return whether the database of REDIS_URL is in memory only, or None if its settings cannot be read now."""
     from tenfold.client.client import Client
 
+    principal = f"{INTERNAL_PRINCIPAL_PREFIX}status"
     try:
-        async with Client.from_directory(cluster.layout.root, deadline_s=STATUS_QUERY_TIMEOUT_S) as client:
+        client = Client.from_directory(cluster.layout.root, deadline_s=STATUS_QUERY_TIMEOUT_S, principal=principal)
+        async with client:
             settings_by_database = await client.cache.settings()
             return settings_by_database[0].write == "none"
     except TenfoldError:
