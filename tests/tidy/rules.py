@@ -47,6 +47,7 @@ FILE_OPENERS = (
     "client/blob/files.py",
     "client/cli/",
     "bench/report.py",
+    "bench/request_hook.py",
     "client/generate.py",
     "client/ui/server.py",
     "bench/peers/nginx.py",

@@ -148,6 +148,7 @@ class Router(LocalExecutor):
             for batch in batches.values():
                 self._submit_batch(batch)
 
+    # Nearly every command passes through this loop, so it is one function and inlines `shard_of`, GET and SET.
     def _serve_requests(
         self,
         context: Context,
@@ -158,10 +159,7 @@ class Router(LocalExecutor):
         read_ahead: int,
         served: list[str],
     ) -> ParsedRequest:
-        """Run the loop of `serve_pipeline`. SETs collect in `batches` until another command comes for their shard.
-
-        Nearly every command passes through this loop, so it is one function and inlines `shard_of`, GET and SET.
-        """
+        """Run the loop of `serve_pipeline`. SETs collect in `batches` until another command comes for their shard."""
         db = context.db
         commands = self._single_key_commands
         key_prefix = self.key_prefixes[db]
