@@ -1,7 +1,7 @@
 """A node whose metrics and request hook can be switched off while it runs, for `overhead.py`.
 
 It takes the arguments of `python -m tenfold.node`. SIGUSR1 replaces the instrumented methods with empty ones, and
-SIGUSR2 restores them. What stays is a test of a flag per request, and one list append per Redis command.
+SIGUSR2 restores them. What stays is a test of a flag per request, a list append per Redis command, and their timer.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import signal
 
 from tenfold.cluster.telemetry.histogram import Histogram
 from tenfold.node.metrics.replication import ReplicationMetrics
-from tenfold.node.protocols.redis.stream import RespStream
+from tenfold.node.protocols.redis import tally
 from tenfold.node.services.native_hook import NativeHook
 
 SWITCH_OFF = signal.SIGUSR1
@@ -22,14 +22,14 @@ def _do_nothing(*_: object) -> None:
     pass
 
 
-def _forget_commands(stream: RespStream) -> None:
-    stream.uncounted.clear()
+def _count_no_commands(names: list[str]) -> list[tuple[str, int]]:
+    return []
 
 
 def main() -> None:
     stubs = {
         (NativeHook, "count"): _do_nothing,
-        (RespStream, "count_commands"): _forget_commands,
+        (tally, "_count_names"): _count_no_commands,
         (ReplicationMetrics, "observe"): _do_nothing,
         (Histogram, "observe"): _do_nothing,
     }
