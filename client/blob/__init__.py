@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import AsyncGenerator, AsyncIterable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from io import BufferedReader, TextIOWrapper
-from typing import IO, Any, Literal, overload
+from typing import IO, Any, Literal, TypeVar, overload
 
 from tenfold.client.blob.bodies import single_block
 from tenfold.client.blob.file_objects import (
@@ -44,7 +44,7 @@ from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_ite
 from tenfold.client.stream.topics import Topics
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.formats.sigv4 import presign_url
-from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery
+from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery, BlobRule
 
 Names = list[str]
 """An alias, because the method `Blob.list` hides the built-in type inside the class."""
@@ -69,6 +69,8 @@ EVENTS = {"created": ("s3:ObjectCreated:*",), "removed": ("s3:ObjectRemoved:*", 
 CREATE_BUCKET = BlobOp.MAKE
 DELETE_BUCKET = BlobOp.EMPTY
 SET_DESCRIPTION = BlobOp.DESCRIBE
+
+Rule = TypeVar("Rule", BlobRule, BlobNotice)
 
 
 class Blob(FileTransfers):
@@ -117,8 +119,7 @@ class Blob(FileTransfers):
         All times are in seconds. Objects expire at the age `after`. Old versions expire once they have been superseded
         for `older`. Incomplete multipart uploads are aborted at the age `unfinished`.
 
-        This replaces the previous rule for the prefix. If no time is given, the rule is removed. Do not change the
-        rules of one bucket concurrently: each call rewrites all of them, so one of the changes may be lost.
+        This replaces the previous rule for the prefix. If no time is given, the rule is removed.
         """
         rule_id = RESERVED_RULE_IDS.get(prefix, prefix)
         rule = {  # The fields of a BlobRule, in which "gone" means expired and a time of 0 means never.
@@ -129,14 +130,24 @@ class Blob(FileTransfers):
             "upload_gone_ms": to_milliseconds(unfinished or 0, "unfinished"),
             "markers_gone": bool(older),  # Remove a delete marker once the versions behind it have expired.
         }
-        other_rules = []
-        for other in (await self.settings(bucket)).rules:
+
+        def is_replaced(other: BlobRule) -> bool:
             # A rule that an S3 client has set under another id stays. Earlier releases stored "all" under its own name.
-            is_replaced = other.prefix == prefix and other.id in (rule_id, prefix)
-            if not is_replaced:
-                other_rules.append(other)
-        rules = [*other_rules, rule] if after or older or unfinished else other_rules
-        await self.execute(BlobOp.SET, bucket, settings={"rules": rules}, fields=["rules"])
+            return other.prefix == prefix and other.id in (rule_id, prefix)
+
+        await self._replace_rules(bucket, "rules", is_replaced, [rule] if after or older or unfinished else [])
+
+    async def _replace_rules(
+        self, bucket: str, field: str, is_replaced: Callable[[Rule], bool], new_rules: Sequence[Fields]
+    ) -> None:
+        """Replace some of the rules in one `field` of a bucket's settings. This retries after a concurrent change."""
+        while True:
+            settings = await self._read_settings(bucket)
+            rules = [*(rule for rule in getattr(settings, field) if not is_replaced(rule)), *new_rules]
+            change = {"settings": {field: rules}, "fields": [field], "if_settings": settings}
+            result = await self.execute(BlobOp.SET, bucket, **change)
+            if not result.left:
+                return
 
     async def notify(
         self,
@@ -155,8 +166,7 @@ class Blob(FileTransfers):
         removed or (by default) both. `prefix` and `suffix` filter the keys.
 
         This replaces any rule with the same destination, prefix and suffix. `off` removes all rules for the
-        destination. Do not change the rules of one bucket concurrently: each call rewrites all of them, so one of the
-        changes may be lost.
+        destination.
         """
         if bool(queue) == bool(stream):
             raise invalid("queue", "pass exactly one of `queue` and `stream`")
@@ -176,15 +186,12 @@ class Blob(FileTransfers):
             "events": [s3_event for event in events for s3_event in EVENTS[event]],
             "partitions": partition_count,
         }
-        rules: list[BlobNotice | Fields] = []
-        for other in (await self.settings(bucket)).notices:
+
+        def is_replaced(other: BlobNotice) -> bool:
             same_destination = (other.queue, other.topic) == (queue, stream)
-            is_replaced = same_destination and (off or other.id == rule["id"])
-            if not is_replaced:
-                rules.append(other)
-        if not off:
-            rules.append(rule)
-        await self.execute(BlobOp.SET, bucket, settings={"notices": rules}, fields=["notices"])
+            return same_destination and (off or other.id == rule["id"])
+
+        await self._replace_rules(bucket, "notices", is_replaced, [] if off else [rule])
 
     async def buckets(self) -> Sequence[Bucket]:
         """Return all buckets, sorted by name."""
@@ -320,8 +327,7 @@ class Blob(FileTransfers):
     async def copy(self, bucket: str, key: str, to_bucket: str, to_key: str) -> Object:
         """Copy an object with its metadata, and return the metadata of the copy.
 
-        If the source is overwritten during the call, the copy is one of the two versions, and the returned `size` may
-        be that of the older one.
+        If the source is overwritten during the call, the copy is one of the two versions.
         """
         record = await self.find(bucket, key)
         return await self.copy_record({"bucket": bucket, "key": key}, record, to_bucket, validate_key(to_key))

@@ -199,15 +199,15 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         shares the source's bodies, unless it is in another shard or has to be encrypted. Then the data is uploaded
         again.
 
-        A shared copy is of the source as it is at the commit, unless `source` has a version or an ETag. The shard
-        checks the encryption again, so only the returned size can be outdated.
+        A shared copy is of the source as it is at the commit, unless `source` has a version or an ETag.
         """
         encrypted = encrypted or (await self.cached_settings(bucket)).encrypted
         is_plaintext = bool(found.bodies) and not found.bodies[0].key
         must_encrypt = encrypted and is_plaintext
         if not must_encrypt and self.shard_of(source["bucket"]) == self.shard_of(bucket):
             result = await self.execute(BlobOp.COPY, bucket, key=key, source=source, **fields)
-            return object_from_result(key, found.size, result)
+            is_expected_source = result.etag == found.etag  # An older release does not return the size.
+            return object_from_result(key, found.size if is_expected_source else result.size, result)
         # Keep the source's description, and report the upload as a copy in event notifications.
         fields.setdefault("about", found.about)
         fields.setdefault("origin", BlobOp.OTHER_OBJECT)

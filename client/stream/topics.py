@@ -174,12 +174,7 @@ class Topics:
             )
 
     async def create_if_absent(self, topic: str, partitions: int, settings: StreamSettings | None = None) -> int | None:
-        """Create a topic from low-level settings. Return its partition count, or None if it already existed.
-
-        Limitation: an interrupted or concurrent attempt may have created the partitions with other settings, and they
-        are overwritten only if `settings` differ from the defaults. Otherwise the partitions keep those settings, such
-        as a retention time, although the catalog shows the defaults. Any later `change` makes them agree again.
-        """
+        """Create a topic from low-level settings. Return its partition count, or None if it already existed."""
         if await self._find_topic(topic) is not None:
             return None
         data = (settings or StreamSettings()).SerializeToString()
@@ -187,9 +182,9 @@ class Topics:
         result = await self._run_in_catalog(StreamOp(kind=StreamOp.TOPIC, topic=topic, partition=partitions, data=data))
         if result.error:
             return None
-        if data:  # default settings are encoded as empty bytes
-            no_new_partitions = range(partitions, partitions)
-            await self.update_topic(topic, no_new_partitions, StreamSettings.FromString(data))
+        # An interrupted or concurrent attempt may have created the partitions with other settings.
+        no_new_partitions = range(partitions, partitions)
+        await self.update_topic(topic, no_new_partitions, StreamSettings.FromString(data))
         return result.offset
 
     async def change(

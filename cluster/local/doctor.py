@@ -87,6 +87,8 @@ def _run_check(name: str, check: Callable[[], Outcome]) -> Check:
         return Check(name, *check())
     except (OSError, TenfoldError, subprocess.SubprocessError) as error:
         return Check(name, FAIL, str(error))
+    except Exception as error:  # A broken installation can raise anything, and the other checks must still run.
+        return Check(name, FAIL, repr(error))
 
 
 def _check_python() -> Outcome:

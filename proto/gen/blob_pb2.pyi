@@ -572,6 +572,7 @@ class BlobOp(_message.Message):
     ORIGIN_FIELD_NUMBER: _builtins.int
     REQUEST_FIELD_NUMBER: _builtins.int
     TEST_EVENT_FIELD_NUMBER: _builtins.int
+    IF_SETTINGS_FIELD_NUMBER: _builtins.int
     kind: Global___BlobOp.Kind.ValueType
     bucket: _builtins.str
     key: _builtins.str
@@ -605,6 +606,10 @@ class BlobOp(_message.Message):
     def fields(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def request(self) -> Global___BlobRequest: ...
+    @_builtins.property
+    def if_settings(self) -> Global___BlobSettings:
+        """SET: change nothing, and set `left`, unless the bucket has exactly these settings"""
+
     def __init__(
         self,
         *,
@@ -628,10 +633,11 @@ class BlobOp(_message.Message):
         origin: Global___BlobOp.Origin.ValueType = ...,
         request: Global___BlobRequest | None = ...,
         test_event: _builtins.bool = ...,
+        if_settings: Global___BlobSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "request", b"request", "settings", b"settings", "source", b"source"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "if_settings", b"if_settings", "request", b"request", "settings", b"settings", "source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "bodies", b"bodies", "bucket", b"bucket", "etag", b"etag", "fields", b"fields", "if_absent", b"if_absent", "if_etag", b"if_etag", "key", b"key", "kind", b"kind", "ms", b"ms", "origin", b"origin", "parts", b"parts", "request", b"request", "settings", b"settings", "size", b"size", "source", b"source", "targets", b"targets", "test_event", b"test_event", "upload", b"upload", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "bodies", b"bodies", "bucket", b"bucket", "etag", b"etag", "fields", b"fields", "if_absent", b"if_absent", "if_etag", b"if_etag", "if_settings", b"if_settings", "key", b"key", "kind", b"kind", "ms", b"ms", "origin", b"origin", "parts", b"parts", "request", b"request", "settings", b"settings", "size", b"size", "source", b"source", "targets", b"targets", "test_event", b"test_event", "upload", b"upload", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -660,11 +666,11 @@ class BlobResult(_message.Message):
     """an event notification was added to the outbox"""
     upload: _builtins.str
     left: _builtins.bool
-    """FLOOR, EXPIRE: work remains, so repeat the operation"""
+    """FLOOR, EXPIRE, SET: work remains, so repeat the operation"""
     after: _builtins.str
     """EXPIRE: the `key` for the next step"""
     size: _builtins.int
-    """COMPLETE: of the new object"""
+    """COMPLETE, COPY: of the new object"""
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobResult]: ...
     @_builtins.property

@@ -81,8 +81,10 @@ def _noncurrent_expirations(
 
 
 def _applies(rule: BlobRule, version: BlobObject) -> bool:
-    """Return whether a rule applies to a version. A delete marker has no size or tags to filter by."""
-    return _covers_key(rule, version.key) and (version.marker or _passes_filter(rule, version.size, version.about))
+    """Return whether a rule applies to a version. A delete marker has no tags, and passes any size filter."""
+    if not _covers_key(rule, version.key):
+        return False
+    return not rule.tags if version.marker else _passes_filter(rule, version.size, version.about)
 
 
 def _covers_key(rule: BlobRule, key: str) -> bool:

@@ -103,8 +103,10 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         return BlobResult()
 
     def set(self, op: BlobOp, call: CallContext) -> BlobResult:
-        """Replace the settings that `op.fields` names."""
+        """Replace the settings that `op.fields` names, unless the settings differ from `op.if_settings`."""
         settings = self._bucket_settings(op.bucket)
+        if op.HasField("if_settings") and settings != op.if_settings:
+            return BlobResult(left=True)
         _replace_fields(settings, op.settings, op.fields)
         self._sql("UPDATE bucket SET settings=? WHERE name=?", (settings.SerializeToString(), op.bucket))
         if not op.test_event:
@@ -155,7 +157,9 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         new.key = op.key
         if op.HasField("about"):
             new.about.CopyFrom(op.about)
-        return self._insert_version(op, settings, new, "ObjectCreated:Copy", call)
+        result = self._insert_version(op, settings, new, "ObjectCreated:Copy", call)
+        result.size = new.size
+        return result
 
     def delete(self, op: BlobOp, call: CallContext) -> BlobResult:
         """Delete objects or versions, and return a result for each target."""

@@ -229,6 +229,7 @@ class ConsumerGroup:
         term_base = (self.term << GENERATION_BITS_PER_TERM) & GENERATION_MASK
         self.generation = max(self.generation, term_base) + 1
         self._state = GroupState.COMPLETING_REBALANCE
+        self._rebalancing_s = 0.0
         if self._leader_id not in self.members:
             self._leader_id = next(iter(self.members))
         preferences = self.members[self._leader_id].protocols
@@ -296,12 +297,16 @@ class ConsumerGroup:
         self._prepare_rebalance()
 
     def advance_time(self, seconds: float) -> None:
-        """End the join phase if all members have rejoined or timed out, and remove members whose session expired."""
+        """End a phase of a rebalance that is complete or has timed out, and remove members whose session expired."""
         self._rebalancing_s += seconds
         timeouts = [member.rebalance_timeout_s for member in self._members_not_waiting()]
         deadline_s = max(timeouts, default=INITIAL_DELAY_S)
         if self._state is GroupState.PREPARING_REBALANCE and self._rebalancing_s >= deadline_s:
             self._start_generation()
+        elif self._state is GroupState.COMPLETING_REBALANCE:
+            leader = self.members[self._leader_id]
+            if self._rebalancing_s > max(leader.rebalance_timeout_s, leader.session_timeout_s):
+                self._remove(leader)  # It sends heartbeats but no assignments, and the others would wait for ever.
         for member in list(self.members.values()):
             if member.id not in self._waiters:
                 member.silent_s += seconds
@@ -372,16 +377,17 @@ class ConsumerGroup:
         """Block a member's request until `_reply` is called for it. Raises the reply if it is an error."""
         if member.id not in self._waiters:
             self._waiters[member.id] = asyncio.get_running_loop().create_future()
-        reply = await self._waiters[member.id]
+        # As in Kafka, a member whose connection is lost still counts as waiting, and may repeat its request.
+        reply = await asyncio.shield(self._waiters[member.id])
         if isinstance(reply, GroupError):
             raise reply
         return reply
 
     def _reply(self, member: Member, reply: Reply) -> None:
-        """Answer a member's blocked request, if it has one, and restart its session timeout."""
-        member.silent_s = 0.0
+        """If a member has a blocked request, answer it and restart the member's session timeout."""
         waiter = self._waiters.pop(member.id, None)
-        if waiter is not None and not waiter.cancelled():
+        if waiter is not None:
+            member.silent_s = 0.0
             waiter.set_result(reply)
 
     async def store_departures(self) -> None:

@@ -269,3 +269,17 @@ async def test_a_replay_includes_exactly_the_events_appended_by_then(stream, mon
         await advance_time(0.0003 * (number % 2))
     for number, time in enumerate(recorded):
         assert await stream.replay("t", balances, {}, until=time) == {"ann": [*range(number + 1)]}
+
+
+async def test_a_topic_does_not_inherit_the_retention_of_an_interrupted_creation(stream, monkeypatch):
+    async def interrupt(op):
+        raise TimeoutError
+
+    with monkeypatch.context() as patches, pytest.raises(TimeoutError):
+        patches.setattr(stream, "_run_in_catalog", interrupt)
+        await stream.create("t", retention_bytes=1)
+    await stream.create("t")
+    values = [b"first", b"second", b"third"]
+    for value in values:
+        await stream.produce("t", value)
+    assert [record.value async for record in stream.records("t")] == values

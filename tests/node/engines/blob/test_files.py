@@ -210,3 +210,20 @@ async def test_an_interrupted_master_key_rotation_can_be_repeated(nodes, tmp_pat
 async def test_presign_without_an_endpoint_names_the_variable_to_set(nodes):
     with pytest.raises(InvalidArgument, match="AWS_ENDPOINT_URL is not set"):
         await nodes.client().presign("b-1", "k")
+
+
+async def test_concurrent_changes_to_the_rules_of_a_bucket_all_take_effect(nodes, monkeypatch):
+    blob = nodes.client()
+    read_settings = blob._read_settings
+
+    async def read_and_yield(bucket):
+        settings = await read_settings(bucket)
+        await asyncio.sleep(0)
+        return settings
+
+    monkeypatch.setattr(blob, "_read_settings", read_and_yield)
+    names = ["a", "b", "c"]
+    await asyncio.gather(*(blob.expire("b-1", name, after=60) for name in names))
+    await asyncio.gather(*(blob.notify("b-1", queue=name) for name in names))
+    settings = await read_settings("b-1")
+    assert sorted(rule.prefix for rule in settings.rules) == sorted(rule.queue for rule in settings.notices) == names

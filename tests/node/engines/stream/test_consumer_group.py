@@ -162,3 +162,37 @@ async def test_generations_never_repeat_and_assignments_are_stored_before_they_a
         await world.sync(member, assignments)
     world.store_error = 0
     assert await world.sync(member, assignments) == b"all"
+
+
+async def test_a_member_can_repeat_a_join_whose_connection_was_lost():
+    world = World()
+    first, second = await world.rebalance(world.join(), world.join())
+    abandoned = world.join(first.member_id)
+    await asyncio.sleep(0)
+    abandoned.cancel()
+    members = await world.rebalance(world.join(first.member_id), world.join(second.member_id))
+    assert [member.generation for member in members] == [first.generation + 1] * 2
+
+
+async def test_a_leader_that_sends_heartbeats_but_no_assignments_is_removed():
+    world = World()
+    leader, follower = await world.finish_joins(world.join(), world.join())
+    waiting = asyncio.ensure_future(world.sync(follower))
+    await asyncio.sleep(0)
+    for _ in range(61):
+        assert world.heartbeat(leader) == 0
+        world.group.advance_time(1)
+    assert world.heartbeat(leader) == UNKNOWN_MEMBER_ID
+    with pytest.raises(GroupError, match=str(REBALANCE_IN_PROGRESS)):
+        await waiting
+
+
+async def test_a_rebalance_does_not_renew_the_session_of_a_silent_member():
+    world = World()
+    (silent,) = await world.rebalance(world.join())
+    world.group.advance_time(SESSION_S - 1)
+    newcomer = world.join()
+    await asyncio.sleep(0)
+    world.group.advance_time(2)
+    assert silent.member_id not in world.group.members
+    await world.rebalance(newcomer)
