@@ -271,15 +271,16 @@ async def test_a_replay_includes_exactly_the_events_appended_by_then(stream, mon
         assert await stream.replay("t", balances, {}, until=time) == {"ann": [*range(number + 1)]}
 
 
-async def test_a_topic_does_not_inherit_the_retention_of_an_interrupted_creation(stream, monkeypatch):
+async def test_a_topic_does_not_inherit_the_retention_of_an_interrupted_creation(cluster, stream, monkeypatch):
     async def interrupt(op):
         raise TimeoutError
 
     with monkeypatch.context() as patches, pytest.raises(TimeoutError):
         patches.setattr(stream, "_run_in_catalog", interrupt)
-        await stream.create("t", retention_bytes=1)
+        await stream.create("t", retention=1)
     await stream.create("t")
-    values = [b"first", b"second", b"third"]
-    for value in values:
-        await stream.produce("t", value)
-    assert [record.value async for record in stream.records("t")] == values
+    await stream.produce("t", "kept")
+    world = cluster.worlds[stream.shard_of("t", 0)]
+    world.time_ms += 60_000
+    world.pulse()
+    assert [record.value async for record in stream.records("t")] == [b"kept"]
