@@ -361,11 +361,18 @@ class Blob(FileTransfers):
             raise invalid("mode", f"{mode!r}, must be rb or wb; text modes are available only in SyncClient")
         return open_object(self, bucket, validate_key(key), mode, content_type, version)
 
-    async def presign(self, bucket: str, key: str, *, method: str = "GET", expires: int = 3600) -> str:
-        """Return a presigned URL that allows one HTTP `method` on an object for `expires` seconds (at most 7 days)."""
+    async def presign(
+        self, bucket: str, key: str, *, method: str = "GET", expires: int = 3600, edge: bool = False
+    ) -> str:
+        """Return a presigned URL that allows one HTTP `method` on an object for `expires` seconds (at most 7 days).
+
+        With `edge`, the URL leads through the edge's cache. The bucket needs a route there: see `Edge.bucket`.
+        """
         if method not in PRESIGNED_METHODS:
             raise invalid("method", f"{method!r}, must be one of {', '.join(PRESIGNED_METHODS)}")
         address, user, secret = self.context.environment("aws", "s3", SIGNING_VARIABLES)
+        if edge:
+            (address,) = self.context.environment("edge", "edge", ["TENFOLD_EDGE_URL"])
         expires_s = as_int(expires, "expires", 1, EXPIRES_S_MAX)
         region = os.environ.get("AWS_DEFAULT_REGION", "us-east-1")
         path = f"/{bucket}/{validate_key(key)}"

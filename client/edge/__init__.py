@@ -17,12 +17,12 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
-from tenfold.client.core.arguments import as_bytes
+from tenfold.client.core.arguments import as_bytes, as_int
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.edge import config
 from tenfold.client.edge.checks import repeated_policies
-from tenfold.client.edge.spec import KINDS, PREFIX, PURGE_S, Config, Consumer, Policy, Service, User
+from tenfold.client.edge.spec import KINDS, PREFIX, PURGE_S, Bucket, Config, Consumer, Policy, Service, User
 from tenfold.client.edge.spec import Route as RouteSpec
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Delete, Put
@@ -150,16 +150,40 @@ class Edge:
             rewrite=rewrite,
             policies=policy_names,
         )
-        stored = await self._read("policy", "route", deadline_s=deadline_s)
+        await self._replace_route(name, route, service, deadline_s)
+        return Route(route.host, path, methods or [], list(service.servers), policy_names)
 
+    async def bucket(
+        self, name: str, *, ttl: int = 60, policies: list[str] | None = None, deadline_s: float | None = None
+    ) -> Route:
+        """Serve a bucket through the edge's cache, at the path /NAME. An existing route for that path is replaced.
+
+            await client.edge.bucket("photos")
+            url = await client.blob.presign("photos", "cat.jpg", edge=True)
+
+        The edge verifies the signature of every presigned download, and all signatures of an object share one cached
+        copy. An object without Cache-Control or Expires is cached for `ttl` seconds, even if it is replaced or deleted
+        meanwhile. `policies` names policies from the applied configuration, such as a rate limit.
+        """
+        bucket = {"name": name, "ttl_s": as_int(ttl, "ttl", 0, PURGE_S)}
+        config.build_spec(Bucket, **bucket)  # reports a wrong name as such, and not as a wrong path
+        route = config.build_spec(RouteSpec, path=f"/{name}", bucket=bucket, policies=policies)
+        await self._replace_route(route.path, route, None, deadline_s)
+        return Route("", route.path, [], [f"bucket {name}"], list(route.policies))
+
+    async def _replace_route(
+        self, name: str, route: RouteSpec, service: Service | None, deadline_s: float | None
+    ) -> None:
+        """Store a route and its own service, if it has one, and delete other routes for the same requests."""
+        stored = await self._read("policy", "route", deadline_s=deadline_s)
         writes: list[Put | Delete] = [*_missing_built_in_policies(route, stored["policy"])]
-        writes.append(Put(f"{PREFIX}service/{name}", _encode(service)))
+        if service is not None:
+            writes.append(Put(f"{PREFIX}service/{name}", _encode(service)))
         writes.append(Put(f"{PREFIX}route/{name}", _encode(route)))
         for other_name, other in stored["route"].items():
             if other and other.match_key == route.match_key and other_name != name:
                 writes.append(Delete(f"{PREFIX}route/{other_name}"))
         await self._write(writes, deadline_s)
-        return Route(route.host, path, methods or [], list(service.servers), policy_names)
 
     async def routes(self, *, deadline_s: float | None = None) -> list[Route]:
         """List all routes, sorted by host and path."""
@@ -168,6 +192,8 @@ class Edge:
         for route in filter(None, stored["route"].values()):
             services = filter(None, map(stored["service"].get, route.services))
             servers = [server for service in services for server in service.servers]
+            if route.bucket is not None:
+                servers = [f"bucket {route.bucket.name}"]
             conditions = sorted(route.methods) + [f"{name}:{value}" for name, value in route.headers.items()]
             routes.append(Route(route.host, route.path, conditions, servers, list(route.policies)))
         return sorted(routes)
@@ -379,6 +405,7 @@ class SyncEdge(SyncWrapper[Edge]):
     show = blocking(Edge.show)
     status = blocking(Edge.status)
     route = blocking(Edge.route)
+    bucket = blocking(Edge.bucket)
     routes = blocking(Edge.routes)
     remove = blocking(Edge.remove)
     purge = blocking(Edge.purge)

@@ -45,10 +45,15 @@ def problems_of(spec: Spec) -> Problems:
 
 
 def repeated_policies(route: Route, policies: Mapping[str, Policy | None]) -> Problems:
-    """Yield a problem if a route has more than one cache policy, or more than one CORS policy."""
+    """Yield a problem if a route has more than one cache policy, or more than one CORS policy.
+
+    A route to a bucket has a cache of its own, which counts as one.
+    """
     for kind in ("cache", "cors"):
         names = [name for name in dict.fromkeys(route.policies) if getattr(policies.get(name), kind, None) is not None]
-        if len(names) > 1:
+        if names and kind == "cache" and route.bucket is not None:
+            yield "policies", f"remove {names[0]!r}; a route to a bucket is cached already, after its signature check"
+        elif len(names) > 1:
             yield "policies", f"{names[0]!r} and {names[1]!r} are both {kind} policies; a route can have only one"
 
 

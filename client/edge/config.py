@@ -161,6 +161,8 @@ class ConfigReader:
             value = {first_required: value}
         if spec_type is Route and location:
             value = self._complete_route_from_name(value, location)
+        if spec_type is Route and value.get("bucket") is not None:
+            value = {"services": {}, **value}
 
         arguments = self._read_fields(value, spec_type, location)
         if first_required and first_required not in arguments:

@@ -52,6 +52,13 @@ Algorithm = Literal[
     "HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
 ]
 Port = Annotated[int, msgspec.Meta(ge=1, le=65_535)]
+BucketName = Annotated[
+    str,
+    msgspec.Meta(
+        pattern=r"^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z",
+        description="a bucket's name of 3 to 63 characters: a-z, 0-9, hyphens and dots",
+    ),
+]
 PolicyName = Annotated[str, msgspec.Meta(description="a policy's name")]
 
 
@@ -70,11 +77,19 @@ class MatchKey(NamedTuple):
     priority: int
 
 
+class Bucket(Spec):
+    """A bucket of this cluster behind the cache. An object without Cache-Control or Expires is fresh for `ttl_s`."""
+
+    name: BucketName
+    ttl_s: Annotated[int, msgspec.Meta(ge=0, le=PURGE_S)] = 60
+
+
 class Route(Spec):
     """Which requests go to which services.
 
     `path` is a prefix of whole segments, or with `exact` the whole path. `*` stands for one segment. The longest path
     wins, then the higher `priority`, then the route with more conditions. `services` share the requests by weight.
+    A route to a `bucket` has no services.
     """
 
     services: dict[str, Weight]
@@ -88,10 +103,24 @@ class Route(Spec):
     timeout_s: Seconds = 60.0  # from the end of the request to the start of the response
     body_bytes_max: Count = 0  # 0 means no limit
     policies: tuple[PolicyName, ...] = ()  # in this order
+    bucket: Bucket | None = None
 
     def __post_init__(self) -> None:
-        if not any(self.services.values()):
+        if self.bucket is not None:
+            self._check_bucket_route(self.bucket.name)
+        elif not any(self.services.values()):
             raise ValueError("services: at least one must have a weight above 0")
+
+    def _check_bucket_route(self, bucket: str) -> None:
+        """Raise ValueError unless S3 receives the route's requests as they were signed."""
+        if self.services:
+            raise ValueError("services: a route leads to services or to a bucket, not to both")
+        if not f"{self.path}/".startswith(f"/{bucket}/"):
+            raise ValueError(f"path: must be /{bucket} or below it, because a signature covers the bucket's name")
+        if self.rewrite is not None:
+            raise ValueError("rewrite: cannot be used with a bucket, because a signature covers the path")
+        if self.host:
+            raise ValueError("host: cannot be used with a bucket, which is served only at the edge's own address")
 
     @property
     def match_key(self) -> MatchKey:

@@ -155,7 +155,7 @@ def _blobs() -> Rows:
         ("A bucket has at most {} lifecycle rules.", _count("tenfold.node.protocols.s3.lifecycle.RULES_MAX")),
         ("A bucket has at most {} event notifications.", _count("tenfold.node.protocols.s3.notifications.NOTICES_MAX")),
         ("A page of a listing contains at most {} keys.", _count("tenfold.node.protocols.s3.call.PAGE_SIZE_MAX")),
-        ("A presigned URL is valid for at most {}.", _seconds("tenfold.node.protocols.aws.signature.EXPIRES_S_MAX")),
+        ("A presigned URL is valid for at most {}.", _seconds("tenfold.cluster.formats.aws_signatures.EXPIRES_S_MAX")),
     ]
 
 

@@ -3,12 +3,15 @@
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Thread
 from urllib.error import HTTPError
+from urllib.parse import urlsplit
 from urllib.request import urlopen
 
+import boto3
 import psutil
 import pytest
 
@@ -157,3 +160,46 @@ def test_apply_reports_every_mistake_of_an_invalid_file_and_changes_nothing(clus
     ).stdout.strip()
     assert run_text(cluster_dir, "edge", "revoke", run_text(cluster_dir, "edge", "key", "shop")) == "1"
     assert "ann" in run_text(cluster_dir, "edge", "consumers")
+
+
+@pytest.mark.long
+def test_one_command_puts_the_cache_in_front_of_a_bucket(cluster_dir):
+    variables = dict(re.findall(r"(\w+)='?([^'\n]+)", run_text(cluster_dir, "env")))
+    edge_url = variables["TENFOLD_EDGE_URL"]
+    s3 = boto3.client(
+        "s3",
+        endpoint_url=variables["AWS_ENDPOINT_URL"],
+        region_name=variables["AWS_REGION"],
+        aws_access_key_id=variables["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=variables["AWS_SECRET_ACCESS_KEY"],
+    )
+    s3.create_bucket(Bucket="cdn")
+    s3.put_object(Bucket="cdn", Key="a b", Body=b"first")
+    assert "bucket cdn" in run_text(cluster_dir, "edge", "bucket", "cdn", "--ttl", 3600)
+    assert "name: cdn" in run_text(cluster_dir, "edge", "show")
+    connection = HTTPConnection(urlsplit(edge_url).netloc, timeout=LIMIT_S)  # it stays with one node and its cache
+
+    def download(url):
+        connection.request("GET", "/" + url.split("/", 3)[3])
+        response = connection.getresponse()
+        return response.status, response.read(), "; hit" in response.getheader("cache-status", "")
+
+    url = run_text(cluster_dir, "blob", "presign", "cdn/a b", "--edge")
+    assert url.startswith(f"{edge_url}/cdn/a%20b?")
+    with closing(connection):
+        wait_until(lambda: download(url) == (200, b"first", True), "the object is not cached")
+        s3.put_object(Bucket="cdn", Key="a b", Body=b"second")
+        assert download(s3.generate_presigned_url("get_object", {"Bucket": "cdn", "Key": "a b"})) == (
+            200,
+            b"first",
+            True,
+        )
+        assert download(url[:-1])[0] == download(url.partition("?")[0])[0] == 403
+        run_text(cluster_dir, "edge", "purge", "--url", f"{edge_url}/cdn/a b")
+        wait_until(lambda: download(url)[1] == b"second", "the purge has no effect")
+    with start_command("edge", "serve", "--port", 0, "--workers", 1, "--json", "--dir", cluster_dir) as process:
+        version_2_url = s3.generate_presigned_url("get_object", {"Bucket": "cdn", "Key": "a b"})  # it signs no host
+        worker_url = json.loads(read_line(process))["url"]
+        assert fetch(version_2_url.replace(variables["AWS_ENDPOINT_URL"], worker_url)) == "second"
+        process.terminate()
+    run_text(cluster_dir, "edge", "remove", "/cdn")

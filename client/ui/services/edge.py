@@ -66,6 +66,8 @@ def _route_rows(name: str, route: Route, services: Mapping[str, Service], proble
     """Yield a row for each server of a route."""
     match = route.host + route.path
     route_cells = [Cell(name, "code", note="" if match == name else match), Cell(", ".join(route.policies) or "–")]
+    if route.bucket is not None:
+        yield [*route_cells, code(f"bucket {route.bucket.name}"), badge("in use", "muted")]
     for service_name in route.services:
         service = services.get(service_name)
         if service is None:

@@ -117,7 +117,7 @@ class Cache:
 
     def invalidate_after_write(self, exchange: Exchange, response_headers: Headers, *, has_shield: bool) -> None:
         """After a successful write, invalidate its target and the same host's URLs in Location headers (4.4)."""
-        written_url = exchange.host + exchange.target
+        written_url = exchange.host + (exchange.unsigned_target or exchange.target)
         locations = [value for name, value in response_headers if name in LOCATION_HEADERS]
         for url_with_port in (written_url, *(_resolve_location(written_url, location) for location in locations)):
             host, slash, path = url_with_port.partition(b"/")

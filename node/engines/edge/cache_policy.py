@@ -35,7 +35,7 @@ class CachePolicy:
 
         Returns True if the request goes on to the next policy, and False if it was answered or waits for a fetch.
         """
-        target = exchange.target
+        target = exchange.unsigned_target or exchange.target
         url = strip_port(exchange.host) + (normal_url(target) if has_escapes(target) else target)
         if exchange.method not in (b"GET", b"HEAD"):
             # A fetch attaches itself to the exchange. This one invalidates the URL if the write succeeds.

@@ -58,6 +58,7 @@ class CachedResponse(msgspec.Struct):
     headers: Headers
     targeted_fields: tuple[str, ...]  # headers such as CDN-Cache-Control that override Cache-Control (RFC 9213)
     vary: list[tuple[bytes, bytes | None]] = []  # the request's values of the headers that Vary names
+    object_ttl_s: int | None = None  # for a response of a bucket: it replaces the heuristic lifetime
     tags: list[bytes] = []  # from Cache-Tag and Surrogate-Key, for purges
     body: bytes = b""
     generated_at: float = 0  # when its age was 0
@@ -87,7 +88,8 @@ class CachedResponse(msgspec.Struct):
         latest = now + PURGE_S  # a response must not outlive a purge that this node missed
         lifetime_s = 0 if directives.no_cache else max(0, self._lifetime_s(directives, date))
         self.fresh_until = min(latest, self.generated_at + lifetime_s)
-        self.must_revalidate = directives.must_revalidate
+        # A client's `max-stale` must not bring back an object that has been deleted.
+        self.must_revalidate = directives.must_revalidate or self.object_ttl_s is not None
 
         def stale_until(window_s: int) -> float:
             return min(latest, self.fresh_until + window_s) if window_s else 0
@@ -106,6 +108,9 @@ class CachedResponse(msgspec.Struct):
         expires = combined_value(self.headers, b"expires")
         if directives.is_cache_control and expires is not None:
             return int((http_date(expires) or 0) - date)  # an invalid date means already expired
+        if self.object_ttl_s is not None:
+            is_object = self.status == 200 and combined_value(self.headers, b"etag")  # not an error or a listing
+            return self.object_ttl_s if is_object else 0
         last_modified = combined_value(self.headers, b"last-modified")
         if last_modified and (self.status in HEURISTICALLY_CACHEABLE or directives.public):
             unchanged_s = date - (http_date(last_modified) or date)
@@ -211,7 +216,7 @@ def storable_response(
     if request_directives and parse_request_directives(request_directives.decode("latin-1")).no_store:
         return None
     vary = [(name, combined_value(exchange.headers, name)) for name in sorted(_vary_names(headers))]
-    response = CachedResponse(request_scope(exchange), status, headers, targeted_fields, vary)
+    response = CachedResponse(request_scope(exchange), status, headers, targeted_fields, vary, exchange.object_ttl_s)
     if not response.may_be_shared(exchange):
         return None
     response.compute_freshness(requested_at)
@@ -227,7 +232,9 @@ def request_scope(exchange: Exchange) -> tuple[object, ...]:
     scheme or prefix, it contains those too, because the service may use them in its response.
     """
     assert exchange.route is not None
-    scope = (exchange.route.name, exchange.target)
+    scope: tuple[object, ...] = (exchange.route.name, exchange.target)
+    if exchange.unsigned_target:  # marked, so that a later route of this name cannot serve it without a signature
+        scope = (exchange.route.name, exchange.unsigned_target, "presigned")
     if exchange.special_headers.keys().isdisjoint(PROXY_HEADERS):
         return scope
     hosts = {strip_port(exchange.proxy_header(b"x-forwarded-host"))}

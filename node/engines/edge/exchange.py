@@ -187,6 +187,8 @@ class Exchange:
     body_bytes_max = sys.maxsize
     trace_id = b""
     is_shield_request = False  # another node sent it, and has counted it
+    unsigned_target = b""  # for a presigned URL of a bucket: `target` without the signature, which is the cache key
+    object_ttl_s: int | None = None  # for a presigned URL of a bucket: the lifetime of an object that states none
 
     # Set when it is forwarded.
     service: LiveService | None = None

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from tenfold.client.edge import spec
 from tenfold.cluster.formats.http_origin import is_foreign, is_loopback_url
 from tenfold.node.engines.edge.authentication import ApiKeyPolicy, AuthenticationPolicy, BasicPolicy, JwtPolicy
+from tenfold.node.engines.edge.buckets import BucketPolicy, S3Endpoint
 from tenfold.node.engines.edge.cache import Cache
 from tenfold.node.engines.edge.cache_policy import CachePolicy
 from tenfold.node.engines.edge.cors import REQUESTED_METHOD, CorsPolicy, is_served_host
@@ -25,6 +26,7 @@ class PolicyCompiler:
 
     def __init__(self, gateway: Gateway, cache: Cache) -> None:
         self.rate_limited: Counter[str] = Counter()  # rejected requests by policy name
+        self.s3: S3Endpoint | None = None  # set before the first table is built, if the cluster serves S3
         self._gateway = gateway
         self._cache = cache
         self._password_check = asyncio.Semaphore(1)  # password hashing is slow, so one check runs at a time
@@ -46,6 +48,12 @@ class PolicyCompiler:
                 return CachePolicy(settings, self._cache)
             case spec.Nearest():
                 return redirect_to_nearest
+
+    def compile_bucket(self, bucket: spec.Bucket) -> BucketPolicy:
+        """Return the last step of a route to a bucket. Raises ValueError if the cluster does not serve S3."""
+        if self.s3 is None:
+            raise ValueError("the cluster does not serve s3; enable it with `tenfold up --protocols`")
+        return BucketPolicy(bucket, self.s3, self._cache)
 
 
 def order_policies(policies: Iterable[CompiledPolicy]) -> list[Policy]:

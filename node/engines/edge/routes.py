@@ -17,6 +17,8 @@ import msgspec
 from tenfold.client.edge.paths import normal_route_path
 from tenfold.client.edge.spec import Route
 from tenfold.node.engines.edge.balance import LiveService
+from tenfold.node.engines.edge.buckets import BucketPolicy
+from tenfold.node.engines.edge.cache_policy import CachePolicy
 from tenfold.node.engines.edge.cors import CorsPolicy
 from tenfold.node.engines.edge.exchange import Exchange
 from tenfold.node.engines.edge.policies import CompiledPolicy, is_protection, order_policies
@@ -45,6 +47,7 @@ class LiveRoute:
     """A compiled route. If it has a `problem` it still takes its requests, and they are answered with 503."""
 
     matches_all_requests = False  # see `make_stand_in_route`
+    bucket_service: LiveService | None = None  # the S3 endpoint, if the route leads to a bucket
 
     def __init__(
         self,
@@ -104,6 +107,14 @@ class LiveRoute:
         weights = {} if missing else spec.services
         self._weighted_services = [(services[name], weight) for name, weight in weights.items() if weight]
         self._total_weight = sum(weights.values())
+
+    def lead_to_bucket(self, s3: LiveService, policy: BucketPolicy) -> None:
+        """Complete a route to a bucket. Raises ValueError if it has a cache that would run before `policy`."""
+        if any(isinstance(step, CachePolicy) for step in self.policies):
+            raise ValueError("a route to a bucket cannot have a cache policy")
+        self.policies.append(policy)
+        self.bucket_service = s3
+        self._weighted_services = [(s3, 1)]
 
     def matches(self, exchange: Exchange) -> bool:
         """Return whether a request meets the conditions that the table's index does not cover."""

@@ -6,7 +6,7 @@ table that it began with.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -14,7 +14,7 @@ import msgspec
 from tenfold.client.edge import spec
 from tenfold.node.engines.edge.balance import LiveService, Server, ServerRegistry
 from tenfold.node.engines.edge.exchange import Exchange
-from tenfold.node.engines.edge.policies import CompiledPolicy
+from tenfold.node.engines.edge.policies import CompiledPolicy, PolicyCompiler
 from tenfold.node.engines.edge.regions import Regions
 from tenfold.node.engines.edge.routes import LiveRoute, make_stand_in_route
 
@@ -22,6 +22,8 @@ StoredValues = dict[bytes, tuple[bytes, int]]
 """The value and version of each key below `{edge}/`."""
 ABSENT = (b"", 0)
 """The value and version of a key that does not exist."""
+S3_SERVICE_NAME = "(buckets)"
+"""The name of the service behind the routes to buckets."""
 
 
 class Table:
@@ -35,7 +37,7 @@ class Table:
         self,
         values: StoredValues,
         registry: ServerRegistry,
-        compile_policy: Callable[[str, spec.Policy], CompiledPolicy],
+        compiler: PolicyCompiler,
         secret: bytes,
         previous: Table | None = None,
     ) -> None:
@@ -45,7 +47,7 @@ class Table:
         """
         self._values = dict(values)
         self._registry = registry
-        self._compile_policy = compile_policy
+        self._compiler = compiler
         self._secret = secret
         self.problems: dict[str, str] = dict(previous.problems) if previous else {}
         # By kind and name. Each kind has its own type of value, which the attributes below declare.
@@ -70,7 +72,8 @@ class Table:
             self.shield = _shield_service(self.node_addresses, registry, secret)
             nodes = self.shield.all_servers if self.shield else {}
             self.regions = Regions(self._entries["region"], self.node_addresses, nodes)
-        self.all_services = list(self.services.values())  # the configured ones and `shield`
+        self.all_services = list(self.services.values())  # the configured ones, those of buckets, and `shield`
+        self.all_services += [route.bucket_service for route in self.routes.values() if route.bucket_service]
         if self.shield:
             self.all_services.append(self.shield)
 
@@ -118,14 +121,23 @@ class Table:
         if kind == "service":
             return LiveService(name, decoded, self._registry, self._secret)
         if kind == "policy":
-            return self._compile_policy(name, decoded)
+            return self._compiler.compile(name, decoded)
         if kind == "route":
-            return LiveRoute(name, decoded, version, self.services, self.policies)
+            return self._compile_route(name, decoded, version)
         if kind == "node":
             Server(decoded)  # raises ValueError unless it is HOST:PORT
         if kind == "port" and not (name.isdecimal() and 0 < int(name) < 65_536):
             raise ValueError("a port is a number from 1 to 65,535")
         return decoded
+
+    def _compile_route(self, name: str, settings: spec.Route, version: int) -> LiveRoute:
+        """Link a route to its policies, and to its services or its bucket. Raises ValueError."""
+        route = LiveRoute(name, settings, version, self.services, self.policies)
+        if settings.bucket is not None:
+            policy = self._compiler.compile_bucket(settings.bucket)
+            s3 = spec.Service(servers={policy.s3.address: 1})
+            route.lead_to_bucket(LiveService(S3_SERVICE_NAME, s3, self._registry, self._secret), policy)
+        return route
 
     def match(self, exchange: Exchange) -> LiveRoute | None:
         """Return the best route for a request. Routes for its host come before routes for any host.

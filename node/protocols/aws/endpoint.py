@@ -18,9 +18,10 @@ from dataclasses import dataclass
 from hashlib import sha256
 from importlib import import_module
 
+from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
 from tenfold.cluster.protocols import PROTOCOLS, USER
+from tenfold.node.protocols.aws.cross_origin import allows_any_origin
 from tenfold.node.protocols.aws.documents import xml_response
-from tenfold.node.protocols.aws.signature import SIGNATURE_ERROR_MESSAGES, allows_any_origin, verify_request
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response, serve
 

@@ -21,7 +21,9 @@ import uvloop
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.http_origin import LOOPBACK
+from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.layout import Layout
+from tenfold.node.engines.edge.buckets import S3Endpoint
 from tenfold.node.protocols.edge.endpoint import follow_configuration
 from tenfold.node.protocols.edge.server import EdgeServer
 from tenfold.node.protocols.endpoints.siblings import cluster_key
@@ -41,6 +43,8 @@ async def serve(directory: str, sock: socket.socket, log_path: str) -> None:
         secret = client.cluster_id + admin_token.encode()
         edge = EdgeServer(client, "", [sock], secret, admin_token, log_path)
         edge.machine_names = machine_names(sock.getsockname()[0])
+        if settings is not None and settings.serves("s3") and "aws" in settings.ports:
+            edge.policies.s3 = S3Endpoint(f"{HOST}:{settings.ports['aws']}", settings.secret)
         edge.directory = Layout(directory).root
         edge.shared_ports.join(cluster_key(client.cluster_id, Path(directory)), f"edge worker {os.getpid()}")
         edge.cluster._tasks.reset_hooks.append(edge.cache.purge_all)

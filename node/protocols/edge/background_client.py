@@ -50,6 +50,8 @@ class BackgroundClient(ClientConnection):
         self.exchange.request_complete = True
         self.exchange.route = original.route
         self.exchange.consumer = original.consumer
+        self.exchange.unsigned_target = original.unsigned_target
+        self.exchange.object_ttl_s = original.object_ttl_s
         self.exchange.path = original.path
         self.exchange.segment_ends = original.segment_ends
         self.queue.append(self.exchange)

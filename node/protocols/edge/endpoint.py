@@ -12,6 +12,7 @@ import structlog
 from tenfold.client.edge.spec import PREFIX
 from tenfold.client.kv.watch import Change, WatchEvent
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.edge.buckets import S3Endpoint
 from tenfold.node.engines.edge.table import ABSENT, StoredValues
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.protocols.edge.server import EdgeServer
@@ -34,6 +35,8 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     secret = client.cluster_id + admin_token.encode()
     edge = EdgeServer(client, endpoints.node.config.node, list(sockets), secret, admin_token, "access.log")
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
+    if endpoints.settings.serves("s3") and "aws" in endpoints.addresses:
+        edge.policies.s3 = S3Endpoint(endpoints.addresses["aws"], endpoints.settings.secret)
     edge.network = endpoints.faults.network
     edge.shared_ports = endpoints.shared
     edge.hook = edge.access_log.hook = endpoints.hook("edge")

@@ -73,7 +73,7 @@ class Proxy:
         self.cache = Cache(name, secret)
         self.policies = PolicyCompiler(self, self.cache)
         self.servers: ServerRegistry = {}
-        self.table = Table({}, self.servers, self.policies.compile, secret)
+        self.table = Table({}, self.servers, self.policies, secret)
         self.retry_budget = RETRY_BUDGET_MAX
 
         self.clients: set[ClientConnection] = set()

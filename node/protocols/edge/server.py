@@ -59,7 +59,7 @@ class EdgeServer(Proxy):
         """Compile `stored_values` into the routing table for all requests that arrive from now on."""
         self._is_rebuild_scheduled = False
         previous = self.table
-        self.table = Table(self.stored_values, self.servers, self.policies.compile, self.secret, previous)
+        self.table = Table(self.stored_values, self.servers, self.policies, self.secret, previous)
         self.table.host_names |= self.machine_names
         new_problems = {
             entry: problem for entry, problem in self.table.problems.items() if previous.problems.get(entry) != problem

@@ -6,8 +6,8 @@ import structlog
 
 from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES
 from tenfold.node.protocols.aws import documents
-from tenfold.node.protocols.aws.signature import SIGNATURE_ERROR_MESSAGES
 from tenfold.node.protocols.http.server import Request, Response
 
 ERRORS = {

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from aiohttp import BodyPartReader
 
 from tenfold.client.blob.state import from_pairs
-from tenfold.node.protocols.aws.signature import verify_form
+from tenfold.cluster.formats.aws_signatures import verify_form
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.node.protocols.s3 import checksums, parameters, policy, tags
 from tenfold.node.protocols.s3.call import Call, check_key

@@ -16,8 +16,8 @@ from aiohttp import StreamReader
 from aiohttp.http_exceptions import LineTooLong
 
 from tenfold.client.blob.bodies import split_into_blocks
+from tenfold.cluster.formats.aws_signatures import ChunkSigner, signatures_match
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
-from tenfold.node.protocols.aws.signature import ChunkSigner, signatures_match
 from tenfold.node.protocols.s3 import checksums
 from tenfold.node.protocols.s3.errors import S3Error
 

@@ -14,8 +14,9 @@ from itertools import count
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from tenfold.client.client import Client
+from tenfold.cluster.formats.aws_signatures import verify_request
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.aws.signature import allows_any_origin, verify_request
+from tenfold.node.protocols.aws.cross_origin import allows_any_origin
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.node.protocols.s3 import form, operations, parameters

@@ -11,7 +11,7 @@ import zlib
 
 from aiohttp import StreamReader
 
-from tenfold.node.protocols.aws.signature import ChunkSigner
+from tenfold.cluster.formats.aws_signatures import ChunkSigner
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.payload import Payload
 from tests.fuzz.inputs import cut_into_pieces

@@ -196,12 +196,15 @@ async def presign(
             help="Keep the URL valid for this many seconds, or for a duration such as 10m. At most 7 days.",
         ),
     ] = 3600,
+    edge: Annotated[
+        bool, typer.Option("--edge", help="Sign for the edge's cache. Run `tenfold edge bucket BUCKET` first.")
+    ] = False,
 ) -> None:
     """Print a presigned URL for one object.
 
     Anyone who has the URL can make that request until it expires.
     """
-    url = await client.blob.presign(*where, method=method.upper(), expires=int(expires))
+    url = await client.blob.presign(*where, method=method.upper(), expires=int(expires), edge=edge)
     output.result({"url": url}, url)
 
 

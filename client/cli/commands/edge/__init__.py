@@ -41,6 +41,20 @@ method_command(
 )
 method_command(
     app,
+    Edge.bucket,
+    """Put the edge's cache in front of a bucket, as a CDN.
+
+    The route is /NAME, and `tenfold blob presign --edge` prints URLs for it. The edge verifies the signature of every
+    download, and all signatures of an object share one cached copy.
+    """,
+    {
+        "name": "The name of the bucket.",
+        "ttl": "Cache an object without Cache-Control or Expires for this many seconds, even if it changes.",
+        "policies": "Apply this policy, such as a rate limit defined with `tenfold edge apply`. May be repeated.",
+    },
+)
+method_command(
+    app,
     Edge.routes,
     """List the routes, sorted by host and path.""",
 )

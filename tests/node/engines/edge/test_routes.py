@@ -30,7 +30,7 @@ def fake_request(description):
 
 
 def build_table(values, previous=None):
-    return Table(values, {}, lambda name, spec: spec, b"", previous)
+    return Table(values, {}, SimpleNamespace(compile=lambda name, spec: spec), b"", previous)
 
 
 def stored_values(version=1, **kinds):

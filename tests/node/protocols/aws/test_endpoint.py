@@ -15,11 +15,11 @@ from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
 
+from tenfold.cluster.formats.aws_signatures import verify_request
 from tenfold.cluster.formats.sigv4 import presign_url
 from tenfold.cluster.protocols import USER, ProtocolSettings
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.endpoint import open_endpoint
-from tenfold.node.protocols.aws.signature import verify_request
 
 SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 

@@ -20,7 +20,6 @@ from urllib.parse import parse_qsl
 
 from tenfold.cluster.formats.http_conditions import http_date
 from tenfold.cluster.formats.sigv4 import ALGORITHM, TIMESTAMP_FORMAT, UNSIGNED_PAYLOAD, sign_request, sign_string
-from tenfold.node.protocols.http.server import Request
 
 CLOCK_SKEW_S_MAX = 900
 """How far the time of a request may differ from the server's, as on AWS."""
@@ -63,20 +62,6 @@ class SignedRequest:
     path: str
     query: QueryParameters
     headers: Mapping[str, str]
-
-
-def allows_any_origin(request: Request) -> bool:
-    """Return whether this is a presigned URL or a form upload, or the CORS preflight of one.
-
-    The signature limits what such a request can do, so a page of any origin may send it.
-    """
-    headers = request.headers
-    is_form = headers.get("content-type", "").startswith("multipart/form-data") or (
-        headers.get("access-control-request-method") == "POST"
-        and "x-amz" not in headers.get("access-control-request-headers", "")
-    )
-    is_presigned = "Signature" in request.arguments or "X-Amz-Signature" in request.arguments
-    return is_presigned or (is_form and not request.query)
 
 
 def verify_form(fields: Mapping[str, str], secrets: Mapping[str, str]) -> str:
