@@ -75,12 +75,17 @@ def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeri
     for request in requests:
         by_part[request.workload, request.shard].append(request)
     outages = [FaultOutage(fault, {}) for fault in faults]
+    fault_starts_ns = sorted(fault.start_ns for fault in faults)
     for (workload, shard), part_requests in by_part.items():
         name = f"shard {shard}" if shard is not None else workload or "all requests"
         starts_ns, ends_ns = _find_waits(part_requests, end_ns)
         lengths_ns = [end - start for start, end in zip(starts_ns, ends_ns, strict=True)]
         for fault, seconds_by_part in outages:
-            overlapping = lengths_ns[bisect_left(ends_ns, fault.start_ns) : bisect_right(starts_ns, fault.end_ns)]
+            after_last = bisect_right(starts_ns, fault.end_ns)
+            overlapping = lengths_ns[bisect_left(ends_ns, fault.start_ns) : after_last]
+            next_fault = bisect_right(fault_starts_ns, fault.end_ns)
+            if overlapping and next_fault < len(faults):  # The rest of the last wait belongs to the next fault.
+                overlapping[-1] = min(overlapping[-1], fault_starts_ns[next_fault] - starts_ns[after_last - 1])
             seconds_by_part[name] = max(seconds_by_part.get(name, 0.0), max(overlapping, default=0) / 1e9)
     return outages
 

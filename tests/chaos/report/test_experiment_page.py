@@ -105,6 +105,12 @@ def test_the_outage_of_any_fault_is_the_longest_wait_around_it(requests, outage_
     assert outage.seconds_by_part == {"shard 1": outage_s, "shard 2": 0.125}
 
 
+def test_a_fault_is_not_blamed_for_the_outage_of_the_next_one():
+    faults = [FaultPeriod("drain", "n1", "", 0, SECOND), FaultPeriod("kill", "n2", "", 5 * SECOND // 4, 2 * SECOND)]
+    outages = find_fault_outages([request(0.75, 4)], faults, 10 * SECOND)
+    assert [outage.longest_s for outage in outages] == [0.5, 3.25]
+
+
 def test_series_count_requests_by_outcome_and_have_few_points():
     requests = [request(0, 0.05), request(0, 0.1), request(0, 0.15, "fail")]
     throughput, latency = throughput_and_latency(requests, SECOND)
