@@ -56,7 +56,8 @@ def find_outages(operations: Iterable[Operation], faults: Iterable[Event], end_n
             successes[operation.shard].append(operation)
     outages: list[Outage] = []
     for shard in sorted(successes):
-        outages += _shard_outages(shard, successes[shard], kills, end_ns)
+        if not all(operation.final for operation in successes[shard]):  # Otherwise no client used it during the run.
+            outages += _shard_outages(shard, successes[shard], kills, end_ns)
     return outages
 
 

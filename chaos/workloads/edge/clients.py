@@ -131,7 +131,7 @@ class EdgeClients(WorkerPool):
     async def _kill_services(self) -> None:
         """Keep killing a random service and routing around it."""
         rng = random.Random(f"{self._seed}/services")
-        while not await self.stopped_within(rng.uniform(*KILL_INTERVAL_RANGE_S)):
+        while not await self.stopped_within(rng.uniform(*KILL_INTERVAL_RANGE_S) / self._intensity):
             await self.kill(rng.randrange(len(self.workers)))
             await self._change_route(rng, LogicalProcess(self))
 

@@ -88,7 +88,7 @@ class HolderProcesses(LockClients, WorkerPool):
 
     async def _kill_periodically(self) -> None:
         """Keep killing and replacing a random holder, if the run includes such faults."""
-        while not await self.stopped_within(self._rng.uniform(*KILL_INTERVAL_S)):
+        while not await self.stopped_within(self._rng.uniform(*KILL_INTERVAL_S) / self._process_context.intensity):
             if any(kind in self._process_context.faults for kind in ("kill", "holder")):
                 await self.kill(self._rng.randrange(len(self.workers)))
 

@@ -15,6 +15,8 @@ has both partitions and several workloads. An early release is a violation in an
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 import msgspec
 
 from tenfold.chaos.checkers.leaders import clip_intervals, covered_ms, lag_intervals, leaderless_intervals
@@ -45,8 +47,8 @@ class OrphanedLock(msgspec.Struct, frozen=True):
     """The latency of the last renewal."""
     allowed_ms: float
     """The limit on `release_delay_ms`, with all allowances."""
-    used_busy_proxy: bool = msgspec.field(default=False, name="carried")
-    """Whether traffic between nodes passed through a process that also ran other workloads and may have delayed it."""
+    had_busy_observer: bool = msgspec.field(default=False, name="carried")
+    """Whether the run had partitions and several workloads, whose process may have missed a change of the leader."""
 
     @property
     def is_excused(self) -> bool:
@@ -65,7 +67,7 @@ class OrphanedLock(msgspec.Struct, frozen=True):
         If the observer got no CPU for most of that time, the nodes probably got none either.
         """
         mostly_lagged = self.lag_ms > self.release_delay_ms / 2
-        return self.release_delay_ms > self.allowed_ms and (self.used_busy_proxy or mostly_lagged)
+        return self.release_delay_ms > self.allowed_ms and (self.had_busy_observer or mostly_lagged)
 
 
 def holder_process_of(operation: Operation) -> str:
@@ -92,8 +94,12 @@ class _KilledHolderCheck:
         self._leaderless_intervals = leaderless_intervals(history)
         self._lag_intervals = lag_intervals(history)
         self._last_feed_event_ns = {event.shard or 0: event.time for event in history.feed}
+        self._replies: dict[int, list[tuple[int, int]]] = defaultdict(list)  # log index and time, by shard
+        for operation in history.operations:
+            if operation.type == "ok" and operation.shard and operation.lock_reply.index:
+                self._replies[operation.shard].append((operation.lock_reply.index, operation.done_ns))
         options = history.header.options
-        self._has_busy_proxy = "cut" in options.get("faults", ()) and len(options.get("loads", ())) > 1
+        self._has_busy_observer = "cut" in options.get("faults", ()) and len(options.get("loads", ())) > 1
 
     def run(self) -> list[OrphanedLock]:
         """Measure every lock of a killed holder, and return them in the order of the kills."""
@@ -114,9 +120,21 @@ class _KilledHolderCheck:
             and not self._evidence.feed_has_gap_during(hold)
         )
 
+    def _freed_by_ns(self, hold: Hold) -> int | None:
+        """Return when the hold was first known to be over.
+
+        The feed says at which log index it ended, but may say so late. Any reply with that index or a later one from
+        the same shard also proves that it was over.
+        """
+        end_index = next((end.log_index for end in hold.upper_bounds if end.invariant == "early"), None)
+        if end_index is None or hold.freed_by_ns is None:
+            return hold.freed_by_ns
+        later_replies = (done_ns for index, done_ns in self._replies[hold.shard] if index >= end_index)
+        return min([hold.freed_by_ns, *later_replies])
+
     def _check_hold(self, hold: Hold) -> OrphanedLock | None:
         """Measure one hold and report violations. Return None if the history does not show how long it lasted."""
-        freed_ns = hold.freed_by_ns
+        freed_ns = self._freed_by_ns(hold)
         if freed_ns is not None:
             end_ns = freed_ns
         elif hold.seen_in_feed:  # it was still held at the feed's last event
@@ -149,7 +167,7 @@ class _KilledHolderCheck:
             lag_ms=round(covered_ms(lagging), 1),
             renewal_latency_ms=round(renewal_latency_ms, 1),
             allowed_ms=round(allowed_ms, 1),
-            used_busy_proxy=self._has_busy_proxy,
+            had_busy_observer=self._has_busy_observer,
         )
         subject = f"{hold} of killed holder {orphan.holder}"
         if orphan.release_delay_ms < -EARLY_TOLERANCE_MS - drift_ms:

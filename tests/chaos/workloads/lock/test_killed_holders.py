@@ -19,6 +19,8 @@ STORIES = [
     ("freed within half a second", f"{KILLED} 1599 free 9", "", (499, 0, 500)),
     ("freed late without a failover", f"{KILLED} 1700 free 9", "late", (600, 0, 500)),
     ("freed early", f"{KILLED} 1098 free 9", "early", (-2, 0, 500)),
+    ("a later reply shows the end", f"{KILLED} holder 8; 1200 release B 10 0; 6100 free 9", "", (100, 0, 500)),
+    ("an earlier reply does not", f"{KILLED} holder 8; 1200 release B 8 0; 6100 free 9", "late", (5000, 0, 500)),
     ("the next grant shows the end", f"{KILLED} 1150 b:ask B; granted b 9 2050; 1800 held B 9", "", (50, 0, 500)),
     ("never freed while the feed continues", f"{KILLED} 6100 held A 5 12", "late", (5000, 0, 500)),
     ("history ends before the lease", f"{KILLED} 1090 held A 5 12", "", None),
@@ -154,7 +156,7 @@ def test_a_leader_without_a_majority_commits_nothing(partitioned: tuple[str, ...
     ("loads", "faults", "violated"), [("lock kv", "cut", ""), ("lock", "cut", "late"), ("lock kv", "kill", "late")]
 )
 def test_a_delay_in_the_test_process_is_not_a_violation(loads: str, faults: str, violated: str) -> None:
-    """In a run with partitions, all traffic between nodes passes through the process that runs the other workloads."""
+    """The process that watches for leader changes also runs the other workloads."""
     assert Script(loads=loads.split(), faults=[faults]).play(f"{KILLED} 1700 free 9").violated_invariants() == violated
 
 
