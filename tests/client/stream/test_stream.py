@@ -7,6 +7,7 @@ import random
 import pytest
 
 from tenfold.client.stream import Partition, Place, Topic, events, producer
+from tenfold.client.stream.topics import partition_name
 from tenfold.client.stream.windows import count, tumbling
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.record_batches import murmur2
@@ -279,8 +280,6 @@ async def test_a_topic_does_not_inherit_the_retention_of_an_interrupted_creation
         patches.setattr(stream, "_run_in_catalog", interrupt)
         await stream.create("t", retention=1)
     await stream.create("t")
-    await stream.produce("t", "kept")
     world = cluster.worlds[stream.shard_of("t", 0)]
-    world.time_ms += 60_000
-    world.pulse()
-    assert [record.value async for record in stream.records("t")] == [b"kept"]
+    partition = world.applier.machines["stream"].partition(partition_name("t", 0), world.views["stream"])
+    assert partition.row.settings.kept_ms == 0
