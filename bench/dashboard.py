@@ -31,7 +31,7 @@ SETTLE_S = 5.0
 ENTRIES = 30
 """The number of keys, and of messages in one queue. They fill a page."""
 VIEWS = {"Cluster, Traffic or Faults": "", "Services: keys": "keys", "Services: queues": "queues"}
-"""The views that are measured, and the service that each reads after every update."""
+"""The views that are measured, and the service that each reads."""
 COLUMNS = (
     Column("open view", "view"),
     Column("nodes, % of a core", "nodes_percent", ".1f"),
@@ -69,11 +69,14 @@ async def _poll_like_the_page(url: str, service: str, seconds: float) -> None:
     clock = asyncio.get_running_loop().time
     end = clock() + seconds
     sequence = 0
+    data_version = None
     async with ClientSession(origin, headers={"Authorization": f"Bearer {token}"}, raise_for_status=True) as session:
         while clock() < end:
             async with session.get("/api/state", params={"after": sequence}) as response:
-                sequence = (await response.json())["sequence"]
-            if service:
+                update = await response.json()
+            sequence = update["sequence"]
+            if service and update["data_version"] != data_version:
+                data_version = update["data_version"]
                 async with session.get(f"/api/services/{service}") as response:
                     await response.read()
 

@@ -28,6 +28,10 @@ NODE_TIMEOUT_S = 0.7
 HISTORY_S = 15 * 60
 EVENTS_MAX = 1000
 OPERATIONS_WINDOW_S = 10
+IDLE_REFRESH_SAMPLES = 6
+"""While the cluster is idle, services are read only once in this many samples, because a read wakes idle shards."""
+ACTIVE_SAMPLES = 3
+"""The cluster counts as active for this many samples after a request, whose effects may take a moment to show."""
 
 
 class Monitor:
@@ -39,6 +43,8 @@ class Monitor:
         self._cluster_id = ""
         self._snapshot = Snapshot()
         self._sequence = 0  # The number of samples so far. Points and events are stored with that of their sample.
+        self._data_version = 0
+        self._active_until_sequence = 0
         self._points = deque[tuple[int, Point]](maxlen=round(HISTORY_S / INTERVAL_S))
         self._events = deque[tuple[int, Event]](maxlen=EVENTS_MAX)
         self._recent_samples = deque[Sample](maxlen=round(OPERATIONS_WINDOW_S / INTERVAL_S))
@@ -63,7 +69,11 @@ class Monitor:
 
     def sample_now(self) -> None:
         """Take the next sample without delay, to show the effect of an action."""
+        self._mark_active()
         self._sample_now.set()
+
+    def _mark_active(self) -> None:
+        self._active_until_sequence = self._sequence + ACTIVE_SAMPLES
 
     async def wait_for_update(self, after: int) -> Update:
         """Wait for a sample that is newer than the sequence number `after`, and return everything since."""
@@ -72,7 +82,7 @@ class Monitor:
             await self._sampled.wait_for(lambda: self._sequence > after)
         points = [point for sequence, point in self._points if sequence > after]
         events = [event for sequence, event in self._events if sequence > after]
-        return Update(self._sequence, self._snapshot, points, events)
+        return Update(self._sequence, self._data_version, self._snapshot, points, events)
 
     async def _sample_and_publish(self) -> None:
         try:
@@ -82,6 +92,8 @@ class Monitor:
             self._snapshot = Snapshot(problem=error.message.removeprefix("dir: "))
         async with self._sampled:
             self._sequence += 1
+            if self._sequence <= self._active_until_sequence or self._sequence % IDLE_REFRESH_SAMPLES == 0:
+                self._data_version += 1
             self._sampled.notify_all()
 
     async def _sample(self) -> None:
@@ -94,6 +106,9 @@ class Monitor:
 
         sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
         connection.responsive = {node.node: node.address for node in sample.nodes if node.state is NodeState.UP}
+        may_hide_traffic = any(not node.has_telemetry for node in sample.nodes)
+        if sample.protocols or sample.events or may_hide_traffic:
+            self._mark_active()
         self._recent_samples.append(sample)
         self._snapshot = Snapshot(
             replication_factor=settings.replication_factor,

@@ -78,9 +78,13 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True):
-    """The reply to a poll. The page passes `sequence` to the next poll, which then has only newer points and events."""
+    """The reply to a poll. The page passes `sequence` to the next poll, which then has only newer points and events.
+
+    The Services view reads its data again whenever `data_version` changes.
+    """
 
     sequence: int
+    data_version: int
     cluster: Snapshot
     points: list[Point]
     events: list[Event]

@@ -11,6 +11,7 @@ const MOVE_SHOWN_S = 12;
 export const store = {
   setup: null, // the reply to /api/setup
   cluster: null, // the latest Snapshot; see state.py
+  dataVersion: 0, // changes when the data of services should be read again
   points: [], // oldest first
   events: [], // oldest first
   moves: new Map(), // the latest replica move of each shard: {from, to, time}
@@ -50,6 +51,7 @@ export async function follow(listener) {
 
 function accept(update) {
   sequence = update.sequence;
+  store.dataVersion = update.data_version;
   store.points.push(...update.points);
   store.points = store.points.filter((point) => point.time_s > latestTime() - HISTORY_S);
   store.events.push(...update.events.map((event) => ({ ...event, id: ++lastId })));

@@ -39,8 +39,8 @@ function replicaChip(shard, replica) {
       title: lag || null,
       created: (element) => slideIn(element, shard, replica.node),
     },
-    text,
-    lag && h("span", { class: "lag" }, ` −${formatNumber(replica.lag)}`),
+    h("span", { class: "role" }, text),
+    lag && h("span", { class: "lag" }, `−${formatNumber(replica.lag)}`),
   );
 }
 

@@ -5,25 +5,25 @@ import { toneClass } from "../charts.js";
 import { actionButton, badge, commandLine, emptyState, table } from "../components.js";
 import { h } from "../render.js";
 import { routeLink } from "../route.js";
-import { latestTime, redraw, store } from "../store.js";
+import { redraw, store } from "../store.js";
 
 const PREFIX_LENGTH_MAX = 500;
 
 // `entry` is the link to the list or entry that is shown. `link` also has the prefix and the cursor.
-const shown = { entry: "", link: "", page: null, error: "", loadedAt: 0, isLoading: false };
+const shown = { entry: "", link: "", page: null, error: "", dataVersion: 0, isLoading: false };
 const previousCursors = new Map(); // by the link of the page that follows
 
 function serviceLink(service, query) {
   return routeLink(`services/${service}`, query);
 }
 
-/** Load the page if the route has changed or there is a new sample. A slow reply delays the next request. */
+/** Load the page if the route or the data may have changed. A slow reply delays the next request. */
 async function refresh(service, query) {
   const link = serviceLink(service, query);
-  if (link === shown.link && (shown.isLoading || shown.loadedAt === latestTime())) return;
+  if (link === shown.link && (shown.isLoading || shown.dataVersion === store.dataVersion)) return;
   const entry = serviceLink(service, { name: query.name });
   if (entry !== shown.entry) Object.assign(shown, { entry, page: null, error: "" });
-  Object.assign(shown, { link, isLoading: true, loadedAt: latestTime() });
+  Object.assign(shown, { link, isLoading: true, dataVersion: store.dataVersion });
   const result = await get(`services/${service}`, query).then(
     (page) => ({ page, error: "" }),
     (error) => ({ error: error.message }),
