@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tenfold.client.lock import LockInfo
+from tenfold.client.lock.inspection import LockInfo
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, entry_link, format_duration, printable
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, number

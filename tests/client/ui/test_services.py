@@ -74,6 +74,15 @@ def test_requests_appear_as_traffic(dashboard, client):
     dashboard.get("state", lambda update: "native" in {row["protocol"] for row in update["cluster"]["operations"]})
 
 
+@pytest.mark.long
+def test_services_are_read_again_less_often_while_the_cluster_is_idle(dashboard):
+    def unchanged_samples(update):
+        return update["sequence"] - update["data_version"]
+
+    before = unchanged_samples(dashboard.get("state"))
+    dashboard.get("state", lambda update: unchanged_samples(update) > before)
+
+
 @pytest.mark.parametrize(
     ("data", "text"),
     [(b"\xff\0a\n", r"\xff\x00a\n"), ("né 日本".encode(), "né 日本"), ("a\u202eb", r"a\u202eb"), (MARKUP, MARKUP)],
