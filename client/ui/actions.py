@@ -11,6 +11,8 @@ from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
 from tenfold.cluster.faults.rule import Rule
 
+REDRIVE_DEADLINE_S = 30.0
+
 
 class Action(msgspec.Struct, tag_field="action", forbid_unknown_fields=True, frozen=True):
     """The base of all actions. The page sends one as JSON, with its tag in the field `action`."""
@@ -163,8 +165,8 @@ class Redrive(Action, tag="redrive", frozen=True):
         return connection.command_line("queue", "redrive", name=self.queue)
 
     async def run(self, connection: Connection) -> str:
-        client = await connection.client()
-        moved = await client.queue.redrive(self.queue)
+        async with connection.create_client(REDRIVE_DEADLINE_S) as client:
+            moved = await client.queue.redrive(self.queue)
         return f"Moved {format_count(moved, 'dead letter', 'dead letters')} back."
 
 

@@ -19,7 +19,7 @@ T = TypeVar("T")
 PRINCIPAL = f"{INTERNAL_PRINCIPAL_PREFIX}ui"
 """Nodes do not count the requests of Tenfold's own tools as traffic, and inject no faults into them."""
 DEADLINE_S = 3.0
-"""The deadline of a request. It outlasts an election, and a failed read is repeated by the page anyway."""
+"""The deadline of a read. It outlasts an election, and a failed read is repeated by the page anyway."""
 
 
 class Connection:
@@ -27,9 +27,9 @@ class Connection:
 
     def __init__(self, cluster: LocalCluster, directory_option: Sequence[str] = ()) -> None:
         self.cluster = cluster
-        self.responsive: dict[str, str] = {}
-        """The address of each node that answered the monitor's last poll."""
-        self.faults = Faults(lambda: self.responsive)  # A paused node would delay every call.
+        self.running: dict[str, str] = {}
+        """The address of each node that was running, and not paused, at the monitor's last sample."""
+        self.faults = Faults(lambda: self.running)  # A paused node would delay every call.
         self._directory_option = directory_option
         self._client: Client | None = None
         self._client_target: tuple[str, dict[str, str]] | None = None
@@ -48,16 +48,19 @@ class Connection:
             return shlex.join(["tenfold", *words, *self._directory_option, "--", name])
         return shlex.join(["tenfold", *words, *filter(None, [name]), *self._directory_option])
 
+    def create_client(self, deadline_s: float) -> Client:
+        """Return a new client, which the caller has to start and close."""
+        return Client.from_directory(self.cluster.layout.root, deadline_s=deadline_s, principal=PRINCIPAL)
+
     async def client(self) -> Client:
         """Return a connected client. It is replaced if the nodes' addresses or the cluster itself have changed."""
-        if not self.responsive:
-            raise TenfoldError(Code.UNREACHABLE, "no node responds")
+        if not self.running:
+            raise TenfoldError(Code.UNREACHABLE, "no node is running")
         async with self._client_lock:
             target = self.cluster.cluster.cluster_id, self.cluster.addresses
             if self._client is None or target != self._client_target:
                 await self._close_client()
-                root = self.cluster.layout.root
-                client = Client.from_directory(root, deadline_s=DEADLINE_S, principal=PRINCIPAL)
+                client = self.create_client(DEADLINE_S)
                 await client.start()
                 self._client, self._client_target = client, target
             return self._client

@@ -9,6 +9,7 @@ from contextlib import suppress
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.state import (
     FaultView,
+    NodeStatus,
     Point,
     Snapshot,
     Update,
@@ -20,7 +21,7 @@ from tenfold.client.ui.state import (
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.telemetry.events import Event
 from tenfold.cluster.telemetry.sampler import Sampler
-from tenfold.cluster.telemetry.samples import NodeState, Sample
+from tenfold.cluster.telemetry.samples import Sample
 
 INTERVAL_S = 0.9
 NODE_TIMEOUT_S = 0.7
@@ -88,7 +89,7 @@ class Monitor:
         try:
             await self._sample()
         except TenfoldError as error:  # The directory was purged. It may hold a cluster again later.
-            self._connection.responsive = {}
+            self._connection.running = {}
             self._snapshot = Snapshot(problem=error.message.removeprefix("dir: "))
         async with self._sampled:
             self._sequence += 1
@@ -105,14 +106,16 @@ class Monitor:
             self._cluster_id = settings.cluster_id
 
         sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
-        connection.responsive = {node.node: node.address for node in sample.nodes if node.state is NodeState.UP}
+        nodes = describe_nodes(connection, sample.nodes)
+        running = (node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE))
+        connection.running = {node.name: node.sample.address for node in running}
         may_hide_traffic = any(not node.has_telemetry for node in sample.nodes)
         if sample.protocols or sample.events or may_hide_traffic:
             self._mark_active()
         self._recent_samples.append(sample)
         self._snapshot = Snapshot(
             replication_factor=settings.replication_factor,
-            nodes=describe_nodes(connection, sample.nodes),
+            nodes=nodes,
             shards=sample.shards,
             faults=faults,
             operations=summarize_operations(self._recent_samples),
@@ -122,7 +125,7 @@ class Monitor:
         self._events.extend((sequence, event) for event in sample.events)
 
     async def _list_faults(self) -> list[FaultView]:
-        """Return the faults in force, or the previous ones if a node has just stopped responding."""
+        """Return the faults in force, or the previous ones if a node does not respond in time."""
         try:
             async with asyncio.timeout(NODE_TIMEOUT_S):
                 faults = await self._connection.faults.list()

@@ -60,6 +60,7 @@ def test_killing_a_node_shows_new_leaders(ui, dashboard):
     assert states[victim] == "down"
 
     open_view(ui, "Traffic")
+    press(ui, "15 min")
     expect(ui.get_by_role("region", name="Events")).to_contain_text(f"{victim} is down")
     chart = ui.get_by_role("region", name="Requests per second")
     expect(chart.locator(".chart-plot .chart-mark")).not_to_have_count(0)
