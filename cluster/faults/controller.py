@@ -148,9 +148,10 @@ class Faults:
     ) -> Injection[RuleHandle]:
         if unknown := sorted(requests.keys() - RequestFilter.__annotations__.keys()):
             raise invalid(unknown[0], f"is not an argument; choose from {', '.join(RequestFilter.__annotations__)}")
-        nodes = requests.pop("nodes", ())
-        duration = requests.pop("duration", DEFAULT_DURATION_S)
-        return self._inject(kind, [nodes], duration, protocol=protocol, **requests, **amounts)
+        fields: dict[str, Any] = {**requests, **amounts}
+        nodes = fields.pop("nodes", ())
+        duration = fields.pop("duration", DEFAULT_DURATION_S)
+        return self._inject(kind, [nodes], duration, protocol=protocol, **fields)
 
     def _inject(self, kind: Kind, nodes: Iterable[Nodes], duration: Duration, **fields: Any) -> Injection[RuleHandle]:
         return self.add(Rule(kind, _names(*nodes), duration_s=to_seconds("duration", duration), **fields))

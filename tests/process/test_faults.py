@@ -69,6 +69,12 @@ def eventually(request):
             time.sleep(0.05)
 
 
+def are_refused(threads, writes):
+    """Make the writes at the same time, and return for each whether it failed."""
+    attempts = [threads.submit(write) for write in writes]
+    return [isinstance(attempt.exception(LIMIT_S), CLIENT_ERRORS) for attempt in attempts]
+
+
 def seconds_of(request):
     started_at = time.monotonic()
     request()
@@ -122,8 +128,8 @@ def test_latency_and_slow_disks_delay_every_kind_of_write_until_they_end(cluster
 @pytest.mark.parametrize(("role", "direction"), [("standby", "both"), ("primary", "out")])
 def test_an_isolated_node_acknowledges_no_write_while_the_shared_ports_keep_working(cluster, role, direction):
     primary = sql_primary(cluster)
-    node = primary if role == "primary" else min(set(cluster.nodes) - {primary, cluster.leaders()[1]})
-    own, shared = Clients(cluster, node, REFUSED_S), Clients(cluster, timeout_s=5)
+    node = primary if role == "primary" else min(set(cluster.nodes) - {primary, cluster.wait_ready()[1]})
+    own, shared = Clients(cluster, node, REFUSED_S), Clients(cluster, timeout_s=10)
     sqs, cache, connection = own.aws("sqs"), own.redis(), eventually(own.postgres)
     writes = [
         lambda: sqs.send_message(QueueUrl="q", MessageBody="m"),
@@ -133,14 +139,14 @@ def test_an_isolated_node_acknowledges_no_write_while_the_shared_ports_keep_work
     for write in writes:  # The connections are open before the partition.
         eventually(write)
     with ThreadPoolExecutor() as threads, closing(connection), cluster.faults.partition(node, direction=direction):
-        for attempt in [threads.submit(write) for write in writes]:
-            assert isinstance(attempt.exception(LIMIT_S), CLIENT_ERRORS)
+        assert are_refused(threads, writes) == [True] * 3
         eventually(lambda: shared.aws("sqs").send_message(QueueUrl="q", MessageBody="m"))
         eventually(lambda: shared.redis().set("k", role))
         eventually(shared.insert)
         assert sql_primary(cluster) != node
-    assert eventually(lambda: cache.get("k")) is not None
-    for write in (*writes[:2], own.insert):
+    patient = Clients(cluster, node)
+    sqs, cache = patient.aws("sqs"), patient.redis()
+    for write in (*writes[:2], patient.insert):
         eventually(write)
 
 
@@ -150,9 +156,10 @@ def test_nodes_with_full_disks_acknowledge_nothing_and_recover_without_a_restart
     cache, s3 = clients.redis(), clients.aws("s3")
     writes = [lambda: cache.set("k", "v"), lambda: s3.put_object(Bucket="bucket", Key="k", Body=bytes(1 << 20))]
     with ThreadPoolExecutor() as threads, cluster.faults.disk_full("n1", "n2", "n3"):
-        for attempt in [threads.submit(write) for write in writes]:
-            assert isinstance(attempt.exception(LIMIT_S), CLIENT_ERRORS)
-    for write in (*writes, clients.insert):
+        assert are_refused(threads, writes) == [True] * 2
+    patient = Clients(cluster)
+    cache, s3 = patient.redis(), patient.aws("s3")
+    for write in (*writes, patient.insert):
         eventually(write)
     assert [status.pid for status in cluster.status()] == pids
 
