@@ -20,6 +20,7 @@ from tenfold.chaos.workloads.generic.clients import LogicalProcess, WorkerConfig
 from tenfold.chaos.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.workloads.generic.workers import Worker, WorkerPool
 from tenfold.client.edge.spec import BALANCERS, PREFIX
+from tenfold.cluster.errors import TenfoldError
 
 SERVICES = 4
 HTTP_CLIENTS = 12
@@ -184,11 +185,15 @@ class EdgeClients(WorkerPool):
             while not self.stopping.is_set():
                 nodes = sorted(self._process_context.addresses)
                 node = nodes[number % len(nodes)]
+                try:
+                    address = (await self._edge_addresses())[node]
+                except TenfoldError:  # The store is unavailable, which says nothing about the edge.
+                    await self.stopped_within(RETRY_DELAY_S)
+                    continue
                 service_name = None
                 complete = process.begin("socket", node)
                 open_at_ns = self.recorder.now_ns()  # the last time at which the connection was certainly open
                 try:
-                    address = (await self._edge_addresses())[node]
                     async with session.ws_connect(f"http://{address}{PATH}") as websocket:
                         service_name = await websocket.receive_str(timeout=RESPONSE_TIMEOUT_S)
                         while not await self.stopped_within(MESSAGE_INTERVAL_S):
