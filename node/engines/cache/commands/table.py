@@ -8,6 +8,7 @@ from types import MappingProxyType
 from tenfold.node.engines.cache.commands import (
     bitmap,
     generic,
+    geo,
     hashes,
     hyperloglog,
     lists,
@@ -20,7 +21,20 @@ from tenfold.node.engines.cache.commands import (
 )
 from tenfold.node.engines.cache.commands.spec import Command
 
-MODULES = (bitmap, generic, hashes, hyperloglog, lists, sets, sort, sorted_set_algebra, sorted_sets, streams, strings)
+MODULES = (
+    bitmap,
+    generic,
+    geo,
+    hashes,
+    hyperloglog,
+    lists,
+    sets,
+    sort,
+    sorted_set_algebra,
+    sorted_sets,
+    streams,
+    strings,
+)
 
 TABLE: Mapping[bytes, Command] = MappingProxyType(
     {value.name.encode(): value for module in MODULES for value in vars(module).values() if isinstance(value, Command)}
