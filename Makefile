@@ -47,7 +47,7 @@ $(READY): requirements.txt pyproject.toml tenfold/old_names.py
 setup: $(COMPILED) ## build .venv from requirements.txt
 	@echo "setup: ready; the command is $(BIN)/tenfold"
 
-demo: $(READY) ## start a cluster, kill two nodes under load, and print the verdict
+demo: $(READY) ## run a ticket shop under faults: the naive version sells a seat twice, the correct one survives
 	@$(BIN)/python -m tenfold.chaos.demo
 
 PYTEST := $(BIN)/pytest -n 4 --durations 10

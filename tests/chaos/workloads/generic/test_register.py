@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tenfold.chaos import demo, experiment
+from tenfold.chaos import experiment
 from tenfold.chaos.checkers.linearizability import Verdict
 from tenfold.chaos.checkers.register import check_registers
 from tenfold.chaos.checkers.result import CheckResult
@@ -53,7 +53,7 @@ async def run(store, directory, operations=1_500, options=FAST):
             seconds = loop.time() - start
             workload.stop()
             await running
-        for number in range(demo.KILLS):
+        for number in range(2):
             recorder.record_fault("ok", "kill", node=f"n{number}", note="leads [1]")
         getattr(store, "crash", lambda: None)()
         await workload.read_back()
@@ -154,27 +154,7 @@ async def test_a_run_heals_however_it_ends(tmp_path):
     )
 
 
-# -- the demonstration -------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("store", "kills", "healed", "code"),
-    [
-        (CorrectStore, 2, True, 0),
-        (CorrectStore, 3, True, 1),
-        (DeposedLeader, 2, True, 1),
-        (CorrectStore, 2, False, 3),
-        (DeposedLeader, 2, False, 1),
-    ],
-)
-async def test_the_demo_passes_only_with_all_kills_and_the_verdict_ok(
-    tmp_path, store, kills, healed, code, monkeypatch
-):
-    (tmp_path / "cluster").mkdir()
-    outcome = await run(store(4), tmp_path)
-    monkeypatch.setattr(demo, "KILLS", kills)
-    assert demo._report_verdict(outcome.check, tmp_path, healed) == code
-    assert (tmp_path / "cluster").exists() is (code != 0), "data stays where something went wrong"
+# -- run directories --------------------------------------------------------------------------------------------------
 
 
 def test_a_run_never_overwrites_another(tmp_path):

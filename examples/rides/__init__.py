@@ -1,0 +1,1 @@
+"""Ride dispatch: backpressure, location search, and the race in check-then-act."""

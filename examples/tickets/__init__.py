@@ -1,0 +1,1 @@
+"""A ticket shop: fencing tokens and idempotency keys."""

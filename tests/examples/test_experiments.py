@@ -1,0 +1,67 @@
+"""Each example, copied out of an installed wheel, fails its experiment in the naive version and passes it otherwise."""
+
+import json
+import os
+import subprocess
+
+import pytest
+
+from tests.process.command import REPOSITORY
+from tests.process.test_installed import installed, run
+
+__all__ = ["installed"]
+
+pytestmark = pytest.mark.long
+
+EXAMPLES = sorted(path.parent.name for path in REPOSITORY.glob("examples/*/experiment.yaml"))
+TIMEOUT_S = 300
+
+
+def run_experiment(installed, directory, name, *arguments):
+    """Follow the example's README. Return the exit code, the JSON result, and a text that explains a failure."""
+    run(["tenfold", "example", name], directory, installed)
+    environment = os.environ | {"PATH": f"{installed}{os.pathsep}{os.environ['PATH']}"}
+    environment.pop("PYTHONPATH", None)
+    process = subprocess.run(
+        ["tenfold", "chaos", "test", "experiment.yaml", "--json", "--out", "run", "--timeout", "120s", *arguments],
+        cwd=directory / name,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+    )
+    logs = [f"{log.name}:\n{log.read_text()[-2000:]}" for log in sorted(directory.glob(f"{name}/run/logs/*.log"))]
+    explanation = "\n".join([process.stdout, process.stderr, *logs])
+    assert process.stdout, explanation
+    return process.returncode, json.loads(process.stdout), explanation
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_the_naive_version_breaks_the_invariant(name, installed, tmp_path):
+    code, result, explanation = run_experiment(installed, tmp_path, name, "--", "--naive")
+    assert code == 1 and result["faults"], explanation
+    assert [failure["name"] for failure in result["failures"]] == ["check"], explanation
+    assert "Invariant broken" in result["failures"][0]["output"], explanation
+    assert "Invariant broken" in (tmp_path / name / "run/report.html").read_text()
+
+
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_the_correct_version_survives(name, installed, tmp_path):
+    code, _, explanation = run_experiment(installed, tmp_path, name)
+    assert code == 0, explanation
+    assert "Invariant holds" in (tmp_path / name / "run/logs/check.log").read_text()
+
+
+def test_the_demo_runs_without_postgres(installed, tmp_path):
+    """It also runs without its virtual environment on the PATH, as under `make demo`."""
+    program = """
+import sys
+from tenfold.chaos import demo
+demo.programs.REQUIRED_PROGRAMS = ("no-such-program",)
+sys.exit(demo.main())
+"""
+    output = run([installed / "python", "-c", program], tmp_path, tmp_path)
+    assert "in an item table" in output and "slow dynamodb" in output
+    assert "was sold to" in output and "was charged 2 times" in output and "Invariant holds" in output
+    assert output.split()[-1] == str(tmp_path / "build/chaos/demo/naive/report.html")
+    assert os.path.isfile(output.split()[-1])
