@@ -17,10 +17,10 @@ from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionError, HTTPClientError
 
 NAIVE = "--naive" in sys.argv
-STADIUM = (13.2395, 52.5147)
-"""Longitude and latitude."""
-DRIVERS = 20
-RIDES = 16
+PICKUP_POINTS = [(13.30 + 0.015 * number, 52.51) for number in range(8)]
+"""Longitudes and latitudes along one avenue, a kilometre apart."""
+DRIVERS = 24
+RIDES = 20
 QUEUE_LENGTH_MAX = 4
 SEARCH_RADIUS_KM = 5
 RIDE_S_MAX = 3600
@@ -32,7 +32,7 @@ database = redis.Redis.from_url(os.environ["REDIS_URL"], decode_responses=True)
 
 
 def setup() -> None:
-    """Create the queue, and place the drivers around the stadium."""
+    """Create the queue, and park the drivers near the pickup points."""
     from tenfold.client.sync import SyncClient
 
     # SQS has no setting for the length of a queue, so this one call uses Tenfold's own client.
@@ -40,21 +40,23 @@ def setup() -> None:
         client.queue.create("requests", max_length=QUEUE_LENGTH_MAX)
     draw = random.Random(os.environ.get("TENFOLD_SEED"))
     for number in range(1, DRIVERS + 1):
-        longitude, latitude = (degrees + draw.uniform(-0.02, 0.02) for degrees in STADIUM)
+        point = PICKUP_POINTS[number % len(PICKUP_POINTS)]
+        longitude, latitude = (degrees + draw.uniform(-0.002, 0.002) for degrees in point)
         database.geoadd("drivers", [longitude, latitude, f"driver-{number}"])
 
 
 def request_rides() -> None:
-    """The match is over, and everybody wants a ride at once. A full queue makes the riders wait (backpressure)."""
+    """The parade is over, and everybody wants a ride at once. A full queue makes the riders wait (backpressure)."""
     # boto3 would retry by itself, but only a few times.
     sqs = boto3.resource("sqs", config=Config(retries={"total_max_attempts": 1}))
     queue = sqs.get_queue_by_name(QueueName="requests")
     for number in range(1, RIDES + 1):
         ride = f"ride-{number}"
+        pickup = PICKUP_POINTS[number % len(PICKUP_POINTS)]
         backoff_s = BACKOFF_S
         while True:
             try:
-                queue.send_message(MessageBody=json.dumps({"ride": ride, "pickup": STADIUM}))
+                queue.send_message(MessageBody=json.dumps({"ride": ride, "pickup": pickup}))
                 break
             except (ClientError, ConnectionError, HTTPClientError) as error:
                 print(f"{ride} has to wait: {error}")
@@ -72,6 +74,7 @@ def nearby_drivers(longitude: float, latitude: float) -> list[str]:
 
 def lock_driver(driver: str, ride: str) -> bool:
     """Reserve a driver for a ride, and return whether that worked. Repeating it for the same ride is harmless."""
+    current_ride: object
     if NAIVE:  # The mistake: check, then act. Another dispatcher can take the driver between the two commands.
         current_ride = database.get(f"lock:{driver}")
         if current_ride is None:

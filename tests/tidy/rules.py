@@ -32,6 +32,7 @@ ADAPTERS = (
     "client/core/sync_wrapper.py",
     "chaos/workloads/generic/aws.py",
     "chaos/workloads/cache/jobs/",
+    "examples/",
     "tests/",
 )
 """Code that uses the real event loop, threads or processes. The simulator replaces it or does not run it."""
@@ -61,6 +62,7 @@ FILE_OPENERS = (
     "node/__main__.py",
     "proto/generate.py",
     "docs/generate/__main__.py",
+    "examples/",
     "tests/",
 )
 
