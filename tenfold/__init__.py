@@ -44,6 +44,7 @@ if TYPE_CHECKING:
         Unreachable,
         VersionMismatch,
     )
+    from tenfold.cluster.formats.record_batches import Record
     from tenfold.cluster.local.local_cluster import LocalCluster
 
 __version__ = "0.2.0"
@@ -61,6 +62,7 @@ __all__ = [
     "LockHeld",
     "Overloaded",
     "QueueFull",
+    "Record",
     "StaleToken",
     "SyncClient",
     "SyncLocalCluster",
@@ -76,6 +78,7 @@ _LAZY_EXPORTS = {
     "Client": "tenfold.client.client",
     "SyncClient": "tenfold.client.sync",
     "SyncLocalCluster": "tenfold.client.sync_cluster",
+    "Record": "tenfold.cluster.formats.record_batches",
     "LocalCluster": "tenfold.cluster.local.local_cluster",
 }
 """The module of each exported class. All other exported names are errors, from `tenfold.cluster.errors`."""

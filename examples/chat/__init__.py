@@ -1,0 +1,1 @@
+"""A chat room: WebSockets behind the load balancer, and a stream with several consumer groups."""

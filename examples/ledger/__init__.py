@@ -1,0 +1,1 @@
+"""A ledger: event sourcing, replay to a past time and a projection."""

@@ -1,0 +1,1 @@
+"""A photo service: presigned uploads, thumbnail workers and a CDN."""
