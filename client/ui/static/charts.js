@@ -11,6 +11,8 @@ const CHARACTER_WIDTH = 6.3; // an estimate for the 11 px labels
 const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600];
 const PIXELS_PER_TIME_TICK = 100;
 const PLOT_TOP = 22; // leaves space for the labels of bands
+const BAND_GAP = 2; // pixels that keep touching bands apart
+const BAND_LABEL_WIDTH_MIN = 70;
 const AXIS_HEIGHT = 26;
 const PLOT_RIGHT = 12;
 const CURSOR_STEPS = 60; // arrow-key presses that cross a chart
@@ -116,6 +118,14 @@ function fitLabel(label, width) {
   const characters = Math.floor(width / CHARACTER_WIDTH);
   if (label.length <= characters) return label;
   return characters < 5 ? "" : `${label.slice(0, characters - 1)}…`;
+}
+
+/** Return all labels if they fit the width, or else the first one and the number of the others. */
+function fitLabels(labels, width) {
+  const joined = labels.join(", ");
+  if (labels.length === 1 || joined.length * CHARACTER_WIDTH <= width) return fitLabel(joined, width);
+  const others = ` +${labels.length - 1}`;
+  return fitLabel(labels[0], width - others.length * CHARACTER_WIDTH) + others;
 }
 
 function diamond(x, y, tone) {
@@ -228,19 +238,31 @@ class Chart {
   drawBands() {
     const { top, bottom } = this.box;
     const bands = this.data.bands.filter((band) => this.overlapsChart(band)).sort((a, b) => a.start - b.start);
-    let labelledUpTo = -Infinity;
-    return bands.map((band) => {
+    const shades = bands.map((band) => {
       const x = this.x(band.start);
-      const width = Math.max(2, this.x(band.end ?? Infinity) - x);
-      const label = x >= labelledUpTo ? fitLabel(band.label, Math.min(Math.max(width, 130), this.width - x)) : "";
-      if (label) labelledUpTo = x + (label.length + 3) * CHARACTER_WIDTH;
+      const width = Math.max(2, this.x(band.end ?? Infinity) - x - BAND_GAP);
       return svg(
         "g",
         { class: toneClass(band.tone ?? "warning") },
         svg("rect", { class: "chart-band", x, width, y: top - 4, height: bottom - top + 4 }),
         svg("rect", { class: "chart-band-edge", x, width, y: top - 6, height: 2 }),
-        svg("text", { class: "chart-band-label", x, y: top - 10 }, label),
       );
+    });
+    return [shades, this.drawBandLabels(bands)];
+  }
+
+  /** Label bands that are sorted by their start. Those that start too close together share one label. */
+  drawBandLabels(bands) {
+    const groups = [];
+    for (const band of bands) {
+      const x = this.x(band.start);
+      if (groups.length && x - groups.at(-1).x < BAND_LABEL_WIDTH_MIN) groups.at(-1).labels.push(band.label);
+      else groups.push({ x, tone: band.tone ?? "warning", labels: [band.label] });
+    }
+    return groups.map(({ x, tone, labels }, index) => {
+      const width = (groups[index + 1]?.x ?? this.width) - x - CHARACTER_WIDTH;
+      const attributes = { class: `chart-band-label ${toneClass(tone)}`, x, y: this.box.top - 10 };
+      return svg("text", attributes, fitLabels(labels, width));
     });
   }
 

@@ -3,8 +3,9 @@
 import pytest
 from playwright.sync_api import expect
 
+from tenfold.chaos.report.user_test import InjectedFault
 from tests.browser import browser, page
-from tests.chaos.report.reports import HOSTILE, STALE_READ, register_history, write_experiment, write_user_test
+from tests.chaos.report.reports import HOSTILE, STALE_READ, START_S, register_history, write_experiment, write_user_test
 
 __all__ = ["browser", "page"]
 
@@ -30,3 +31,17 @@ def test_a_report_renders_by_itself(page, tmp_path, write):
     expect(leaders.locator(".chart-readout")).to_contain_text("n1, term 1")
     assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
     assert requests == [report.path.as_uri()]
+
+
+def test_faults_that_touch_or_start_together_stay_apart_and_keep_their_labels(page, tmp_path):
+    faults = [
+        InjectedFault("partition", "n1", START_S + 1, START_S + 1.8),
+        InjectedFault("kill", "n2", START_S + 1.8, START_S + 4),
+        InjectedFault("pause", "n3", START_S + 5, START_S + 7),
+        InjectedFault("clock", "n1", START_S + 5, START_S + 7),
+    ]
+    page.goto(write_user_test(tmp_path, faults=faults).path.as_uri())
+    leaders = page.locator("section", has=page.get_by_role("heading", name="Leaders")).locator(".chart-plot")
+    expect(leaders.locator(".chart-band-label")).to_contain_text(["partition", "kill n2", "pause n3, clock n1"])
+    first, second, *_ = (band.bounding_box() for band in leaders.locator(".chart-band").all())
+    assert second["x"] - (first["x"] + first["width"]) >= 1
