@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import pwd
 import re
 import stat
 import subprocess
@@ -34,7 +35,7 @@ class Programs(NamedTuple):
 def find(cluster_folder: Path = Path("..")) -> Programs:
     """Return the installation for the cluster whose nodes have their folders in `cluster_folder`.
 
-    Raises LookupError, with a message that says what to install, if there is none.
+    Raises LookupError, with a message that says what to install, if there is none or this user cannot run it.
     """
     data_major = _read_data_version(cluster_folder)
     inaccessible: Path | None = None
@@ -46,6 +47,7 @@ def find(cluster_folder: Path = Path("..")) -> Programs:
             continue
         inaccessible = _first_private_folder(folder) if os.geteuid() == 0 else None
         if inaccessible is None:
+            _require_user_name()
             return Programs(folder, major)
     if inaccessible is not None:
         raise LookupError(
@@ -61,6 +63,17 @@ def find(cluster_folder: Path = Path("..")) -> Programs:
         f"Postgres {OLDEST_MAJOR} or later is not installed; run `sudo apt install postgresql`, "
         "or put conda-forge's `postgresql` on PATH"
     )
+
+
+def _require_user_name() -> None:
+    """Raise LookupError if the user has no name, as under `docker run --user 1234`. initdb refuses such a user."""
+    try:
+        pwd.getpwuid(os.geteuid())
+    except KeyError:
+        raise LookupError(
+            f"Postgres cannot run as the user ID {os.geteuid()}, which has no name; "
+            "add it to /etc/passwd or run Tenfold as another user"
+        ) from None
 
 
 def _read_data_version(cluster_folder: Path) -> int:

@@ -9,6 +9,7 @@ from tenfold.node.engines.postgres import programs
 def host(tmp_path, monkeypatch):
     """A host with Postgres 9, 15 and 17 in packages, and 16 on PATH."""
     monkeypatch.setattr("os.geteuid", lambda: 1000)
+    monkeypatch.setattr("pwd.getpwuid", {0: "root", 1000: "ada"}.__getitem__)
     monkeypatch.setattr(programs, "PACKAGE_FOLDERS", (f"{tmp_path}/packages/*/bin",))
     for major, folder in [
         (9, "packages/9.6/bin"),
@@ -55,4 +56,10 @@ def test_root_needs_an_installation_that_the_user_nobody_can_access(host, monkey
     monkeypatch.setattr(programs, "PACKAGE_FOLDERS", ())
     (host / "on_path").chmod(0o700)
     with pytest.raises(LookupError, match=r"the user nobody, who cannot access "):
+        programs.find(host)
+
+
+def test_a_user_without_a_name_is_refused_because_initdb_would_fail(host, monkeypatch):
+    monkeypatch.setattr("os.geteuid", lambda: 1234)
+    with pytest.raises(LookupError, match=r"user ID 1234, which has no name; add it to /etc/passwd"):
         programs.find(host)
