@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from tenfold.chaos.user_test.janitor import Chore, janitor
 from tenfold.chaos.user_test.outcome import Failure, Outcome, describe_ending
 from tenfold.chaos.user_test.processes import Replica, wait_until_started
 from tenfold.chaos.user_test.sampling import SampleLog, sampling
+from tenfold.client.cli.cluster.status_view import unavailable_text
 from tenfold.client.cli.output import format_count
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
@@ -77,7 +78,9 @@ async def run_experiment(experiment: Experiment, cluster: LocalCluster, out: Pat
     No command is left running when this returns or is cancelled. After a cancellation, the cluster may have faults.
     """
     started_s = time.time()
-    commands = _prepare_commands(experiment, cluster, out)
+    _, unavailable = cluster.endpoints()
+    unavailable_notes = unavailable_text(cluster.cluster.doors, unavailable)
+    commands = _prepare_commands(experiment, cluster, out, unavailable)
     async with AsyncExitStack() as stack:
         sample_log = await stack.enter_async_context(sampling(cluster, experiment.duration_s))
         stack.push_async_callback(commands.stop_all)
@@ -94,11 +97,11 @@ async def run_experiment(experiment: Experiment, cluster: LocalCluster, out: Pat
         samples=sample_log.samples,
         failures=run.failures,
         recovery_error=run.recovery_error,
-        notes=[*run.injector.problems, *run.describe_crashes()],
+        notes=[*(unavailable_notes if run.failures else []), *run.injector.problems, *run.describe_crashes()],
     )
 
 
-def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path) -> Commands:
+def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path, unavailable: Iterable[str]) -> Commands:
     """Create the directories and the environment that the user's commands get."""
     logs = out / "logs"
     scratch = out.absolute() / "scratch"
@@ -111,7 +114,7 @@ def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path) 
         "TENFOLD_SCRATCH": str(scratch),
         **experiment.env,
     }
-    return Commands(experiment.directory, variables, experiment.arguments, logs)
+    return Commands(experiment.directory, variables, experiment.arguments, logs, unavailable)
 
 
 class _Run:

@@ -76,7 +76,8 @@ class ClusterFixture(SyncLocalCluster):
         self.start()
         self._run(self._wait_until_healthy())
         self._initial_nodes = self.nodes
-        self._environment = ClientEnvironment(self.env())
+        _, unavailable = self.endpoints()
+        self._environment = ClientEnvironment(self.env(), unavailable)
         self._fault_log = FaultLog(())
 
     def mark_as_used(self) -> None:

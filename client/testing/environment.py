@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+
+from tenfold.cluster.protocols import PROTOCOLS
 
 CONFLICTING_PREFIXES = (
     "AWS_ENDPOINT_URL_",
@@ -18,18 +20,28 @@ CONFLICTING_PREFIXES = (
 """Variables with which an AWS client would use another endpoint, or credentials that the cluster rejects."""
 
 
+def conflicting_variables(variables: Mapping[str, str], unavailable: Iterable[str]) -> list[str]:
+    """Return the names in `os.environ` that would lead a test's clients to a real service instead of the cluster.
+
+    `variables` are the cluster's. `unavailable` are its protocols that failed to start, and so have no variables.
+    """
+    unreplaced = {name for protocol in unavailable for name in PROTOCOLS[protocol].variables}
+    serves_aws = "AWS_ENDPOINT_URL" in variables
+    return [name for name in os.environ if name in unreplaced or (serves_aws and name.startswith(CONFLICTING_PREFIXES))]
+
+
 class ClientEnvironment:
     """The environment variables of one cluster, and the default session of boto3 that goes with them."""
 
-    def __init__(self, variables: Mapping[str, str]) -> None:
+    def __init__(self, variables: Mapping[str, str], unavailable: Iterable[str]) -> None:
         self.variables = variables
+        self._unavailable = list(unavailable)
         self._boto3_session: object = None
 
     @contextmanager
     def applied(self) -> Iterator[None]:
         """Set the variables and hide those that conflict with them. Afterwards, restore all of these."""
-        serves_aws = "AWS_ENDPOINT_URL" in self.variables
-        conflicting = [name for name in os.environ if serves_aws and name.startswith(CONFLICTING_PREFIXES)]
+        conflicting = conflicting_variables(self.variables, self._unavailable)
         previous = {name: os.environ.get(name) for name in (*self.variables, *conflicting)}
         previous_session = _swap_boto3_session(self._boto3_session)
         try:
