@@ -12,7 +12,8 @@ const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600];
 const PIXELS_PER_TIME_TICK = 100;
 const PLOT_TOP = 22; // leaves space for the labels of bands
 const BAND_GAP = 2; // pixels that keep touching bands apart
-const BAND_LABEL_WIDTH_MIN = 70;
+const BAND_LABEL_WIDTH_MIN = 70; // bands that start within fewer pixels share a label
+const OVERLAPPING_LABEL_WIDTH_MIN = 140; // the same for bands that overlap
 const AXIS_HEIGHT = 26;
 const PLOT_RIGHT = 12;
 const CURSOR_STEPS = 60; // arrow-key presses that cross a chart
@@ -256,8 +257,10 @@ class Chart {
     const groups = [];
     for (const band of bands) {
       const x = this.x(band.start);
-      if (groups.length && x - groups.at(-1).x < BAND_LABEL_WIDTH_MIN) groups.at(-1).labels.push(band.label);
-      else groups.push({ x, tone: band.tone ?? "warning", labels: [band.label] });
+      const last = groups.at(-1);
+      const reach = last && band.start < last.end ? OVERLAPPING_LABEL_WIDTH_MIN : BAND_LABEL_WIDTH_MIN;
+      if (last && x - last.x < reach) last.labels.push(band.label);
+      else groups.push({ x, end: band.end ?? Infinity, tone: band.tone ?? "warning", labels: [band.label] });
     }
     return groups.map(({ x, tone, labels }, index) => {
       const width = (groups[index + 1]?.x ?? this.width) - x - CHARACTER_WIDTH;
