@@ -117,11 +117,11 @@ class Launcher:
     def trouble(self, node: str) -> str:
         """Return why a node that is down cannot start, has exited or has lost data, or "" if it was just stopped."""
         cluster = self.cluster
-        if reason := self.layout.refusal(cluster, node):
+        if reason := self.layout.why_unwritable(cluster, node):
             return reason
         if self.layout.is_lost(cluster.entry(node)):
             return DATA_LOST_MESSAGE
-        return self.layout.last_words(node) if self.layout.read_run(node) else self.layout.last_error(node)
+        return self.layout.shutdown_reason(node) if self.layout.read_run(node) else self.layout.last_error(node)
 
     async def start(self, nodes: Sequence[str], *, base_port: int | None = None) -> list[str]:
         """Start those of `nodes` that are down, wait until they listen, and return their names.
@@ -163,7 +163,7 @@ class Launcher:
 
     def _unusable_directories(self, cluster: ClusterFile) -> dict[str, str]:
         """Return the nodes whose directories must not be written to, each with the reason."""
-        return {node: reason for node in cluster.names if (reason := self.layout.refusal(cluster, node))}
+        return {node: reason for node in cluster.names if (reason := self.layout.why_unwritable(cluster, node))}
 
     async def enlist(self, count: int, zones: Sequence[str], known: Collection[str]) -> list[str]:
         """Create names, ports and directories for `count` more nodes, and return the names to pass to `start`.
@@ -195,7 +195,7 @@ class Launcher:
                 await self.stop([node])
                 cluster.remove(node)
                 self.layout.write(cluster, self._unusable_directories(cluster))
-            self.layout.remove_folder(node)
+            self.layout.remove_node_directory(node)
 
     def _start_error(self, failures: dict[str, _StartFailure]) -> TenfoldError:
         """Return the error for a start in which some nodes failed."""
@@ -317,7 +317,7 @@ class Launcher:
         if (code := child.poll()) is not None:
             del self._children[node]
             port = self.cluster.entry(node).port
-            last_lines = self.layout.last_lines(node, 1)
+            last_lines = self.layout.tail_log(node, 1)
             reason = f"{node} exited with code {code} while starting: {last_lines[0] if last_lines else 'no log'}"
             port_taken = not is_free(port)
             failures[node] = _StartFailure(f"port {port} for {node} is in use" if port_taken else reason, port_taken)

@@ -13,10 +13,11 @@ from typing import Self
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster
+from tenfold.cluster.local.durable_files import make_directory
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.local.host import require_linux
 from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names, poll_until
-from tenfold.cluster.local.layout import Layout, make_directory
+from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_faults import LocalFaults
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.members import MemberOperations

@@ -18,7 +18,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.local.layout import replace_file
+from tenfold.cluster.local.durable_files import replace_file
 
 FORMAT = 1
 NONCE_BYTES = 12

@@ -21,7 +21,10 @@ from tenfold.cluster.raft.state import (
 
 
 def send_heartbeat(state: State, peer: int, *, quiesce: bool = False) -> None:
-    """Send a heartbeat. Its commit index never exceeds what the follower is known to have."""
+    """Send a heartbeat. Its commit index never exceeds what the follower is known to have.
+
+    With `quiesce`, it announces that the shard is idle and that heartbeats will stop. `Message` explains its fields.
+    """
     progress = state.progress[peer]
     commit = min(progress.match, state.commit_index)
     message = Message(
@@ -96,6 +99,8 @@ def check_quorum(state: State, ticks: int) -> bool:
     While large frames delay heartbeats, the leader stays as long as late answers keep arriving, at most
     CONGESTED_TIMEOUTS apart. An election would only make the next leader send the same entries again.
 
+    `ticks` is how far the clock has just advanced. More than `heartbeat_ticks` means that this process was stalled.
+
     Return whether this replica is still the leader.
     """
     settings = state.settings
@@ -111,5 +116,5 @@ def check_quorum(state: State, ticks: int) -> bool:
     silent_ticks = state.clock - max(state.quorum_advanced_at, state.quorum_floor)
     if state.clock < state.congested_until and silent_ticks < CONGESTED_TIMEOUTS * settings.election_ticks_min:
         return True
-    become_follower(state, state.term, 0)
+    become_follower(state, state.term, leader=0)
     return False

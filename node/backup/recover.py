@@ -83,7 +83,7 @@ async def survey_cluster(cluster: LocalCluster) -> Survey:
 
 def _replicas_in_folder(layout: Layout, cluster_id: bytes, node: str) -> list[SurvivingReplica]:
     """Return the replicas of a stopped node. A node whose state engine is damaged counts as lost."""
-    if not layout.has_lived(node):
+    if not layout.has_served(node):
         return []
     try:
         with open_stopped_node(layout.node_directory(node), cluster_id, node) as stopped:

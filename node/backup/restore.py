@@ -18,8 +18,9 @@ from typing import NamedTuple
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.chunks import fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.local.cluster_file import ClusterFile, check_settings, new_cluster
+from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.free_ports import free_ports
-from tenfold.cluster.local.layout import MASTER_KEYS, STAGING, Layout, make_directory, replace_file
+from tenfold.cluster.local.layout import MASTER_KEYS, STAGING, Layout
 from tenfold.cluster.local.local_cluster import REPLICAS
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.ring.ring import shard_of

@@ -276,7 +276,7 @@ def test_a_node_that_cannot_start_is_reported_and_the_others_run(tmp_path):
         assert {path: path.read_bytes() for path in original_contents} == original_contents, (
             "these files must not be changed"
         )
-        output, reason = status_lines(cluster_dir), Layout(cluster_dir).last_lines("n2", 1)[0]
+        output, reason = status_lines(cluster_dir), Layout(cluster_dir).tail_log("n2", 1)[0]
         assert [name for name, line in output.items() if "running" in line] == ["n1"]
         assert reason in last and reason in output["n2"]
         assert "belongs to node 'n1'" in output["n3"] and "newer than" in output["n4"]

@@ -45,7 +45,7 @@ def logs(
     cluster = layout.read()
     nodes = [cluster.entry(node).node] if node is not None else cluster.names
     offsets = {name: layout.log_size(name) for name in nodes}
-    tails = {name: layout.last_lines(name, lines) for name in nodes}
+    tails = {name: layout.tail_log(name, lines) for name in nodes}
     labelled = [_label_line(name, line, nodes) for name in nodes for line in tails[name]]
     if not follow:
         output.result(tails, "\n".join(labelled))
@@ -65,7 +65,7 @@ def _follow_logs(layout: Layout, nodes: Sequence[str], offsets: dict[str, int]) 
     try:
         while layout.exists():
             for node in nodes:
-                lines, offsets[node] = layout.lines_from(node, offsets[node])
+                lines, offsets[node] = layout.read_log_from(node, offsets[node])
                 for line in lines:
                     print(_label_line(node, line, nodes))
             sys.stdout.flush()

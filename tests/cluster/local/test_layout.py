@@ -85,15 +85,15 @@ def test_a_write_repairs_node_files_but_skips_those_of_other_nodes(tmp_path):
     first.write_bytes(original.replace(b":7002", b":9999"))
     layout.write(cluster)
     assert first.read_bytes() == original
-    assert [layout.refusal(cluster, node) for node in cluster.names] == ["", "", ""]
+    assert [layout.why_unwritable(cluster, node) for node in cluster.names] == ["", "", ""]
     second.write_bytes(original)
-    assert "belongs to node 'n1' of cluster" in layout.refusal(cluster, "n2")
+    assert "belongs to node 'n1' of cluster" in layout.why_unwritable(cluster, "n2")
     for node in ("n1", "n2"):
         (layout.node_directory(node) / "incarnation").touch()
     layout.write(cluster, keep=["n2"])
     assert config(layout, "n1").born and second.read_bytes() == original
     second.write_bytes(b"torn")
-    assert layout.refusal(cluster, "n2") == "", "an unreadable file may be replaced"
+    assert layout.why_unwritable(cluster, "n2") == "", "an unreadable file may be replaced"
 
 
 # -- reading -----------------------------------------------------------------------------------------------------------
@@ -261,7 +261,7 @@ def test_removing_a_directory_tolerates_concurrent_deletions(tmp_path, monkeypat
         unlink(path, **options)
 
     monkeypatch.setattr("os.unlink", unlink_twice)
-    Layout(tmp_path).remove_folder("n1")
+    Layout(tmp_path).remove_node_directory("n1")
     assert not folder.exists()
 
 
@@ -305,20 +305,20 @@ def test_the_last_log_line_explains_why_a_node_exited(tmp_path, last, error, wor
     assert layout.last_error("n1") == error
     (layout.node_directory("n1") / "incarnation").write_bytes(b"1")
     layout.run_path("n1").write_bytes(b'{"pid": 1, "address": "h:1", "incarnation": 1}')
-    assert layout.last_words("n1") == Launcher(layout).trouble("n1") == words
+    assert layout.shutdown_reason("n1") == Launcher(layout).trouble("n1") == words
 
 
 def test_the_log_can_be_tailed_and_followed_by_complete_lines(tmp_path):
     layout, _ = create_cluster(tmp_path)
-    assert (layout.last_lines("n1", 5), layout.lines_from("n1", 0)) == ([], ([], 0))
+    assert (layout.tail_log("n1", 5), layout.read_log_from("n1", 0)) == ([], ([], 0))
     layout.log_path("n1").write_text("one\ntwo\nthr")
-    assert layout.last_lines("n1", 2) == ["two", "thr"]
-    assert layout.lines_from("n1", 4) == (["two"], 8)
+    assert layout.tail_log("n1", 2) == ["two", "thr"]
+    assert layout.read_log_from("n1", 4) == (["two"], 8)
     with layout.log_path("n1").open("a") as log:
         log.write("ee\n")
-    assert layout.lines_from("n1", 8) == (["three"], 14)
+    assert layout.read_log_from("n1", 8) == (["three"], 14)
     layout.log_path("n1").write_text("new\n")
-    assert layout.lines_from("n1", 14) == (["new"], 4)
+    assert layout.read_log_from("n1", 14) == (["new"], 4)
 
 
 @pytest.mark.parametrize(

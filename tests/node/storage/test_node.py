@@ -106,7 +106,7 @@ async def test_full_disk_stops_the_node_without_data_loss(node):
     """The size limit of a process gives the same short write and then an error as a full disk does."""
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (50_000, resource.RLIM_INFINITY))
     await node.cluster.stop("n1")  # its last flush finds the disk full
-    last = node.cluster.layout.last_lines("n1", 1)[0]
+    last = node.cluster.layout.tail_log("n1", 1)[0]
     assert f'"event": "{FULL}"' in last and '"level": "critical"' in last and "DiskFull" in last
     start = [sys.executable, "-c", LIMITED, *command(node.directory, die_with_parent=True)]
     ended = await asyncio.to_thread(
