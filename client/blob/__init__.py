@@ -370,9 +370,9 @@ class Blob(FileTransfers):
         """
         if method not in PRESIGNED_METHODS:
             raise invalid("method", f"{method!r}, must be one of {', '.join(PRESIGNED_METHODS)}")
-        address, user, secret = self.context.environment("aws", "s3", SIGNING_VARIABLES)
+        address, user, secret = self.context.environment(endpoint="aws", protocol="s3", names=SIGNING_VARIABLES)
         if edge:
-            (address,) = self.context.environment("edge", "edge", ["TENFOLD_EDGE_URL"])
+            (address,) = self.context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_URL"])
         expires_s = as_int(expires, "expires", 1, EXPIRES_S_MAX)
         region = os.environ.get("AWS_DEFAULT_REGION", "us-east-1")
         path = f"/{bucket}/{validate_key(key)}"

@@ -104,7 +104,7 @@ class ConnectionPool:
 
     async def _connect(self, db: int) -> Connection:
         """Open a connection to REDIS_URL, authenticate, and select the database."""
-        (url,) = self._context.environment("redis", "redis", ["REDIS_URL"])
+        (url,) = self._context.environment(endpoint="redis", protocol="redis", names=["REDIS_URL"])
         address = urlsplit(url)
         connection = Connection(*await asyncio.open_connection(address.hostname, address.port or DEFAULT_PORT))
         self._context.tasks.close_hooks[self._close_idle] = None  # The dict is used as an ordered set.
@@ -112,7 +112,11 @@ class ConnectionPool:
         if address.password:
             user = unquote(address.username or "default")
             commands.append((b"AUTH", user.encode(), unquote(address.password).encode()))
-        await connection.execute(*commands, (b"SELECT", db))
+        try:
+            await connection.execute(*commands, (b"SELECT", db))
+        except BaseException:
+            connection.writer.close()
+            raise
         return connection
 
     async def _close_idle(self) -> None:

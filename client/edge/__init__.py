@@ -286,7 +286,7 @@ class Edge:
 
     async def status(self, *, deadline_s: float | None = None) -> list[dict[str, Any]]:
         """Return the gateway status of each node that has served a request, with active requests and problems."""
-        (secret,) = self._context.environment("edge", "edge", ["TENFOLD_EDGE_SECRET"])
+        (secret,) = self._context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_SECRET"])
         nodes = self._kv.scan(prefix=f"{PREFIX}node/", consistency="stale", deadline_s=deadline_s)  # needs no majority
         requests = []
         async for entry in nodes:
@@ -388,9 +388,11 @@ async def _fetch_status(node: str, address: str, secret: str) -> dict[str, Any]:
     try:
         async with asyncio.timeout(STATUS_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, int(port))
-            writer.write(request.encode())
-            response = await reader.read()
-            writer.close()
+            try:
+                writer.write(request.encode())
+                response = await reader.read()
+            finally:
+                writer.close()
         _, _, body = response.partition(b"\r\n\r\n")
         status = msgspec.json.decode(body, type=dict[str, Any])
     except (OSError, ValueError) as error:

@@ -121,8 +121,12 @@ def to_lease_ttl_ms(ttl: float | None, ttl_ms: int | None, limits: Limits) -> in
 
 
 def to_wait_ms(wait: Wait, wait_ms: int | None, limits: Limits) -> int | None:
-    """Return the longest wait in milliseconds, from either `wait` or `wait_ms`. None means no limit."""
-    if wait == "never":  # the default, so `wait_ms` decides
+    """Return the longest wait in milliseconds, or None for no limit.
+
+    The public methods default to `wait="never"` and `wait_ms=0`, and a parameter with its default counts as not passed.
+    So `wait_ms=None` waits forever although `wait` is "never". Raises InvalidArgument if both were passed.
+    """
+    if wait == "never":
         if wait_ms is None:
             return None
         return require_in_range("wait_ms", as_int(wait_ms, "wait_ms"), 0, limits.lock_wait_ms_max)

@@ -7,6 +7,7 @@ USE_QUEUE_SETTING = -1
 """As the `delay_ms` of an operation, this selects the queue's own delay, visibility timeout or backoff."""
 PRIORITY_MAX = 9
 DEFAULT_VISIBILITY_S = 30.0
+"""How long a received message stays hidden from other consumers."""
 
 
 def queue_name(queue: str) -> str:

@@ -121,7 +121,7 @@ class Coordinator:
 
         If an operation is rejected, nothing is applied and `error.details["failed"]` is its position in `ops`.
         """
-        self._resolver.active_transactions += 1
+        self._resolver.on_transaction_start()
         try:
             deadline = self.deadline(deadline_s)
             positions = self._group_by_shard(ops, shard)
@@ -344,7 +344,7 @@ class Coordinator:
             future = self._context.future()
             future.set_result(error)
         if txn.committed:
-            self._resolver.last_sent[shard] = future
+            self._resolver.on_finish_sent(shard, future)
         return future
 
     def _send_query(

@@ -43,10 +43,9 @@ class DelayedResolver:
     def __init__(self, context: ClientContext, send_step: SendStep) -> None:
         self.delayed: dict[int, DelayedSteps] = {}
         """The unsent steps of each shard, ordered by their due time."""
-        self.last_sent: dict[int, asyncio.Future[StepOutcome]] = {}
+        self._last_sent: dict[int, asyncio.Future[StepOutcome]] = {}
         """For each shard, the outcome of the latest FINISH step that was sent for a committed transaction."""
-        self.active_transactions = 0
-        """The coordinator increments this when a transaction starts, and calls `on_transaction_end` when it ends."""
+        self._active_transactions = 0
         self._context = context
         self._send_step = send_step
         self._timer: asyncio.TimerHandle | None = None
@@ -62,10 +61,18 @@ class DelayedResolver:
             self._context.tasks.close_hooks[self._close] = None  # The dict is an ordered set.
             self._flush_due(now)
 
+    def on_finish_sent(self, shard: int, outcome: asyncio.Future[StepOutcome]) -> None:
+        """Record that a committed transaction's FINISH step was sent, so that `wait_until_resolved` can wait for it."""
+        self._last_sent[shard] = outcome
+
+    def on_transaction_start(self) -> None:
+        """Count the client as busy until the matching call of `on_transaction_end`."""
+        self._active_transactions += 1
+
     def on_transaction_end(self) -> None:
         """Send all steps if the client is now idle, unless the caller starts its next transaction right away."""
-        self.active_transactions -= 1
-        if self.delayed and not self.active_transactions:
+        self._active_transactions -= 1
+        if self.delayed and not self._active_transactions:
             self._context.tasks.require_loop().call_soon(self._flush_if_idle)
 
     def on_conflict(self) -> None:
@@ -86,12 +93,12 @@ class DelayedResolver:
         """Send the steps for `shard` and wait until they succeed or fail. A query would otherwise overtake them."""
         if shard in self.delayed:
             self.flush(shard)
-        last = self.last_sent.get(shard)
+        last = self._last_sent.get(shard)
         if last is not None and not last.done():
             await asyncio.gather(asyncio.shield(last), return_exceptions=True)
 
     def _flush_if_idle(self) -> None:
-        if not self.active_transactions:
+        if not self._active_transactions:
             self.flush_all()
 
     def _flush_due(self, now: float) -> None:

@@ -69,16 +69,20 @@ class StoreClient(Generic[Op, Result, Query, Answer]):
         return TxnOp(layer=store_name, key=as_bytes(key, cls._key_parameter), body=message.SerializeToString())
 
     def _check_keys(self, *ops: TxnOp) -> None:
-        """Reject a key that is too long or empty. An empty key means a whole shard, which the caller has to name."""
+        """Raise InvalidArgument if a key is empty or too long.
+
+        Only a call with an explicit `shard` may have an empty key, and it skips this check.
+        """
         for op in ops:
             if not 1 <= len(op.key) <= DEFAULT.routing_key_bytes_max(op.layer):
+                # The message gives the limit for the caller's key, without the bytes that a store's encoding adds.
                 raise invalid(self._key_parameter, f"{len(op.key)} bytes, must be 1 to {DEFAULT.key_bytes_max}")
 
     async def run(
         self, *ops: TxnOp, shard: int = SHARD_OF_KEY, token: bytes = b"", deadline_s: float | None = None
     ) -> list[Result]:
         """Run low-level operations in one atomic transaction and return their results. See `Transactions.run`."""
-        if not shard:
+        if shard == SHARD_OF_KEY:
             self._check_keys(*ops)
         results = await self._transactions.run(*ops, shard=shard, token=token, deadline_s=deadline_s)
         return [self._result_type.FromString(result) for result in results]
@@ -99,7 +103,7 @@ class StoreClient(Generic[Op, Result, Query, Answer]):
         self, query: TxnOp, *, shard: int = SHARD_OF_KEY, stale: bool = False, deadline_s: float | None = None
     ) -> Answer:
         """Run one low-level query. It sees all earlier commits unless `stale` is set."""
-        if not shard:
+        if shard == SHARD_OF_KEY:
             self._check_keys(query)
         answer = await self._transactions.ask(query, shard=shard, stale=stale, deadline_s=deadline_s)
         return self._answer_type.FromString(answer)

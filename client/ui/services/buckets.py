@@ -6,7 +6,7 @@ from datetime import datetime
 
 from tenfold.client.client import Client
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import code, entry_link, printable, size
+from tenfold.client.ui.services.formatting import code_cell, entry_link, printable, size_cell
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
 
 
@@ -18,7 +18,9 @@ async def browse(connection: Connection, query: Query) -> Page:
     return Page(
         command=connection.command_line("blob", "ls"),
         filter="Name prefix",
-        tables=[Table(("Bucket", "Created"), [[entry_link(bucket.name), _time(bucket.made)] for bucket in buckets])],
+        tables=[
+            Table(("Bucket", "Created"), [[entry_link(bucket.name), _time_cell(bucket.made)] for bucket in buckets])
+        ],
         empty=Hint("There are no buckets yet.", connection.command_line("blob", "create", "photos")),
         cursor=cursor,
     )
@@ -28,7 +30,7 @@ async def _show_bucket(connection: Connection, client: Client, query: Query) -> 
     settings = await client.blob.settings(query.name)
     objects = await client.blob.list(query.name, query.prefix, after=query.cursor, limit=PAGE_ROWS + 1)
     rows = [
-        [code(entry.key), size(entry.size or 0), _time(entry.modified), code(entry.etag)]
+        [code_cell(entry.key), size_cell(entry.size or 0), _time_cell(entry.modified), code_cell(entry.etag)]
         for entry in objects[:PAGE_ROWS]
     ]
     return Page(
@@ -46,5 +48,6 @@ async def _show_bucket(connection: Connection, client: Client, query: Query) -> 
     )
 
 
-def _time(moment: datetime | None) -> Cell:
+def _time_cell(moment: datetime | None) -> Cell:
+    """Return a cell with a date and time in the local time zone, or with a dash."""
     return Cell(f"{moment.astimezone():%Y-%m-%d %H:%M:%S}" if moment else "–")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tenfold.client.cache import Settings, Stats
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import NO_VALUE, code, size
+from tenfold.client.ui.services.formatting import NO_VALUE, code_cell, size_cell
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, number
 
 WRITE_MODES = {
@@ -28,7 +28,7 @@ async def browse(connection: Connection, query: Query) -> Page:
     settings = await client.cache.settings()
     databases = await client.cache.stats()
     hot_keys = [
-        [code(key), number(database.db), number(hits_per_s)]
+        [code_cell(key), number(database.db), number(hits_per_s)]
         for database in databases
         for key, hits_per_s in database.hot.items()
     ]
@@ -56,7 +56,7 @@ def _database_row(database: Stats, settings: Settings) -> list[Cell]:
         number(database.hits),
         number(database.misses),
         number(database.keys),
-        size(database.bytes),
+        size_cell(database.bytes),
         number(database.lost.get("room", 0)),
         number(database.lost.get("ttl", 0)),
     ]

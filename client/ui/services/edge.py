@@ -10,7 +10,7 @@ import msgspec
 from tenfold.client.client import Client
 from tenfold.client.edge.spec import PREFIX, Route, Service
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import code, printable
+from tenfold.client.ui.services.formatting import code_cell, printable
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
 
 Entry = TypeVar("Entry", Route, Service)
@@ -67,14 +67,18 @@ def _route_rows(name: str, route: Route, services: Mapping[str, Service], proble
     match = route.host + route.path
     route_cells = [Cell(name, "code", note="" if match == name else match), Cell(", ".join(route.policies) or "–")]
     if route.bucket is not None:
-        yield [*route_cells, code(f"bucket {route.bucket.name}"), badge("in use", "muted")]
+        yield [*route_cells, code_cell(f"bucket {route.bucket.name}"), badge("in use", "muted")]
     for service_name in route.services:
         service = services.get(service_name)
         if service is None:
-            yield [*route_cells, code(service_name), badge("no such service", "bad")]
+            yield [*route_cells, code_cell(service_name), badge("no such service", "bad")]
             continue
         for server in service.servers:
-            yield [*route_cells, code(server), _server_health(f"{server} of {service_name} is ", service, problems)]
+            yield [
+                *route_cells,
+                code_cell(server),
+                _server_health(f"{server} of {service_name} is ", service, problems),
+            ]
 
 
 def _server_health(subject: str, service: Service, problems: Problems) -> Cell:

@@ -6,8 +6,11 @@ from tenfold.client.cli.cluster.status_view import format_size
 from tenfold.client.ui.services.page import Cell, Query
 
 PREVIEW_CHARACTERS = 160
+"""A cell shows at most this much of a name or value."""
 SHORT_VALUE_LENGTH = 36
+"""A value of up to this many bytes or characters needs no expanded view."""
 DETAIL_LENGTH_MAX = 4096
+"""An expanded cell shows at most this many bytes or characters."""
 NO_VALUE = Cell("–", "number")
 ESCAPED_BYTES = range(0xDC80, 0xDD00)
 """The characters that the error handler `surrogateescape` makes of bytes that are not UTF-8."""
@@ -21,12 +24,13 @@ def printable(data: bytes | str, *, multiline: bool = False) -> str:
 
 
 def _escape(char: str) -> str:
+    """Return the escape sequence for a character, or for the invalid byte that it stands for."""
     if ord(char) in ESCAPED_BYTES:
         return f"\\x{ord(char) & 0xFF:02x}"
     return char.encode("unicode_escape").decode()
 
 
-def code(data: bytes | str, *, link: Query | None = None) -> Cell:
+def code_cell(data: bytes | str, *, link: Query | None = None) -> Cell:
     """Return a cell with the beginning of a user's name or value."""
     start = data[: 4 * PREVIEW_CHARACTERS + 4]  # A character has up to four bytes.
     text = printable(start)
@@ -35,20 +39,24 @@ def code(data: bytes | str, *, link: Query | None = None) -> Cell:
     return Cell(text, "code", link=link)
 
 
-def expandable(data: bytes | str) -> Cell:
-    """Return a cell like `code`, which can be opened to show more of a long value."""
+def expandable_cell(data: bytes | str) -> Cell:
+    """Return a cell like `code_cell`, which can be opened to show more of a long value."""
     if len(data) <= SHORT_VALUE_LENGTH:
-        return code(data)
+        return code_cell(data)
     detail = printable(data[:DETAIL_LENGTH_MAX], multiline=True)
-    return Cell(code(data).text, "code", detail=detail + "…" if len(data) >= DETAIL_LENGTH_MAX else detail)
+    # A value of exactly this length may be incomplete too, because a queue's `peek` cuts bodies there.
+    if len(data) >= DETAIL_LENGTH_MAX:
+        detail += "…"
+    return Cell(code_cell(data).text, "code", detail=detail)
 
 
 def entry_link(name: str) -> Cell:
     """Return a cell that opens the entry with this name."""
-    return code(name, link=Query(name=name))
+    return code_cell(name, link=Query(name=name))
 
 
-def size(size_bytes: int) -> Cell:
+def size_cell(size_bytes: int) -> Cell:
+    """Return a cell with a number of bytes in a readable unit."""
     return Cell(format_size(size_bytes), "number")
 
 
@@ -62,5 +70,6 @@ def format_duration(seconds: float) -> str:
     return f"{seconds:.0f} s"
 
 
-def duration(seconds: float) -> Cell:
+def duration_cell(seconds: float) -> Cell:
+    """Return a cell with a duration in a readable unit."""
     return Cell(format_duration(seconds), "number")

@@ -8,7 +8,7 @@ from tenfold.client.cli.cluster.status_view import format_size
 from tenfold.client.client import Client
 from tenfold.client.kv.reads import Consistency
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import code, printable, size
+from tenfold.client.ui.services.formatting import code_cell, printable, size_cell
 from tenfold.client.ui.services.page import PAGE_ROWS, Hint, Page, Query, Table, number
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ring.ring import shard_of
@@ -38,9 +38,9 @@ async def _list_keys(connection: Connection, client: Client, query: Query, consi
     shards = connection.cluster.cluster.shards
     rows = [
         [
-            code(key, link=Query(name=key.hex())),
-            code(entry.value),
-            size(len(entry.value)),
+            code_cell(key, link=Query(name=key.hex())),
+            code_cell(entry.value),
+            size_cell(len(entry.value)),
             number(entry.version),
             number(shard_of(key, shards)),
         ]

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from tenfold.client.lock.inspection import LockInfo
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, entry_link, format_duration, printable
+from tenfold.client.ui.services.formatting import (
+    NO_VALUE,
+    code_cell,
+    duration_cell,
+    entry_link,
+    format_duration,
+    printable,
+)
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, number
 
 
@@ -31,17 +38,22 @@ def _lock_row(lock: LockInfo) -> list[Cell]:
     if lock.holders:
         first, *others = lock.holders
         owner = Cell(printable(first.owner), "code", note=f"and {len(others)} more" if others else "")
-        holder_cells = [owner, number(first.token), duration(first.remaining_ms / 1000)]
+        holder_cells = [owner, number(first.token), duration_cell(first.remaining_ms / 1000)]
     return [entry_link(lock.name), Cell(lock.mode), *holder_cells, number(lock.waiters_count)]
 
 
 def _show_lock(connection: Connection, lock: LockInfo) -> Page:
     holders = [
-        [code(holder.owner), number(holder.token), number(holder.permits), duration(holder.remaining_ms / 1000)]
+        [
+            code_cell(holder.owner),
+            number(holder.token),
+            number(holder.permits),
+            duration_cell(holder.remaining_ms / 1000),
+        ]
         for holder in lock.holders[:PAGE_ROWS]
     ]
     waiters = [
-        [code(waiter.owner), Cell(waiter.mode), number(waiter.permits), duration(waiter.waited_ms / 1000)]
+        [code_cell(waiter.owner), Cell(waiter.mode), number(waiter.permits), duration_cell(waiter.waited_ms / 1000)]
         for waiter in lock.waiters[:PAGE_ROWS]
     ]
     notice = ""

@@ -81,6 +81,7 @@ def number(value: int, *, of: int | None = None) -> Cell:
 
 
 def badge(text: str, tone: Tone) -> Cell:
+    """Return a cell with a short status in the colour of `tone`."""
     return Cell(text, "badge", tone)
 
 

@@ -8,13 +8,13 @@ from tenfold.client.ui.actions import Redrive, create_button
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import (
     NO_VALUE,
-    code,
-    duration,
+    code_cell,
+    duration_cell,
     entry_link,
-    expandable,
+    expandable_cell,
     format_duration,
     printable,
-    size,
+    size_cell,
 )
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, Tone, number, page_by_name
 
@@ -43,7 +43,7 @@ def _queue_row(queue: State, deepest: int) -> list[Cell]:
         number(queue.ready, of=deepest),
         number(queue.in_flight),
         number(queue.delayed),
-        duration(queue.oldest) if queue.ready else NO_VALUE,
+        duration_cell(queue.oldest) if queue.ready else NO_VALUE,
         Cell(
             "FIFO" if queue.fifo else "standard", note=f"{queue.partitions} partitions" if queue.partitions > 1 else ""
         ),
@@ -82,10 +82,10 @@ async def _show_queue(connection: Connection, client: Client, query: Query) -> P
 def _message_row(message: PeekedMessage) -> list[Cell]:
     hidden_for = f"for {format_duration(message.hidden_for)}" if message.hidden_for else ""
     return [
-        code(str(message.id)),
-        expandable(message.body),
+        code_cell(str(message.id)),
+        expandable_cell(message.body),
         Cell(message.status, "badge", STATUS_TONES[message.status], note=hidden_for),
         number(message.receives),
-        size(message.size),
-        duration(message.age),
+        size_cell(message.size),
+        duration_cell(message.age),
     ]

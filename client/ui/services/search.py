@@ -11,7 +11,7 @@ import msgspec
 from tenfold.client.client import Client
 from tenfold.client.search import ATTACHMENT_PREFIX, Follows
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import NO_VALUE, code, duration, printable
+from tenfold.client.ui.services.formatting import NO_VALUE, code_cell, duration_cell, printable
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge, number, page_by_name
 from tenfold.proto.gen.search_pb2 import SearchQuery
 
@@ -66,5 +66,14 @@ async def _index_row(client: Client, index: Index) -> list[Cell]:
     if stored := await client.kv.get(ATTACHMENT_PREFIX + index.name):
         attachment = msgspec.json.decode(stored.value, type=Follows)
         source = Cell(printable(attachment.source), "code", note=printable(attachment.problem))
-        behind = duration(max(0.0, time.time() - attachment.seen_s)) if attachment.seen_s else badge("loading", "muted")
-    return [code(index.name), number(documents), number(index.field_count), number(index.shard_count), behind, source]
+        behind = (
+            duration_cell(max(0.0, time.time() - attachment.seen_s)) if attachment.seen_s else badge("loading", "muted")
+        )
+    return [
+        code_cell(index.name),
+        number(documents),
+        number(index.field_count),
+        number(index.shard_count),
+        behind,
+        source,
+    ]

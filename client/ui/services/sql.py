@@ -10,7 +10,7 @@ import msgspec
 
 from tenfold.client.cli.commands.sql.replication import STANDBY_LAG_QUERY, STATE_KEY, ElectionState, Lag
 from tenfold.client.ui.connection import PRINCIPAL, Connection
-from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size
+from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size_cell
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge
 
 LAG_LIFETIME_S = 5.0
@@ -84,7 +84,7 @@ def _server_row(node: str, state: ElectionState, lags: dict[str, Lag] | None) ->
     elif node in lags:
         role = badge("standby", "muted")
         lag = lags[node]
-        lag_cells = [size(lag.bytes_behind or 0), Cell(f"{lag.ms_behind} ms", "number")]
+        lag_cells = [size_cell(lag.bytes_behind or 0), Cell(f"{lag.ms_behind} ms", "number")]
     else:
         role = badge("not streaming", "bad")
     return [Cell(node), role, Cell("yes" if node in state["voters"] else "no"), *lag_cells]

@@ -8,7 +8,7 @@ from tenfold.client.cli.commands.items.documents import format_item
 from tenfold.client.client import Client
 from tenfold.client.items.documents import Item
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import code, entry_link, expandable, printable
+from tenfold.client.ui.services.formatting import code_cell, entry_link, expandable_cell, printable
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, page_by_name
 
 
@@ -18,7 +18,12 @@ async def browse(connection: Connection, query: Query) -> Page:
         return await _show_table(connection, client, query)
     names, cursor = page_by_name(await client.items.names(), str, query)
     rows = [
-        [entry_link(table.name), code(table.partition), code(table.sort or "–"), code(", ".join(table.indexes) or "–")]
+        [
+            entry_link(table.name),
+            code_cell(table.partition),
+            code_cell(table.sort or "–"),
+            code_cell(", ".join(table.indexes) or "–"),
+        ]
         for table in await asyncio.gather(*map(client.items.describe, names))
     ]
     example = connection.command_line("items", "create", "orders", "--partition", "customer")
@@ -46,4 +51,7 @@ async def _show_table(connection: Connection, client: Client, query: Query) -> P
 def _item_row(item: Item, key_names: list[str]) -> list[Cell]:
     keys = [item[name] for name in key_names]
     attributes = {name: value for name, value in item.items() if name not in key_names}
-    return [*(code(key if isinstance(key, bytes) else str(key)) for key in keys), expandable(format_item(attributes))]
+    return [
+        *(code_cell(key if isinstance(key, bytes) else str(key)) for key in keys),
+        expandable_cell(format_item(attributes)),
+    ]

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from tenfold.client.cli.cluster.status_view import format_size
 from tenfold.client.stream.topics import Partition
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services.formatting import NO_VALUE, code, entry_link, printable, size
+from tenfold.client.ui.services.formatting import NO_VALUE, code_cell, entry_link, printable, size_cell
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, number, page_by_name
 
 PARTITION_DIGITS = 10
@@ -57,7 +57,7 @@ def _topic_row(name: str, partitions: Sequence[Partition]) -> list[Cell]:
         entry_link(name),
         number(len(partitions)),
         number(records),
-        size(sum(partition.bytes for partition in partitions)),
+        size_cell(sum(partition.bytes for partition in partitions)),
         number(len(lags)),
         number(max(lags.values()), of=records) if lags else NO_VALUE,
     ]
@@ -79,7 +79,11 @@ def _show_topic(connection: Connection, query: Query, partitions: Sequence[Parti
             "Consumer groups": f"{len(lags):,}",
         },
         tables=[
-            Table(("Group", "Lag"), [[code(group), number(lags[group], of=records)] for group in slowest], "Consumers"),
+            Table(
+                ("Group", "Lag"),
+                [[code_cell(group), number(lags[group], of=records)] for group in slowest],
+                "Consumers",
+            ),
             Table(
                 ("Partition", "Leader", "First offset", "Next offset", "Size", "Largest lag"),
                 [_partition_row(partition) for partition in shown],
@@ -96,6 +100,6 @@ def _partition_row(partition: Partition) -> list[Cell]:
         Cell(partition.leader),
         number(partition.start),
         number(partition.end),
-        size(partition.bytes),
+        size_cell(partition.bytes),
         number(max(partition.lag.values())) if partition.lag else NO_VALUE,
     ]

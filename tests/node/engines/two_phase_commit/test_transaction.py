@@ -204,7 +204,7 @@ async def test_finish_steps_travel_with_the_next_transaction(world, client, acco
 
 
 async def test_finish_is_delayed_only_briefly_while_the_client_is_busy(world, client, accounts):
-    client.txn._resolver.active_transactions += 1
+    client.txn._resolver.on_transaction_start()
     await increment_all(client)
     began = asyncio.get_running_loop().time()
     await world.until(lambda: not count_intents(world), "the delay has passed")
