@@ -49,5 +49,6 @@ class RealFolder:
             os.unlink(self._root / name)
 
     def free(self) -> int:
+        """Return the free space of the disk in bytes."""
         stats = os.statvfs(self._root if self._root.exists() else self._root.parent)
         return stats.f_bavail * stats.f_frsize

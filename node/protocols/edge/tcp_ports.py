@@ -45,10 +45,10 @@ class TcpClient(PendingEnd):
         table = self._proxy.table
         if self._port in table.ports:
             service = table.services[table.ports[self._port]]
+            client_host = self.transport.get_extra_info("peername")[0].encode()
             server = None
             for _ in range(service.spec.tries):
-                peer = self.transport.get_extra_info("peername")[0].encode()
-                server = service.choose_server(peer, monotonic(), failed=server)
+                server = service.choose_server(client_host, monotonic(), failed=server)
                 if server is None or self.transport.is_closing():
                     break
                 if await self._try_server(server):
@@ -56,7 +56,10 @@ class TcpClient(PendingEnd):
         self.transport.abort()
 
     async def _try_server(self, server: Server) -> bool:
-        """Connect to `server` and open the tunnel. Return whether that succeeded."""
+        """Connect to `server` and open the tunnel. Return whether that succeeded.
+
+        The connection counts in `server.active_requests` from the start. The tunnel ends that count when it closes.
+        """
         loop = asyncio.get_running_loop()
         server.active_requests += 1
         try:
@@ -101,14 +104,20 @@ async def _acquire(proxy: Proxy, shared: SharedPort) -> None:
             if shared.sockets:  # a sibling passed its socket meanwhile
                 return
             if is_foreign:
-                raise OSError("another program is listening on the port")
-            shared.bind()
+                await _wait_to_retry(proxy, port, "another program is listening on the port")
+            else:
+                shared.bind()
         except OSError as error:
-            if port not in proxy.unavailable_ports:
-                log.warning("cannot open port", port=port, error=str(error))
-                proxy.unavailable_ports.add(port)
-            await asyncio.sleep(RETRY_S)
+            await _wait_to_retry(proxy, port, str(error))
     proxy.shared_ports.exchange_soon()
+
+
+async def _wait_to_retry(proxy: Proxy, port: int, reason: str) -> None:
+    """List a port as unavailable, log the reason the first time, and wait until the next attempt is due."""
+    if port not in proxy.unavailable_ports:
+        log.warning("cannot open port", port=port, error=reason)
+        proxy.unavailable_ports.add(port)
+    await asyncio.sleep(RETRY_S)
 
 
 def _is_free(host: str, port: int) -> bool:

@@ -17,6 +17,7 @@ from tenfold.node.engines.cache.durable.messages import Publication
 from tenfold.node.engines.cache.durable.persistence import delete_expired
 from tenfold.node.engines.cache.durable.waiters import Waiters
 from tenfold.node.engines.cache.errors import RedisError, syntax_error
+from tenfold.node.engines.cache.memory.keyspace import ChangeListener
 from tenfold.node.engines.cache.memory.scratch import copy_back, snapshot_if_large
 from tenfold.node.engines.cache.resp import OK, SLICE_ELEMENTS, Result, encode, encode_in_slices, is_long
 
@@ -27,11 +28,16 @@ YIELD_INTERVAL_S = 0.005
 
 
 class Executor:
-    """Runs commands on a durable database and tracks its watched keys. Scripts call it as their `ScriptHost`."""
+    """Runs commands on a durable database and tracks its watched keys. Scripts call it as their `ScriptHost`.
+
+    - `make_space` creates the database's keyspace, given the listener that it must call after every change.
+    - `count_subscribers` returns the number of subscribers of a channel.
+    - `wall_offset_ms` returns how far an injected clock fault has moved this node's wall clock.
+    """
 
     def __init__(
         self,
-        make_space: Callable[[Callable[[int, bytes], None]], DurableKeyspace],
+        make_space: Callable[[ChangeListener], DurableKeyspace],
         count_subscribers: Callable[[bytes], Awaitable[int]],
         wall_offset_ms: Callable[[], int],
     ) -> None:
@@ -49,7 +55,7 @@ class Executor:
         self._yield_at_s = 0.0
 
     def begin_request(self) -> None:
-        """Reset the state that belongs to one request: its time, its dependency and its messages."""
+        """Start a request: read the clock, and clear the publications and the batch that the response must wait for."""
         self.update_clock()
         self.space.dependency = None
         self.publications = []
@@ -153,6 +159,8 @@ class Executor:
         words = args[1:]
         if name == b"FLUSHDB":
             return self._flush(words)
+        # These commands can see every key, so their reply depends on all uncommitted changes. They wait here for the
+        # batch that is being committed, and their response waits for the open one.
         if space.committing is not None:
             await space.committing.wait_for_commit()
         if space.open_batch.keys or space.open_batch.flushed_generations:
