@@ -135,6 +135,7 @@ def leaders_section(page: Page, timeline: ClusterTimeline) -> Html | None:
 
 
 def _span(period: Leadership, tones: Mapping[str, int]) -> Span:
+    """Return a period's bar in the colour of its leader, or a dashed one if there was no leader."""
     if not period.node:
         return Span(period.start_s, period.end_s, "", "bad", "no leader", dashed=True)
     return Span(period.start_s, period.end_s, period.node, tones[period.node], f"{period.node}, term {period.term}")

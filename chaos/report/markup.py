@@ -71,6 +71,7 @@ def details(summary: Content, *children: Content, is_open: bool = False) -> Html
 
 
 def badge(text: str, tone: str) -> Html:
+    """Return a short label in the colour of `tone`."""
     return element(f"span.badge.tone-{tone}", text)
 
 
@@ -80,6 +81,7 @@ def omission(shown: int, total: int, noun: str) -> Html | None:
 
 
 def shorten(text: str, characters_max: int) -> str:
+    """Return at most `characters_max` characters of `text`, of which the last is an ellipsis if it was cut."""
     return text if len(text) <= characters_max else text[: characters_max - 1] + "…"
 
 

@@ -42,6 +42,7 @@ def shared_identifiers(test: UserTest, failed_output: str) -> frozenset[str]:
 
 
 def _words(hit: RequestHit) -> list[str]:
+    """Return the words in the resource and the details of a request that a fault hit."""
     return WORD.findall(f"{hit.resource} {hit.detail}")
 
 
@@ -153,4 +154,5 @@ def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, ide
 
 
 def _code(text: str, identifiers: Set[str]) -> Content:
+    """Return the beginning of `text` as code, with the `identifiers` in it highlighted."""
     return element("code", highlight(shorten(text, DETAIL_CHARACTERS_MAX), identifiers)) if text else ""

@@ -147,6 +147,7 @@ def _processes_chart(test: UserTest, runs: Sequence[ProcessRun]) -> LaneChart:
 
 
 def _style(run: ProcessRun) -> LegendEntry:
+    """Return the legend entry for the way in which a process ended."""
     if run.ending == "killed":
         return KILLED
     return FAILED if run.ending == "timed out" or (run.ending == "exited" and run.exit_code) else FINISHED
@@ -162,6 +163,7 @@ def _describe_ending(run: ProcessRun) -> str:
 
 
 def _output(run: ProcessRun, identifiers: Set[str], characters_max: int) -> Content:
+    """Return what a process printed. If that is shortened, a note points to its log."""
     if not run.output.strip():
         return element("p.muted", "It printed nothing.")
     text = _shorten_output(run.output, characters_max)

@@ -23,6 +23,8 @@ VALUE_CHARACTERS_MAX = 200
 LABEL_VALUE_CHARACTERS_MAX = 24
 INSTANT_STEPS = 0.9
 """The width of an operation without duration, which leaves space for its label."""
+BAND_MARGIN_STEPS = 0.2
+"""Widens the band of a fault on each side, so that one between two adjacent steps is visible."""
 OPERATION_NAMES = {
     RECEIVE: "receive",
     RECEIVE_DEAD_LETTERS: "receive dead letter",
@@ -45,23 +47,25 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod]) ->
         if witness.headline
         else element("h3", text)
     )
+    # The last operation contradicts the others. Reversing puts it first, so that OPERATIONS_MAX never cuts it off.
     distinct = list({operation.invoked: operation for operation in reversed(witness.operations)}.values())
     culprit = distinct[0]
     operations = sorted(distinct[:OPERATIONS_MAX], key=lambda operation: operation.invoked)
-    rows = [_row(number, operation, operation is culprit) for number, operation in enumerate(operations, 1)]
+    rows = [_table_row(number, operation, operation is culprit) for number, operation in enumerate(operations, 1)]
     columns = ["", "by", "operation", "key", "value", "response", "sent", "ended"]
     return element(
         "article",
         title,
-        page.chart(_chart(operations, culprit, faults)),
+        page.chart(_build_chart(operations, culprit, faults)),
         table(columns, rows, numbers=("sent", "ended")),
         omission(len(operations), len(distinct), "operations"),
     )
 
 
-def _chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence[FaultPeriod]) -> LaneChart:
+def _build_chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence[FaultPeriod]) -> LaneChart:
+    """Return a chart with a lane for each sender, a span for each operation, and a band for each fault."""
     starts = {operation.invoked: operation.invoked_ns for operation in operations}
-    ends = {op.completed: op.done_ns for op in operations if op.completed is not None and op.type != "info"}
+    ends = {event: operation.done_ns for operation in operations if (event := _end_event(operation)) is not None}
     times_ns_by_event = dict(sorted((starts | ends).items()))
     steps = {event: step for step, event in enumerate(times_ns_by_event)}
     times_ns = list(times_ns_by_event.values())
@@ -69,22 +73,20 @@ def _chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence
     lanes: dict[str, Lane] = {}
     legend = {}
     for number, operation in enumerate(operations, 1):
-        is_open = operation.completed is None or operation.type == "info"  # It may take effect at any later time.
-        style = CONTRADICTION if operation is culprit else UNKNOWN if is_open else COMPLETED
-        legend[style.label] = style
-        words = [f"{number}.", _name(operation), shorten(operation.value or "", LABEL_VALUE_CHARACTERS_MAX)]
-        label = " ".join(filter(None, [*words, _condition(operation), "→", _response(operation)]))
         start = steps[operation.invoked]
-        end = len(steps) if is_open else max(start + INSTANT_STEPS, steps[operation.completed or 0])
-        span = Span(start, end, label, style.tone, dashed=is_open, emphasis=style.emphasis)
-        lanes.setdefault(_process(operation), Lane(_process(operation), [])).spans.append(span)
-
-    def position(time_ns: int, offset: float) -> float:
-        """Return a place in the gap between the steps before and after a time."""
-        return bisect_left(times_ns, time_ns) - 0.5 + offset
+        end_event = _end_event(operation)
+        end = len(steps) if end_event is None else max(start + INSTANT_STEPS, steps[end_event])
+        is_open = end_event is None
+        style = UNKNOWN if is_open else COMPLETED
+        if operation is culprit:
+            style = CONTRADICTION
+        legend[style.label] = style
+        span = Span(start, end, _span_label(number, operation), style.tone, dashed=is_open, emphasis=style.emphasis)
+        sender = _describe_sender(operation)
+        lanes.setdefault(sender, Lane(sender, [])).spans.append(span)
 
     overlapping = [fault for fault in faults if fault.start_ns <= times_ns[-1] and fault.end_ns >= times_ns[0]]
-    bands = [Span(position(f.start_ns, -0.2), position(f.end_ns, 0.2), f.label) for f in overlapping[-BANDS_MAX:]]
+    bands = [_fault_band(fault, times_ns) for fault in overlapping[-BANDS_MAX:]]
     return LaneChart(
         "The operations that prove the violation",
         list(lanes.values()),
@@ -94,35 +96,59 @@ def _chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence
     )
 
 
-def _row(number: int, operation: Operation, is_culprit: bool) -> list[Content]:
+def _end_event(operation: Operation) -> int | None:
+    """Return the index of the event that ended an operation, or None if it may take effect at any later time."""
+    return None if operation.type == "info" else operation.completed
+
+
+def _fault_band(fault: FaultPeriod, step_times_ns: Sequence[int]) -> Span:
+    """Return the band of a fault. Each of its ends lies in the gap between the steps before and after that time."""
+    start = bisect_left(step_times_ns, fault.start_ns) - 0.5
+    end = bisect_left(step_times_ns, fault.end_ns) - 0.5
+    return Span(start - BAND_MARGIN_STEPS, end + BAND_MARGIN_STEPS, fault.label)
+
+
+def _span_label(number: int, operation: Operation) -> str:
+    """Return an operation's text in the chart, such as `2. put a with token 7 → version 9`."""
+    value = shorten(operation.value or "", LABEL_VALUE_CHARACTERS_MAX)
+    request = [f"{number}.", _describe_operation(operation), value, _describe_condition(operation)]
+    return " ".join(filter(None, [*request, "→", _describe_response(operation)]))
+
+
+def _table_row(number: int, operation: Operation, is_culprit: bool) -> list[Content]:
+    """Return an operation's cells in the table below the chart."""
     return [
         badge(f"{number} ✕", "bad") if is_culprit else badge(str(number), "muted"),
-        _process(operation),
-        f"{_name(operation)} {_condition(operation)}",
+        _describe_sender(operation),
+        f"{_describe_operation(operation)} {_describe_condition(operation)}",
         element("code", shorten(operation.key, VALUE_CHARACTERS_MAX)),
         element("code", shorten(operation.value, VALUE_CHARACTERS_MAX)) if operation.value else "",
-        _response(operation),
+        _describe_response(operation),
         f"{operation.invoked_ns / 1e9:.4f} s",
         "never" if operation.completed_ns is None else f"{operation.completed_ns / 1e9:.4f} s",
     ]
 
 
-def _process(operation: Operation) -> str:
+def _describe_sender(operation: Operation) -> str:
+    """Return the process that sent an operation, or the change feed."""
     return "change feed" if operation.f == FEED else f"process {operation.process}"
 
 
-def _name(operation: Operation) -> str:
+def _describe_operation(operation: Operation) -> str:
+    """Return the kind of an operation in standard terms, such as `acknowledge` or `final get`."""
     name = OPERATION_NAMES.get(operation.f, operation.f)
     return f"final {name}" if operation.final else name
 
 
-def _condition(operation: Operation) -> str:
+def _describe_condition(operation: Operation) -> str:
+    """Return the version or the fencing token on which an operation depends, or "" if it has neither."""
     if operation.expected is not None:
         return f"on version {operation.expected}"
     return f"with token {operation.lock_request.token}" if operation.lock_request.token else ""
 
 
-def _response(operation: Operation) -> str:
+def _describe_response(operation: Operation) -> str:
+    """Return an operation's outcome in a few words."""
     if operation.is_mismatch:
         return f"refused at version {operation.version}"
     if operation.type != "ok":

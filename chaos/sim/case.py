@@ -172,6 +172,6 @@ def format_case(case: Case, path: Path) -> str:
 
 
 def to_document(case: Case, path: Path, tries: int) -> JsonObject:
-    """Return the `--json` output for a shrunk case."""
+    """Return the `--json` output for a shrunk case. `tries` is the number of runs that shrinking it took."""
     fields: JsonObject = msgspec.json.decode(_encode(case))
     return {**fields, "case": str(path), "tries": tries}

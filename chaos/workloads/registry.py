@@ -4,7 +4,7 @@ A folder is named after its workload. A workload that uses a third-party client 
 as `queue/sqs`. Each of these modules is optional:
 
 workload.py    `WORKLOAD`: the workload and its checker
-simulation.py  `LOAD`: a workload that runs only in the simulator
+simulation.py  `SIMULATED_WORKLOAD`: a workload that runs only in the simulator
 bugs.py        `BUGS`: the planted bugs of the service
 rounds.py      `ROUNDS`: faults that come in rounds, by the names that `chaos run` accepts
 experiment.py  its command under `chaos run`: the help text, `DEFAULTS` and `HIDDEN_OPTIONS`

@@ -49,6 +49,7 @@ def plant(
 
     Stack the decorator to put the same function in several places. If `owner` is the Raft core's table of message
     handlers, `name` is the name of the handler to replace. `hints` set the bug's profile, faults and workload.
+    In a stack, only the innermost decorator's `extra_patches` and `hints` are used.
     """
 
     def decorate(target: Callable[..., object] | Bug) -> Bug:

@@ -20,13 +20,13 @@ from tenfold.chaos.workloads.registry import load_modules
 
 
 def _discover_workloads() -> dict[str, type[SimulatedWorkload]]:
-    """Find every workload that can be simulated. One with a `simulation.py` defines its own class, `LOAD`."""
+    """Find every workload that can be simulated. One with a `simulation.py` defines its own class there."""
     classes = {
         name: workload_class_for(name, module.WORKLOAD)
         for name, module in load_modules("workload").items()
         if module.WORKLOAD.simulated
     }
-    return classes | {name: module.LOAD for name, module in load_modules("simulation").items()}
+    return classes | {name: module.SIMULATED_WORKLOAD for name, module in load_modules("simulation").items()}
 
 
 def _merge_ranges(classes: Iterable[type[SimulatedWorkload]]) -> LimitRanges:

@@ -77,4 +77,4 @@ class SimulatedBlobWorkload(SimulatedWorkload):
         cluster.sidecar_factories.append(BlobSidecar)
 
 
-LOAD = SimulatedBlobWorkload
+SIMULATED_WORKLOAD = SimulatedBlobWorkload

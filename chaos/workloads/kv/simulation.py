@@ -276,4 +276,4 @@ class KvWorkload(SimulatedWorkload):
         return Verdict.VIOLATION if violations else verdict, unknown, violations + reasons
 
 
-LOAD = KvWorkload
+SIMULATED_WORKLOAD = KvWorkload

@@ -29,7 +29,7 @@ from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.history import Event, History, Operation
 from tenfold.chaos.workloads.lock import invariants
-from tenfold.chaos.workloads.lock.evidence import INVARIANTS, RESEND, Evidence, Violation
+from tenfold.chaos.workloads.lock.evidence import INVARIANTS, RESEND, Evidence, Invariant, Violation
 from tenfold.chaos.workloads.lock.killed_holders import OrphanedLock, check_killed_holders, holder_process_of
 from tenfold.chaos.workloads.lock.report import DelayQuantiles, expiry_section
 from tenfold.cluster.renamed import standard_fault_name
@@ -187,7 +187,7 @@ def _build_result(common: Result, findings: Findings, faults: Sequence[Event], h
         **msgspec.structs.asdict(common),
         acquisitions=findings.acquisitions,
         stale_tokens_accepted=findings.stale_writes,
-        overlaps=sum(violation.invariant == "overlap" for violation in findings.violations),
+        overlaps=sum(violation.invariant == Invariant.OVERLAP for violation in findings.violations),
         expiry_ms=DelayQuantiles.from_samples(findings.expiry_delays_ms),
         names_checked=len(findings.evidence.holds),
         waiters_checked=findings.waiters_checked,

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from enum import StrEnum
 from itertools import chain, pairwise
 from typing import NamedTuple
 
@@ -43,16 +44,31 @@ CONFIRM = "confirm"
 """The write releases the lock in the same commit."""
 SAME_SHARD_MODES = (HOLDER, CONFIRM)
 
+
+class Invariant(StrEnum):
+    """An invariant of locks, by its name in reports."""
+
+    OVERLAP = "overlap"
+    EARLY = "early"
+    LATE = "late"
+    DELAY = "delay"
+    TOKEN = "token"
+    FENCE = "fence"
+    LOG = "log"
+    QUEUE = "queue"
+    DEADLOCK = "deadlock"
+
+
 INVARIANTS = {
-    "overlap": "Conflicting holds of a lock existed at the same time",
-    "early": "A lease or a hold ended before its time",
-    "late": "The lock of a killed holder was freed too late",
-    "delay": "A lock was granted within its lock-delay",
-    "token": "Fencing tokens were not unique or did not increase",
-    "fence": "A write under a lock was wrongly accepted or refused",
-    "log": "Replies and the change feed disagree about what was committed",
-    "queue": "A waiter was overtaken, waited for a free lock, or timed out early",
-    "deadlock": "A reported deadlock did not exist",
+    Invariant.OVERLAP: "Conflicting holds of a lock existed at the same time",
+    Invariant.EARLY: "A lease or a hold ended before its time",
+    Invariant.LATE: "The lock of a killed holder was freed too late",
+    Invariant.DELAY: "A lock was granted within its lock-delay",
+    Invariant.TOKEN: "Fencing tokens were not unique or did not increase",
+    Invariant.FENCE: "A write under a lock was wrongly accepted or refused",
+    Invariant.LOG: "Replies and the change feed disagree about what was committed",
+    Invariant.QUEUE: "A waiter was overtaken, waited for a free lock, or timed out early",
+    Invariant.DEADLOCK: "A reported deadlock did not exist",
 }
 """What it means that each invariant is broken."""
 
@@ -65,8 +81,7 @@ LeaseInShard = tuple[int, int]
 class Violation(NamedTuple):
     """A broken invariant of the lock `name`. `text` describes the proof."""
 
-    invariant: str
-    """A key of `INVARIANTS`."""
+    invariant: Invariant
     name: str
     text: str
     operations: Sequence[Operation] = ()
@@ -94,15 +109,25 @@ class Observation(NamedTuple):
     """A lower or upper bound on the end of a hold or a wait.
 
     An unknown index or time is 0 in a lower bound and NEVER_NS in an upper bound. `invariant` is the one that is broken
-    if the observation takes part in a contradiction. If it is empty, the other observation names the invariant.
+    if the observation takes part in a contradiction. If it is None, the other observation names the invariant.
     """
 
-    invariant: str
+    invariant: Invariant | None
     log_index: int
     ns: int
     text: str
     operations: Sequence[Operation] = ()
     """The operations that show it."""
+
+    @property
+    def is_end_in_feed(self) -> bool:
+        """Whether this upper bound is the change feed's report that the hold is over."""
+        return self.invariant == Invariant.EARLY
+
+    @property
+    def is_next_grant(self) -> bool:
+        """Whether this upper bound is the next conflicting grant."""
+        return self.invariant == Invariant.OVERLAP
 
     def contradicts(self, upper_bound: Observation) -> bool:
         """Return whether this lower bound lies after `upper_bound`, in the log or in time."""
@@ -153,8 +178,8 @@ class Hold(msgspec.Struct, gc=False):
     @property
     def freed_by_ns(self) -> int | None:
         """When the change feed or the next grant first showed that the hold was over, or None if neither did."""
-        # Observations from the feed name the invariant "early", and those from the next grant name "overlap".
-        return min((end.ns for end in self.upper_bounds if end.invariant in ("early", "overlap")), default=None)
+        ends = [end for end in self.upper_bounds if end.is_end_in_feed or end.is_next_grant]
+        return min((end.ns for end in ends), default=None)
 
     def __str__(self) -> str:
         return f"token {self.token} (lease {self.request.lease:x}, attempt {self.request.attempt})"
@@ -189,7 +214,7 @@ class Evidence:
         self.holds = {name: self._reconstruct_holds(name) for name in self.acquires}
         """By lock name, in token order."""
 
-    def report(self, invariant: str, name: str, text: str, *operations: Operation) -> None:
+    def report(self, invariant: Invariant, name: str, text: str, *operations: Operation) -> None:
         """Record a violation."""
         self.violations.append(Violation(invariant, name, text, operations))
 
@@ -208,10 +233,11 @@ class Evidence:
             if give_up.invoked_ns >= since_ns and (give_up.f == "end" or is_same_attempt):
                 yield give_up
 
-    def last_renewal(self, hold: Hold, before_ns: int) -> Renewal | None:
-        """Return the last request before `before_ns` that renewed the hold's lease, or None if its outcome is unknown.
+    def decisive_renewal(self, hold: Hold, before_ns: int) -> Renewal | None:
+        """Return the request that determines when the hold's lease expires, among those sent before `before_ns`.
 
-        A refused acquire renews the lease, too. A `believe` event is a holder's local note and renews nothing.
+        That is the one whose TTL ends last. Return None if there is none or if it did not succeed, because the expiry
+        is then uncertain: even a refused acquire may renew the lease. A `believe` operation renews nothing.
         """
         requests = [
             renewal
@@ -271,7 +297,9 @@ class Evidence:
         index = event.lock.index
         changes = self.feed[event.key]
         if changes and index <= changes[-1].log_index:
-            self.report("log", event.key, f"the change feed reports index {index} after {changes[-1].log_index}")
+            self.report(
+                Invariant.LOG, event.key, f"the change feed reports index {index} after {changes[-1].log_index}"
+            )
         changes.append(
             HolderChange(index, event.time, event.lock.lease, event.lock.attempt, event.lock.token, event.index)
         )
@@ -289,10 +317,14 @@ class Evidence:
             tokens = list(dict.fromkeys(call.lock_reply.token for call in successes))
             if len(tokens) > 1 and self.first_forced_ns(name, 0) == NEVER_NS:
                 self.report(
-                    "token", name, f"attempt {attempt} of lease {lease:x} received several tokens: {tokens}", *successes
+                    Invariant.TOKEN,
+                    name,
+                    f"attempt {attempt} of lease {lease:x} received several tokens: {tokens}",
+                    *successes,
                 )
         holds = [self._build_hold(name, token, calls) for (_, token), calls in grants.items()]
         holds.sort(key=lambda hold: hold.token)
+        _tighten_grant_times(holds)
         self._check_token_order(holds)
         for position, hold in enumerate(holds):
             conflicting = (later for later in holds[position + 1 :] if hold.is_exclusive or later.is_exclusive)
@@ -302,18 +334,20 @@ class Evidence:
         return holds
 
     def _check_token_order(self, holds: Sequence[Hold]) -> None:
-        """Check that tokens are unique and increase in real time.
-
-        It also lowers `granted_by_ns` of each hold to that of its successor, because the grants happened in this order.
-        """
+        """Check that tokens are unique and increase in real time. `holds` must be in token order."""
         for hold, later in reversed(list(pairwise(holds))):
             if later.token == hold.token:
-                self.report("token", hold.name, f"{hold} and {later} have the same token", hold.call, later.call)
+                self.report(
+                    Invariant.TOKEN, hold.name, f"{hold} and {later} have the same token", hold.call, later.call
+                )
             if later.granted_by_ns < hold.call.invoked_ns:
                 self.report(
-                    "token", hold.name, f"{hold} was requested after {later} had been granted", later.call, hold.call
+                    Invariant.TOKEN,
+                    hold.name,
+                    f"{hold} was requested after {later} had been granted",
+                    later.call,
+                    hold.call,
                 )
-            hold.granted_by_ns = min(hold.granted_by_ns, later.granted_by_ns)
 
     def _build_hold(self, name: str, token: int, grants: Sequence[Operation]) -> Hold:
         """Create a hold from the acquires that returned its token, with all observations except the next grant."""
@@ -323,17 +357,19 @@ class Evidence:
         first_call_got_token = first_call.type == "ok" and first_call.lock_reply.token == token
         reply_index = first_call.lock_reply.index if first_call_got_token else 0
         forced_ns = self.first_forced_ns(name, first_call.invoked_ns)
-        hold = Hold(first_call, token, reply_index or token, granted_by_ns=first_reply_ns, given_up_ns=forced_ns)
-        self._observe_releases(hold, {grant.lock_request.attempt: grant for grant in grants}.values())
+        hold = Hold(first_call, token, reply_index or token, granted_by_ns=first_reply_ns, given_up_ns=NEVER_NS)
+        self._observe_releases(hold, {grant.lock_request.attempt: grant for grant in grants}.values(), forced_ns)
         self._observe_lease(hold)
         self._observe_writes(hold, first_reply_ns)
         if not self.feed_has_gap_during(hold):
             self._observe_feed(hold)
         return hold
 
-    def _observe_releases(self, hold: Hold, acquires: Iterable[Operation]) -> None:
-        """Find when the holder gave up the last of the hold's attempts, and where in the log it was released."""
-        forced_ns = hold.given_up_ns
+    def _observe_releases(self, hold: Hold, acquires: Iterable[Operation], forced_ns: int) -> None:
+        """Set the hold's `given_up_ns`, and note where in the log it was released.
+
+        The holder gives it up with the last of its attempts. An operator may have ended it from `forced_ns` on.
+        """
         last_given_up_ns = 0
         may_be_reentrant = any(
             calls[0].lock_request.reentrant
@@ -352,11 +388,11 @@ class Evidence:
                 if may_be_reentrant and not ends_lease:
                     continue  # another attempt may still hold the lock
                 hold.upper_bounds.append(
-                    Observation("log", index, give_up.done_ns, f"it was released at index {index}", [give_up])
+                    Observation(Invariant.LOG, index, give_up.done_ns, f"it was released at index {index}", [give_up])
                 )
                 if not ends_lease:  # an expiry may have removed some of a lease's holds before the lease was ended
                     text = f"it was still held when it was released at index {index}"
-                    hold.lower_bounds.append(Observation("log", index, 0, text, [give_up]))
+                    hold.lower_bounds.append(Observation(Invariant.LOG, index, 0, text, [give_up]))
         hold.given_up_ns = min(forced_ns, last_given_up_ns)
 
     def _observe_lease(self, hold: Hold) -> None:
@@ -365,17 +401,17 @@ class Evidence:
         until_ns = min(hold.given_up_ns, max(renewal.trusted_until_ns for renewal in renewals))
         renewal = next(renewal for renewal in renewals if renewal.trusted_until_ns >= until_ns)
         text = f"its holder relied on it until {until_ns / 1e6:.1f} ms"
-        hold.lower_bounds.append(Observation("", 0, until_ns, text, [renewal.call]))
+        hold.lower_bounds.append(Observation(None, 0, until_ns, text, [renewal.call]))
 
     def _observe_writes(self, hold: Hold, first_reply_ns: int) -> None:
         """Use the fenced writes in the lock's shard. A write's version there is an index of the same log."""
         for write in self.same_shard_writes[hold.name, hold.token]:
             if write.type == "ok":
                 text = f"{write.key} accepted {write.value!r} under it at version {write.version}"
-                hold.lower_bounds.append(Observation("fence", write.version or 0, 0, text, [write]))
+                hold.lower_bounds.append(Observation(Invariant.FENCE, write.version or 0, 0, text, [write]))
             elif write.error == "STALE_TOKEN" and first_reply_ns < write.invoked_ns:
                 text = f"{write.key} refused {write.value!r} under it at {write.done_ns / 1e6:.1f} ms"
-                hold.upper_bounds.append(Observation("fence", NEVER_NS, write.done_ns, text, [write]))
+                hold.upper_bounds.append(Observation(Invariant.FENCE, NEVER_NS, write.done_ns, text, [write]))
 
     def _observe_feed(self, hold: Hold) -> None:
         """Follow the change feed from the grant to the first event with no holder or with a conflicting one."""
@@ -386,17 +422,19 @@ class Evidence:
             hold.granted_by_ns = min(hold.granted_by_ns, grant.ns)
         elif hold.is_exclusive:
             if hold.grant_index < self.last_feed_index[hold.shard]:
-                self.report("log", hold.name, f"the change feed does not report {hold}", hold.call)
+                self.report(Invariant.LOG, hold.name, f"the change feed does not report {hold}", hold.call)
             return
         end = next((change for change in changes if self._ends_hold(change, hold)), None)
         if end is None:
             return
         holder = f"lease {end.lease:x}" if end.lease else "nobody"
         text = f"{holder} held it from index {end.log_index}, as the change feed reported at {end.ns / 1e6:.1f} ms"
-        hold.upper_bounds.append(Observation("early", end.log_index, end.ns, text, [end.as_operation(hold.name)]))
+        hold.upper_bounds.append(
+            Observation(Invariant.EARLY, end.log_index, end.ns, text, [end.as_operation(hold.name)])
+        )
         if hold.is_exclusive:
             text = f"the change feed reports it until index {end.log_index}"
-            hold.lower_bounds.append(Observation("log", end.log_index, 0, text))
+            hold.lower_bounds.append(Observation(Invariant.LOG, end.log_index, 0, text))
 
     def _ends_hold(self, change: HolderChange, hold: Hold) -> bool:
         """Return whether `change` comes after the grant and shows a state in which the hold cannot exist."""
@@ -411,14 +449,20 @@ class Evidence:
         """Note that the hold was over by the next conflicting grant, and a lock-delay before that if it was lost."""
         text = f"{successor} had been granted by {successor.granted_by_ns / 1e6:.1f} ms"
         hold.upper_bounds.append(
-            Observation("overlap", successor.grant_index, successor.granted_by_ns, text, [successor.call])
+            Observation(Invariant.OVERLAP, successor.grant_index, successor.granted_by_ns, text, [successor.call])
         )
         delay_ns = self.shortest_real_ns(hold.request.delay_ms)
         if delay_ns and successor.granted_by_ns < hold.given_up_ns:
             text = f"{text}, within a delay of {hold.request.delay_ms} ms"
             hold.upper_bounds.append(
-                Observation("delay", NEVER_NS, successor.granted_by_ns - delay_ns, text, [successor.call])
+                Observation(Invariant.DELAY, NEVER_NS, successor.granted_by_ns - delay_ns, text, [successor.call])
             )
+
+
+def _tighten_grant_times(holds: Sequence[Hold]) -> None:
+    """Lower each hold's `granted_by_ns` to that of the next one. `holds` are in token order, the order of granting."""
+    for hold, later in reversed(list(pairwise(holds))):
+        hold.granted_by_ns = min(hold.granted_by_ns, later.granted_by_ns)
 
 
 def _reports_hold(change: HolderChange, hold: Hold) -> bool:

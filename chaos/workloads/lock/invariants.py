@@ -21,6 +21,7 @@ from tenfold.chaos.workloads.lock.evidence import (
     AttemptId,
     Evidence,
     Hold,
+    Invariant,
     Observation,
 )
 
@@ -42,7 +43,7 @@ def check_hold_bounds(evidence: Evidence) -> int:
     for hold in evidence.all_holds():
         for lower in hold.lower_bounds:
             contradicted = [upper for upper in hold.upper_bounds if lower.contradicts(upper)]
-            if contradicted and lower.invariant == "fence":
+            if contradicted and lower.invariant == Invariant.FENCE:
                 stale_writes += 1
             if lower.invariant:  # every contradiction would be reported under this same invariant
                 contradicted = contradicted[:1]
@@ -50,7 +51,9 @@ def check_hold_bounds(evidence: Evidence) -> int:
                 text = f"{hold}: {lower.text}, but {upper.text}"
                 innocent, guilty = (upper, lower) if lower.invariant else (lower, upper)
                 operations = [hold.call, *innocent.operations, *guilty.operations]
-                evidence.report(lower.invariant or upper.invariant, hold.name, text, *operations)
+                invariant = lower.invariant or upper.invariant
+                assert invariant is not None, "every upper bound names an invariant"
+                evidence.report(invariant, hold.name, text, *operations)
     return stale_writes
 
 
@@ -65,13 +68,13 @@ def check_semaphores(evidence: Evidence) -> None:
             holders = [*others, hold]
             if sum(max(1, holder.request.permits) for holder in holders) > hold.request.capacity:
                 text = f"{hold} exceeded the semaphore's capacity together with {', '.join(map(str, others))}"
-                evidence.report("overlap", name, text, *(holder.call for holder in holders))
+                evidence.report(Invariant.OVERLAP, name, text, *(holder.call for holder in holders))
 
 
 def _outlasts_grant(earlier: Hold, later: Hold) -> bool:
     """Return whether `earlier` was certainly still held when `later` was granted."""
-    grant = Observation(invariant="", log_index=later.grant_index, ns=later.granted_by_ns, text="")
-    return any(lower.contradicts(grant) for lower in earlier.lower_bounds if lower.invariant != "fence")
+    grant = Observation(invariant=None, log_index=later.grant_index, ns=later.granted_by_ns, text="")
+    return any(lower.contradicts(grant) for lower in earlier.lower_bounds if lower.invariant != Invariant.FENCE)
 
 
 def check_leases(evidence: Evidence) -> None:
@@ -84,7 +87,7 @@ def check_leases(evidence: Evidence) -> None:
         was_requested = (request.lease, request.attempt) in evidence.acquires.get(operation.key, ())
         if operation.f == "release" and operation.type == "ok" and operation.found and not was_requested:
             text = f"attempt {request.attempt} of lease {request.lease:x} released a lock that it never requested"
-            evidence.report("log", operation.key, text, operation)
+            evidence.report(Invariant.LOG, operation.key, text, operation)
 
 
 def _check_expiry_report(evidence: Evidence, failure: Operation) -> None:
@@ -100,7 +103,7 @@ def _check_expiry_report(evidence: Evidence, failure: Operation) -> None:
     if remaining_ms > 0 and not may_have_ended and not may_be_forced:
         text = f"lease {lease:x} expired {remaining_ms:.1f} ms too early in shard {shard}"
         last_renewal = max(renewals, key=lambda renewal: renewal.trusted_until_ns)
-        evidence.report("early", failure.key, text, last_renewal.call, failure)
+        evidence.report(Invariant.EARLY, failure.key, text, last_renewal.call, failure)
 
 
 def expiry_delays_ms(evidence: Evidence) -> Iterator[float]:
@@ -109,8 +112,8 @@ def expiry_delays_ms(evidence: Evidence) -> Iterator[float]:
         if not hold.is_exclusive or hold.request.lacks_renewals:
             continue
         for end in hold.upper_bounds:
-            if end.invariant == "early" and end.ns < hold.given_up_ns:  # the feed's report, before any release
-                renewal = evidence.last_renewal(hold, end.ns)
+            if end.is_end_in_feed and end.ns < hold.given_up_ns:
+                renewal = evidence.decisive_renewal(hold, end.ns)
                 if renewal is not None:
                     yield (end.ns - renewal.expires_ns) / 1e6
 
@@ -149,7 +152,7 @@ def _check_accepted_writes(evidence: Evidence, name: str, writes: Sequence[Opera
             f"{write.key} accepted {write.value!r} with token {write.lock_request.token} after "
             f"{highest.value!r} with {highest.lock_request.token}"
         )
-        evidence.report("fence", name, text, highest, write)
+        evidence.report(Invariant.FENCE, name, text, highest, write)
     return stale_writes
 
 
@@ -161,7 +164,7 @@ def _check_refused_writes(evidence: Evidence, name: str, writes: Sequence[Operat
         token = write.lock_request.token
         if not any(other.lock_request.token > token and other.invoked < (write.completed or 0) for other in writes):
             text = f"{write.key} refused {write.value!r} with token {token}, although it had seen no higher token"
-            evidence.report("fence", name, text, write)
+            evidence.report(Invariant.FENCE, name, text, write)
 
 
 # Wait queues
@@ -205,7 +208,11 @@ def _check_wait_ended_by(evidence: Evidence, waiter: Waiter, upper_bounds: Itera
     missed = next(filter(waiter.still_waiting.contradicts, upper_bounds), None)
     if missed is not None:
         evidence.report(
-            "queue", waiter.call.key, f"{waiter}, was still waiting when {missed.text}", waiter.call, *missed.operations
+            Invariant.QUEUE,
+            waiter.call.key,
+            f"{waiter}, was still waiting when {missed.text}",
+            waiter.call,
+            *missed.operations,
         )
 
 
@@ -226,7 +233,7 @@ def _check_timeouts(evidence: Evidence, calls: Sequence[Operation]) -> None:
         earliest_timeout_ns = call.invoked_ns + evidence.shortest_real_ns(call.lock_request.wait_ms)
         if call.error == "TIMED_OUT" and call.done_ns < earliest_timeout_ns:
             text = f"attempt {call.lock_request.attempt} of lease {call.lock_request.lease:x} timed out too early"
-            evidence.report("queue", call.key, text, call)
+            evidence.report(Invariant.QUEUE, call.key, text, call)
 
 
 def _to_waiter(evidence: Evidence, calls: Sequence[Operation]) -> Waiter | None:
@@ -246,8 +253,10 @@ def _to_waiter(evidence: Evidence, calls: Sequence[Operation]) -> Waiter | None:
         token = success.lock_reply.token
         index = reply.index if success is first and reply.index else token
         text = f"attempt {request.attempt} of lease {request.lease:x}, queued at {queue_index}, was granted {token}"
-        still_waiting = Observation(invariant="", log_index=index, ns=0, text="")
-        return Waiter(first, queue_index, still_waiting, grant=Observation("", index, success.done_ns, text, [success]))
+        still_waiting = Observation(invariant=None, log_index=index, ns=0, text="")
+        return Waiter(
+            first, queue_index, still_waiting, grant=Observation(None, index, success.done_ns, text, [success])
+        )
     # It was certainly waiting until its wait or its lease could have run out, it gave up, or its call failed.
     waited_until_ns = min(
         evidence.first_forced_ns(first.key, first.invoked_ns),  # it may have been granted unnoticed, then taken away
@@ -256,7 +265,7 @@ def _to_waiter(evidence: Evidence, calls: Sequence[Operation]) -> Waiter | None:
         min((give_up.invoked_ns for give_up in evidence.give_ups_of(first, first.invoked_ns)), default=NEVER_NS),
         first.done_ns if first.type == "fail" else NEVER_NS,
     )
-    return Waiter(first, queue_index, Observation(invariant="", log_index=0, ns=waited_until_ns, text=""))
+    return Waiter(first, queue_index, Observation(invariant=None, log_index=0, ns=waited_until_ns, text=""))
 
 
 def _free_moments(evidence: Evidence, name: str) -> Iterator[Observation]:
@@ -270,7 +279,7 @@ def _free_moments(evidence: Evidence, name: str) -> Iterator[Observation]:
             is_after_gaps = change.log_index > evidence.feed_gap_index[shard]
             last_holder = (change.lease, change.attempt) if is_after_gaps else None
         elif not attempts_with_delay or (last_holder is not None and last_holder not in attempts_with_delay):
-            yield Observation("", change.log_index, change.ns, f"the lock was free at index {change.log_index}")
+            yield Observation(None, change.log_index, change.ns, f"the lock was free at index {change.log_index}")
 
 
 # Deadlocks
@@ -292,7 +301,7 @@ def check_deadlocks(evidence: Evidence) -> None:
             if flaw is not None:
                 cycle = victim.lock_reply.cycle
                 text = f"lease {victim.lock_request.lease:x} received the false deadlock report {cycle!r}: {flaw}"
-                evidence.report("deadlock", victim.key, text, victim)
+                evidence.report(Invariant.DEADLOCK, victim.key, text, victim)
 
 
 def _find_flaw_in_cycle(evidence: Evidence, victim: Operation) -> str | None:

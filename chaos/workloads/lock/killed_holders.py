@@ -22,7 +22,7 @@ import msgspec
 from tenfold.chaos.checkers.leaders import clip_intervals, covered_ms, lag_intervals, leaderless_intervals
 from tenfold.chaos.history import NEVER_NS, History, Operation
 from tenfold.chaos.workloads.generic.clients import PROCESSES_PER_WORKER
-from tenfold.chaos.workloads.lock.evidence import Evidence, Hold, Renewal
+from tenfold.chaos.workloads.lock.evidence import Evidence, Hold, Invariant, Renewal
 
 FREED_WITHIN_MS = 500.0
 EARLY_TOLERANCE_MS = 1.0
@@ -126,7 +126,7 @@ class _KilledHolderCheck:
         The feed says at which log index it ended, but may say so late. Any reply with that index or a later one from
         the same shard also proves that it was over.
         """
-        end_index = next((end.log_index for end in hold.upper_bounds if end.invariant == "early"), None)
+        end_index = next((end.log_index for end in hold.upper_bounds if end.is_end_in_feed), None)
         if end_index is None or hold.freed_by_ns is None:
             return hold.freed_by_ns
         later_replies = (done_ns for index, done_ns in self._replies[hold.shard] if index >= end_index)
@@ -141,7 +141,7 @@ class _KilledHolderCheck:
             end_ns = self._last_feed_event_ns.get(hold.shard, 0)
         else:
             return None
-        renewal = self._evidence.last_renewal(hold, end_ns)
+        renewal = self._evidence.decisive_renewal(hold, end_ns)
         if renewal is None or end_ns <= self._killed_at_ns[holder_process_of(hold.call)]:
             return None
         if freed_ns is None and end_ns <= renewal.expires_ns:  # the history ends before the lease does
@@ -172,12 +172,12 @@ class _KilledHolderCheck:
         subject = f"{hold} of killed holder {orphan.holder}"
         if orphan.release_delay_ms < -EARLY_TOLERANCE_MS - drift_ms:
             text = f"{subject} was free {-delay_ms:.1f} ms before its TTL of {ttl_ms} ms ended"
-            self._evidence.report("early", hold.name, text, hold.call)
+            self._evidence.report(Invariant.EARLY, hold.name, text, hold.call)
         if orphan.is_late:
             if orphan.had_stable_leader:
                 leaders = "and no leader changed"
             else:
                 leaders = f"{orphan.leaderless_ms:.0f} ms of them without a leader"
             text = f"{subject} was held {delay_ms:.1f} ms after its TTL, {leaders}; {allowed_ms:.1f} ms are allowed"
-            self._evidence.report("late", hold.name, text, hold.call)
+            self._evidence.report(Invariant.LATE, hold.name, text, hold.call)
         return orphan

@@ -65,9 +65,10 @@ class MemoryIndex:
             if row.seq <= self._added_seq:
                 continue
             self._added_seq = row.seq
-            # Like ShardIndex, delete nothing for a row that claims to be the first version of its document.
+            # Like ShardIndex, keep the earlier hits if a row claims to be the first version of its document.
+            # A wrong claim then shows as a duplicate.
             is_first_version = row.created_seq == row.seq
-            hits = self._documents.pop(row.id, ()) if is_first_version else ()
+            hits = self._documents.get(row.id, ()) if is_first_version else ()
             if row.source is not None:
                 hits = (*hits, {"_id": row.id, "_seq_no": row.seq, "_source": msgspec.Raw(row.source)})
             self._documents[row.id] = hits
@@ -87,6 +88,7 @@ class MemoryIndex:
     abandon = drop = close
 
     def verify(self) -> bool:
+        """Report that the index is intact: it has no files that could be damaged."""
         return True
 
     def try_answer_inline(self, body: bytes) -> bytes | None:
@@ -104,11 +106,13 @@ class SimulatedIndexers:
     """Starts the indexers of a simulated node whenever the node starts."""
 
     handlers = ()
+    """The indexers add no RPC handlers to the node."""
 
     def __init__(self, cluster: SimCluster, host: Host) -> None:
         self._folder = NOWHERE / host.name
 
     def open(self, node: Node, spawn: Spawn) -> None:
+        """Start the indexers. They register with the node's shards, which keep them alive."""
         NodeIndexers(self._folder, node.shards, spawn, node.peers.all_support)
 
 
@@ -129,4 +133,4 @@ class SearchWorkload(SimulatedWorkload):
         cluster.sidecar_factories.append(SimulatedIndexers)
 
 
-LOAD = SearchWorkload
+SIMULATED_WORKLOAD = SearchWorkload

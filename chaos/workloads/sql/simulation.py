@@ -178,4 +178,4 @@ class SqlWorkload(SimulatedWorkload):
             sidecar.server.node_exists = False
 
 
-LOAD = SqlWorkload
+SIMULATED_WORKLOAD = SqlWorkload

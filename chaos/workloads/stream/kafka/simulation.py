@@ -319,4 +319,4 @@ class KafkaSimulation(SimulatedWorkload):
         return PipelineWorkload(context, self._brokers)
 
 
-LOAD = KafkaSimulation
+SIMULATED_WORKLOAD = KafkaSimulation
