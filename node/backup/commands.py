@@ -156,7 +156,6 @@ async def recover(
     and replaced by a new cluster of the same size, which has the newest surviving copy of each shard. Versions and
     fencing tokens continue far above the old ones.
     """
-    from tenfold.cluster.local.layout import BEFORE_RECOVERY
     from tenfold.node.backup.recover import recover_cluster, survey_cluster
 
     with _progress("recovery") as report:
@@ -166,9 +165,8 @@ async def recover(
             output.result({"recovered": False, **_survey_document(survey)}, _survey_text(survey))
             sys.stdout.flush()
             fail(Exit.FAILED, "nothing was changed; run `tenfold recover --yes` to accept the possible loss")
-        survey = await recover_cluster(cluster, report)
+        survey, previous = await recover_cluster(cluster, report)
     document = await _start_new_cluster(cluster.layout.root)
-    previous = cluster.layout.root / BEFORE_RECOVERY
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")
     lines = [
         _survey_text(survey),

@@ -11,11 +11,13 @@ truncated.
 
 from __future__ import annotations
 
+import fcntl
+import glob
 import os
 import struct
 import tempfile
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import IntEnum
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
@@ -33,6 +35,7 @@ FORMAT = 1
 PAYLOAD_BYTES_MAX = 128 * 1024 * 1024
 """Larger than any value in a shard. It limits the memory that a damaged length can claim."""
 COMPRESSION_LEVEL = 1
+PARTIAL_SUFFIX = ".partial"
 
 _PREAMBLE = struct.Struct(f">{len(MAGIC)}sI")
 _FRAME_HEADER = struct.Struct(">BIQ")
@@ -142,19 +145,31 @@ def write_backup(path: Path, manifest: Manifest) -> Iterator[BackupWriter]:
     path = path.resolve()
     if path.exists() and not _is_replaceable(path):
         raise invalid("file", f"{path} exists and is not a backup; choose another name")
+    _remove_abandoned_files(path)
     try:
-        descriptor, temporary = tempfile.mkstemp(prefix=f"{path.name}.", suffix=".partial", dir=path.parent)
+        descriptor, temporary = tempfile.mkstemp(prefix=f"{path.name}.", suffix=PARTIAL_SUFFIX, dir=path.parent)
     except OSError as error:
         raise invalid("file", f"cannot create a file in {path.parent}: {error.strerror}") from None
     try:
         with os.fdopen(descriptor, "wb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
             writer = BackupWriter(file, manifest)
             yield writer
             writer.finish()
-        os.replace(temporary, path)
+            os.replace(temporary, path)
         fsync_directory(path.parent)
     finally:
         Path(temporary).unlink(missing_ok=True)
+
+
+def _remove_abandoned_files(path: Path) -> None:
+    """Delete the unfinished files that killed backups to `path` have left. A running backup keeps its file locked."""
+    for partial in path.parent.glob(f"{glob.escape(path.name)}.*{PARTIAL_SUFFIX}"):
+        if partial.is_file():
+            with suppress(OSError), partial.open("rb") as file:
+                if file.read(len(MAGIC)) == MAGIC:
+                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    partial.unlink()
 
 
 def _is_replaceable(path: Path) -> bool:

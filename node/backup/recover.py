@@ -6,14 +6,14 @@ directory. The old folders are moved aside unchanged.
 
 from __future__ import annotations
 
-import shutil
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.launcher import Condition
-from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, Layout
+from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, Layout, make_directory
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.ports import StateDamaged
@@ -92,10 +92,11 @@ def _replicas_in_folder(layout: Layout, cluster_id: bytes, node: str) -> list[Su
         return []
 
 
-async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> Survey:
+async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> tuple[Survey, Path]:
     """Stop the nodes and replace the cluster with a new one that has the surviving data, without starting it.
 
-    Returns what was found on the stopped nodes. After an error the old cluster is unchanged, but stopped.
+    Returns what was found on the stopped nodes, and where their folders are now. After an error the old cluster is
+    unchanged, but stopped.
     """
     layout = cluster.layout
     async with directory_lock(layout.lock_path):
@@ -112,17 +113,21 @@ async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> Surv
                 builder = ClusterBuilder(reader, successor, report)
                 builder.verify()
                 await builder.build(staging)
-            _replace_cluster(layout, staging)
-    return survey
+            previous_directory = replace_cluster(layout, staging)
+    return survey, previous_directory
 
 
-def _replace_cluster(layout: Layout, staging: Layout) -> None:
-    """Move the old cluster aside and the new one into its place. The master keys stay where they are."""
-    previous = Layout(layout.root / BEFORE_RECOVERY)
-    shutil.rmtree(previous.root, ignore_errors=True)
-    previous.root.mkdir(0o700)
+def replace_cluster(layout: Layout, staging: Layout) -> Path:
+    """Move the old cluster aside and the new one into its place, and return where the old one is.
+
+    The master keys stay where they are. So do the folders of earlier recoveries, which may hold the only copy of data.
+    """
+    candidates = (layout.root / BEFORE_RECOVERY / str(number) for number in itertools.count(1))
+    previous = Layout(next(path for path in candidates if not path.exists()))
+    make_directory(previous.root, 0o700)
     move_cluster(layout, previous, with_master_keys=False)
     move_cluster(staging, layout, with_master_keys=False)
+    return previous.root
 
 
 async def _back_up_survivors(layout: Layout, survey: Survey, path: Path, report: ReportProgress) -> None:

@@ -19,6 +19,7 @@ from tenfold.node.backup.file_format import ShardHeading
 from tenfold.node.engines.database.counters import advance_counters
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.engines.postgres.lease import STATE_KEY
+from tenfold.node.engines.stream.transactions import advance_producers
 from tenfold.node.engines.two_phase_commit.participant import Participant
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.storage.disk import RealDisk, boot_id
@@ -35,6 +36,8 @@ INDEXES_PER_SECOND = 100_000
 """More log entries than a shard can commit in a second."""
 INDEX_EPOCH_S = 1_767_225_600
 """The start of 2026 in Unix time. Counting from here keeps indexes below 2^53, which JSON parsers read exactly."""
+INDEXES_PER_PRODUCER = 64
+"""Kafka producer ids have fewer bits to spare than log indexes, so their counter jumps by this much less."""
 TERM_JUMP = 1000
 """Kafka clients see the term as the leader epoch, which should not go back either."""
 FLUSH_BYTES = 8 * 1024 * 1024
@@ -76,6 +79,7 @@ class ShardSeeds:
             batch = StateBatch()
             state = ShardState(engine, heading.shard, batch, replica=0)
             advance_counters(state.view("txn"), Participant, point.index)
+            advance_producers(state.view("stream"), point.index // INDEXES_PER_PRODUCER)
             if heading.shard == shard_of(STATE_KEY.encode(), len(self.shard_map.shards) - 1):
                 stamp = Stamp(point.index, point.term, heading.time_ms, int(self._now_s * 1000))
                 postgres.restart_election(KvMachine(DEFAULT), state.view("kv"), stamp, self._postgres_voters)

@@ -36,6 +36,8 @@ IDLE_POLLS_PER_CHECKPOINT = 4
 """Without changes, the state is saved only this often, which is enough to keep `seen_s` recent."""
 UNVERSIONED = 0
 """The version of a change that is applied whatever version the document has."""
+CHECKPOINT_UNUSABLE = Code.COMPACTED, Code.INVALID_CURSOR
+"""The errors of a checkpoint that is too old, or that the cluster has inherited through a restore or a recovery."""
 SOURCE_MISSING = Code.INVALID_ARGUMENT, Code.CONDITION_FAILED
 """The errors of a table or a topic that does not exist. It counts as empty, and may be created again."""
 
@@ -120,7 +122,7 @@ class _SyncAttempt:
         """Store the error in the attachment, and drop the checkpoint if the source cannot continue from it."""
         code = error.code if isinstance(error, TenfoldError) else None
         self.state.problem = str(error)
-        if code is Code.COMPACTED or code in SOURCE_MISSING:
+        if code in CHECKPOINT_UNUSABLE or code in SOURCE_MISSING:
             self.state.place = None
         with suppress(TenfoldError):
             if code in SOURCE_MISSING:

@@ -145,6 +145,20 @@ def _allocate_producer_id(shard: int, view: View) -> int:
     return (count << PRODUCER_ID_SHARD_BITS) | shard
 
 
+def advance_producers(view: View, floor: int) -> None:
+    """Make all later producer ids and decision numbers of a restored shard greater than `floor`.
+
+    Partitions may have seen numbers that this shard has lost. They would drop the first batches of a producer whose id
+    is reused, and ignore the markers of a decision whose number is.
+    """
+    count = keys.trailing_int(view.get(keys.PRODUCER_COUNTER) or INT64.pack(0))
+    view.put(keys.PRODUCER_COUNTER, INT64.pack(max(count, floor)))
+    for key, row in list(view.scan(*keys.prefix_range(keys.TRANSACTION))):
+        transaction = StreamTransaction.FromString(row)
+        transaction.number = max(transaction.number, floor)
+        view.put(key, transaction.SerializeToString())
+
+
 def _is_fenced(op: StreamOp, transaction: StreamTransaction) -> bool:
     """Return whether `op` comes from another producer or epoch than the one that now owns the transactional id."""
     return (op.producer, op.epoch) != (transaction.producer, transaction.epoch)

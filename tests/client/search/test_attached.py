@@ -4,6 +4,9 @@ import asyncio
 import json
 from types import SimpleNamespace
 
+from tenfold.client.core.cursor import encode_token
+from tenfold.client.core.http import encode_json
+from tenfold.client.search import ATTACHMENT_PREFIX
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.search.attached import Follows, sync_index, write_changes
@@ -50,6 +53,13 @@ async def test_sync_retries_after_errors_and_loses_no_change(client, tmp_path):
     await client.kv.put("user/2", "two")
     await client.kv.delete("user/1")
     await wait_for_ids({"user/2"})
+    # After a restore, the checkpoint is a watch token of another cluster.
+    foreign_token = encode_token(bytes(reversed(range(16))), 0, {})
+    await client.kv.put(ATTACHMENT_PREFIX + "user", encode_json(Follows("kv/user/", place=foreign_token)))
+    await client.kv.put("user/3", "three")
+    await wait_for_ids({"user/2", "user/3"})
+    await client.kv.delete("user/2")
+    await wait_for_ids({"user/3"})
     await write_changes(
         search, "user", [Change("n", {"n": 1}, 1), Change("n", {"n": "many"}, 2), Change("n", {"n": 3}, 3)], Follows()
     )

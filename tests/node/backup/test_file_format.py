@@ -1,5 +1,6 @@
 """The backup file: what is written is read back, and any damage is refused."""
 
+import random
 import stat
 
 import pytest
@@ -103,3 +104,17 @@ def test_a_file_that_is_not_a_backup_is_never_replaced(tmp_path):
     with pytest.raises(InvalidArgument, match="is not a backup"), write_backup(notes, MANIFEST):
         pass
     assert notes.read_text() == "keep me"
+
+
+def test_the_file_of_a_killed_backup_is_removed_but_not_that_of_a_running_one(backup):
+    abandoned = backup.with_name(f"{backup.name}.killed.partial")
+    abandoned.write_bytes(backup.read_bytes()[:-1])
+    unrelated = backup.with_name(f"{backup.name}.download.partial")
+    unrelated.write_text("keep me")
+    with write_backup(backup, MANIFEST) as running:
+        with running.section(ChunkHeading("1-1-1.0")):
+            running.write(random.Random(1).randbytes(1 << 20))  # more than the file's buffer holds
+        with write_backup(backup, MANIFEST):
+            pass
+    assert [heading for heading, _ in read_all(backup)] == [ChunkHeading("1-1-1.0")]
+    assert set(backup.parent.iterdir()) == {backup, unrelated}

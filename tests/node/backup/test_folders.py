@@ -1,0 +1,117 @@
+"""What a restore writes into a node's folder, and what a recovery reads from it."""
+
+from contextlib import closing, contextmanager
+
+import pytest
+
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.local.cluster_file import new_cluster
+from tenfold.cluster.local.layout import STAGING, Layout
+from tenfold.cluster.raft.messages import Entry
+from tenfold.cluster.types import EntryKind
+from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
+from tenfold.node.backup.recover import replace_cluster
+from tenfold.node.backup.restore import Topology, restore_backup
+from tenfold.node.backup.survivors import open_stopped_node
+from tenfold.node.engines.database.connection import Connection
+from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
+from tenfold.node.engines.stream import transactions
+from tenfold.node.engines.two_phase_commit.participant import Participant
+from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.storage.disk import RealDisk, boot_id
+from tenfold.node.storage.identity import Identity
+from tenfold.node.storage.log import Log, ShardRound
+from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
+from tenfold.node.storage.snapshot import PAIR
+from tenfold.node.storage.view import ShardState, StateBatch
+from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamTransaction
+
+MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None)
+APPLIED_INDEX = 7
+LOST_COUNT = 1_000_000
+"""How many numbers of any kind the original may have issued after the backup."""
+TRANSACTION_ROW = (b"stream/iwriter", StreamTransaction(producer=1, number=3).SerializeToString())
+
+
+@pytest.fixture
+async def restored(tmp_path):
+    """A restored cluster of one node and one shard, which has never run."""
+    key, value = TRANSACTION_ROW
+    with write_backup(tmp_path / "backup", MANIFEST) as writer, writer.section(ShardHeading(1, APPLIED_INDEX, 2, 900)):
+        writer.write(PAIR.pack(len(key), len(value)) + key + value)
+    layout = Layout(tmp_path / "cluster")
+    await restore_backup(tmp_path / "backup", layout, Topology(), report=lambda *progress: None)
+    return layout
+
+
+def cluster_id(layout):
+    return bytes.fromhex(layout.read().cluster_id)
+
+
+def stopped_node(layout):
+    return open_stopped_node(layout.node_directory("n1"), cluster_id(layout), "n1")
+
+
+@contextmanager
+def shard_state(layout):
+    with stopped_node(layout) as node:
+        (replica,) = node.replicas()
+    directory = layout.node_directory("n1") / STATE_DIRECTORY
+    with closing(RocksState(directory, Identity(cluster_id(layout), "n1"))) as engine:
+        yield ShardState(engine, 1, StateBatch(), replica.replica)
+
+
+async def test_the_log_continues_far_ahead(restored):
+    with stopped_node(restored) as node:
+        (replica,) = node.replicas()
+    assert replica.intact and replica.last_index > APPLIED_INDEX + LOST_COUNT
+
+
+async def test_kafka_producer_ids_and_decision_numbers_are_not_issued_again(restored):
+    with shard_state(restored) as state:
+        view = state.view("stream")
+        result = transactions.init_producer(StreamOp(partition=1), Stamp(1, 1, 0, 0), view)
+        assert result.transaction.producer >> transactions.PRODUCER_ID_SHARD_BITS > LOST_COUNT
+        assert transactions.get_transaction("writer", view).number > LOST_COUNT
+
+
+async def test_the_numbers_of_commits_deliveries_and_search_indexes_are_not_issued_again(restored):
+    with shard_state(restored) as state:
+        view = state.view("txn")
+        _, last_commit = HEADER.unpack(view.get(HEADER_KEY))
+        with closing(Connection(Participant, PageStore(AppliedPages(view)), None, None)) as connection:
+            last_numbers = dict(connection.sqlite.execute("SELECT name, seq FROM sqlite_sequence"))
+    assert min(last_commit, last_numbers["outbox"], last_numbers["doc"]) > LOST_COUNT
+
+
+async def test_a_recovery_applies_the_entries_that_the_survivor_does_not_know_to_be_committed(restored, tmp_path):
+    with stopped_node(restored) as node:
+        (replica,) = node.replicas()
+    command = KvCommand(ops=[KvOp(key=b"last", value=b"acknowledged by the lost leader")])
+    payload = EntryPayload(requests=[Request(capability="kv", body=command.SerializeToString())])
+    entry = Entry(replica.last_index + 1, replica.last_term, EntryKind.NORMAL, payload.SerializeToString())
+    with closing(RealDisk(restored.node_directory("n1"))) as disk:
+        log, _ = await Log.open(disk, cluster_id=cluster_id(restored), node="n1", boot_id=boot_id(), limits=DEFAULT)
+        log.append([ShardRound(1, replica.replica, [entry], hard_state=None, base=None)])
+        await log.close()
+
+    with stopped_node(restored) as node, write_backup(tmp_path / "survivors", MANIFEST) as writer:
+        node.copy_shard(1, writer)
+    with read_backup(tmp_path / "survivors") as reader:
+        heading, data = next(reader.sections())
+        assert heading.applied_index == entry.index
+        assert b"acknowledged by the lost leader" in b"".join(data)
+
+
+def test_a_second_recovery_keeps_the_folders_of_the_first(tmp_path):
+    layout, staging = Layout(tmp_path), Layout(tmp_path / STAGING)
+    clusters = [new_cluster(1, 1, 1, [], [20_000], None) for _ in range(3)]
+    layout.write(clusters[0])
+    directories = []
+    for successor in clusters[1:]:
+        staging.write(successor)
+        directories.append(replace_cluster(layout, staging))
+    kept_ids = [Layout(directory).read().cluster_id for directory in [*directories, layout.root]]
+    assert kept_ids == [cluster.cluster_id for cluster in clusters]
