@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from tenfold.client.blob.chunk_stores import RemoteChunkStore
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.local.cluster_file import ClusterFile
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.wire.channel import dial
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import copy_chunk_files, find_incomplete_chunks, list_chunk_files
@@ -52,8 +52,9 @@ class _Steps:
         self.update()
 
 
-def describe_cluster(cluster: ClusterFile) -> Manifest:
-    """Return the manifest for a backup of `cluster` that is taken now."""
+def describe_cluster(layout: Layout) -> Manifest:
+    """Return the manifest for a backup of the cluster that is taken now."""
+    cluster = layout.read()
     return Manifest(
         created_ms=time.time_ns() // 1_000_000,
         cluster_id=cluster.cluster_id,
@@ -63,6 +64,7 @@ def describe_cluster(cluster: ClusterFile) -> Manifest:
         repair_after_s=cluster.repair_after_s,
         defaults=cluster.defaults if isinstance(cluster.defaults, int) else 0,
         protocols=cluster.doors,
+        used_protocols=[name for name in PROTOCOLS if layout.has_used_protocol(name)],
     )
 
 
@@ -72,7 +74,7 @@ async def create_backup(cluster: LocalCluster, path: Path, report: ReportProgres
     if not cluster.launcher.processes(settings.names):
         raise TenfoldError(Code.UNAVAILABLE, "no node is running; start the cluster with `tenfold up`")
     async with AsyncExitStack() as stack:
-        writer = stack.enter_context(write_backup(path, describe_cluster(settings)))
+        writer = stack.enter_context(write_backup(path, describe_cluster(cluster.layout)))
         channels = {node: dial(address) for node, address in cluster.addresses.items()}
         for channel in channels.values():
             stack.push_async_callback(channel.close)

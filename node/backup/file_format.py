@@ -64,6 +64,8 @@ class Manifest(msgspec.Struct):
     defaults: int
     """The version of the default settings; see cluster/types.py."""
     protocols: ProtocolSettings | None
+    used_protocols: list[str] = []
+    """The protocols that have had clients, and therefore start together with the nodes."""
 
 
 class ShardHeading(msgspec.Struct, tag="shard"):

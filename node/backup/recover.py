@@ -134,7 +134,7 @@ async def _back_up_survivors(layout: Layout, survey: Survey, path: Path, report:
     """Write a backup from the folders of stopped nodes. A shard of which nothing is left is empty in it."""
     settings = layout.read()
     cluster_id = bytes.fromhex(settings.cluster_id)
-    with write_backup(path, describe_cluster(settings)) as writer:
+    with write_backup(path, describe_cluster(layout)) as writer:
         for position, node in enumerate(settings.names):
             report(position, len(settings.names), f"reading {node}")
             shards = [shard.shard for shard in survey.shards[1:] if shard.newest and shard.newest.node == node]

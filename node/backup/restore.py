@@ -23,6 +23,7 @@ from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.local.layout import MASTER_KEYS, STAGING, Layout
 from tenfold.cluster.local.local_cluster import REPLICAS
 from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.ring.shard_map import data_shards, first_map
 from tenfold.node.backup import postgres
@@ -168,6 +169,9 @@ class ClusterBuilder:
             with closing(NodeSeeder(layout.node_directory(node), node, seeds)) as seeder:
                 await self._fill_node(layout, position, seeder)
                 await seeder.finish()
+            # A client of the edge's TCP ports would otherwise find them closed until an HTTP request starts the edge.
+            for protocol in PROTOCOLS.keys() & self._reader.manifest.used_protocols:
+                layout.mark_protocol_used(node, protocol)
         layout.write(self._cluster)
         sync_file_system(layout.root)
         self._report(1, 1, f"{len(nodes)} of {len(nodes)} nodes written")

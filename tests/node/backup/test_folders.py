@@ -9,6 +9,7 @@ from tenfold.cluster.local.cluster_file import new_cluster
 from tenfold.cluster.local.layout import STAGING, Layout
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.types import EntryKind
+from tenfold.node.backup.create import describe_cluster
 from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
 from tenfold.node.backup.recover import replace_cluster
 from tenfold.node.backup.restore import Topology, restore_backup
@@ -28,7 +29,7 @@ from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamTransaction
 
-MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None)
+MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None, used_protocols=["edge"])
 APPLIED_INDEX = 7
 LOST_COUNT = 1_000_000
 """How many numbers of any kind the original may have issued after the backup."""
@@ -67,6 +68,10 @@ async def test_the_log_continues_far_ahead(restored):
     with stopped_node(restored) as node:
         (replica,) = node.replicas()
     assert replica.intact and replica.last_index > APPLIED_INDEX + LOST_COUNT
+
+
+async def test_the_protocols_that_were_in_use_start_without_a_client(restored):
+    assert describe_cluster(restored).used_protocols == ["edge"]
 
 
 async def test_kafka_producer_ids_and_decision_numbers_are_not_issued_again(restored):
