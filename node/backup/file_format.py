@@ -11,6 +11,7 @@ truncated.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import glob
 import os
@@ -27,6 +28,7 @@ import zstandard
 from xxhash import xxh3_64_intdigest
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.ports import StorageFailed
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.storage.disk import fsync_directory
 
@@ -142,8 +144,11 @@ class BackupWriter:
 def write_backup(path: Path, manifest: Manifest) -> Iterator[BackupWriter]:
     """Write a backup that only its owner can read. It appears at `path` when the block ends without an error.
 
-    An earlier backup at `path` is replaced. Raises InvalidArgument if anything else is there.
+    An earlier backup at `path` is replaced. Raises InvalidArgument if anything else is there, and StorageFailed if the
+    disk is full.
     """
+    if path == Path("-"):
+        raise invalid("file", "a backup cannot be written to stdout; give the name of a file")
     path = path.resolve()
     if path.exists() and not _is_replaceable(path):
         raise invalid("file", f"{path} exists and is not a backup; choose another name")
@@ -160,6 +165,10 @@ def write_backup(path: Path, manifest: Manifest) -> Iterator[BackupWriter]:
             writer.finish()
             os.replace(temporary, path)
         fsync_directory(path.parent)
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise StorageFailed(f"cannot write {path}: {error.strerror}") from None
+        raise
     finally:
         Path(temporary).unlink(missing_ok=True)
 

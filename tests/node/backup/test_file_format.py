@@ -1,11 +1,14 @@
 """The backup file: what is written is read back, and any damage is refused."""
 
+import errno
 import random
 import stat
+from pathlib import Path
 
 import pytest
 
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
+from tenfold.cluster.ports import StorageFailed
 from tenfold.node.backup.file_format import (
     MAGIC,
     ChunkHeading,
@@ -96,6 +99,17 @@ def test_a_failed_backup_keeps_the_earlier_one_and_leaves_no_file(backup):
         raise TimeoutError
     assert read_all(backup) == SECTIONS
     assert list(backup.parent.iterdir()) == [backup]
+
+
+def test_a_full_disk_is_reported_with_the_name_of_the_file(backup):
+    with pytest.raises(StorageFailed, match=f"{backup.name}: No space"), write_backup(backup, MANIFEST):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+
+def test_a_dash_is_not_taken_for_a_file_name(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(InvalidArgument, match="stdout"), write_backup(Path("-"), MANIFEST):
+        pass
 
 
 def test_a_file_that_is_not_a_backup_is_never_replaced(tmp_path):
