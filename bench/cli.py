@@ -5,6 +5,7 @@ from __future__ import annotations
 import typer
 
 from tenfold.bench import compare, dashboard, failover, fixture, lock, move, replication
+from tenfold.bench.space import soak
 
 app = typer.Typer()
 app.add_typer(failover.app)
@@ -14,3 +15,4 @@ app.add_typer(move.app)
 app.add_typer(compare.app)
 app.add_typer(replication.app)
 app.add_typer(dashboard.app)
+app.add_typer(soak.app)

@@ -1,0 +1,305 @@
+"""Numbered records in each service, which a benchmark adds at one end and removes at the other.
+
+A record's key and content follow from its number, so the range of live numbers is all that a check needs. Keys are
+hashes, so that writes and deletes are scattered over the key space. Contents are random, so that they do not compress.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import random
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from urllib.parse import urlsplit
+
+from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
+from tenfold.client.client import Client
+from tenfold.client.core.tasks import map_concurrently
+from tenfold.client.kv.results import Delete, Put
+from tenfold.cluster.errors import TenfoldError
+
+DEADLINE_S = 120.0
+"""The deadline for a dataset's client. It outlasts every fault, so that no write has an unknown outcome."""
+CALLERS = 8
+NUMBER_DIGITS = 10
+REDIS_RETRY_PAUSE_S = 0.5
+
+
+class WrongDataError(Exception):
+    """A service returned something other than what was written."""
+
+
+class Dataset(ABC):
+    """The records of one service. `live` holds the numbers of those that exist."""
+
+    def __init__(self, client: Client, name: str, record_bytes: int) -> None:
+        self.client = client
+        self.name = name
+        self.record_bytes = record_bytes
+        self.live = range(0)
+
+    def key(self, number: int) -> str:
+        return hashlib.blake2b(str(number).encode(), digest_size=8).hexdigest()
+
+    def content(self, number: int) -> bytes:
+        """Return a record's bytes, which start with its number."""
+        return b"%0*d" % (NUMBER_DIGITS, number) + random.Random(number).randbytes(self.record_bytes - NUMBER_DIGITS)
+
+    async def add(self, count: int) -> None:
+        """Write `count` new records."""
+        await self._write(range(self.live.stop, self.live.stop + count))
+        self.live = range(self.live.start, self.live.stop + count)
+
+    async def remove(self, count: int) -> None:
+        """Delete the `count` oldest records."""
+        await self._delete(self.live[:count])
+        self.live = self.live[count:]
+
+    async def verify(self) -> None:
+        """Read everything. Raises WrongDataError unless exactly the live records are there."""
+        stored = await self._read_all()
+        self._compare(stored, {self.key(number): self.content(number) for number in self.live})
+
+    def _compare(self, stored: Mapping[str, bytes | None], expected: Mapping[str, bytes]) -> None:
+        if stored == expected:
+            return
+        missing = len(expected.keys() - stored.keys())
+        extra = len(stored.keys() - expected.keys())
+        changed = sum(stored[key] != expected[key] for key in stored.keys() & expected.keys())
+        raise WrongDataError(f"{self.name}: {missing} records are missing, {extra} are extra and {changed} differ")
+
+    @abstractmethod
+    async def create(self) -> None:
+        """Create the table, bucket or the like that holds the records."""
+
+    @abstractmethod
+    async def read(self, number: int) -> None:
+        """Make the service's typical read, of a live record where the service has keys."""
+
+    @abstractmethod
+    async def _write(self, numbers: range) -> None: ...
+
+    @abstractmethod
+    async def _delete(self, numbers: range) -> None: ...
+
+    @abstractmethod
+    async def _read_all(self) -> Mapping[str, bytes | None]: ...
+
+
+class Keys(Dataset):
+    async def create(self) -> None:
+        """Keys need no container."""
+
+    async def read(self, number: int) -> None:
+        await self.client.kv.get(self.key(number))
+
+    async def _write(self, numbers: range) -> None:
+        await self._run_batch([Put(self.key(number), self.content(number)) for number in numbers])
+
+    async def _delete(self, numbers: range) -> None:
+        await self._run_batch([Delete(self.key(number)) for number in numbers])
+
+    async def _run_batch(self, entries: Sequence[Put | Delete]) -> None:
+        for result in await self.client.kv.batch(entries):
+            if result.error is not None:
+                raise result.error
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        stored = {item.key.decode(): item.value async for item in self.client.kv.scan()}
+        if (count := await self.client.kv.count()) != len(stored):
+            raise WrongDataError(f"{self.name}: the count is {count}, but a scan returns {len(stored)} keys")
+        return stored
+
+
+class Messages(Dataset):
+    """A queue. Its partitions deliver in no common order, so the numbers that are still queued are kept in a set."""
+
+    def __init__(self, client: Client, name: str, record_bytes: int) -> None:
+        super().__init__(client, name, record_bytes)
+        self._queued: set[int] = set()
+
+    async def create(self) -> None:
+        await self.client.queue.create(self.name, visibility=2 * DEADLINE_S)
+
+    async def read(self, number: int) -> None:
+        await self.client.queue.peek(self.name, count=1)
+
+    async def _write(self, numbers: range) -> None:
+        await asyncio.gather(*(self.client.queue.send(self.name, self.content(number)) for number in numbers))
+        self._queued.update(numbers)
+
+    async def _delete(self, numbers: range) -> None:
+        remaining = len(numbers)
+        while remaining:
+            messages = await self.client.queue.receive(self.name, count=min(remaining, 100), wait=DEADLINE_S / 4)
+            if not messages:
+                raise WrongDataError(f"{self.name}: {len(self._queued)} messages are missing")
+            for message in messages:
+                number = int(message.body[:NUMBER_DIGITS])
+                if number not in self._queued or message.body != self.content(number):
+                    raise WrongDataError(f"{self.name}: message {number} has changed or was acknowledged before")
+                self._queued.remove(number)
+            await self.client.queue.ack_all(messages)
+            remaining -= len(messages)
+
+    async def verify(self) -> None:
+        """Drain the queue, which checks each message, and require that it is then empty."""
+        await self.remove(len(self.live))
+        self._compare(await self._read_all(), {})
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        page = await self.client.queue.peek(self.name)
+        return {str(message.id): message.body for message in page.messages}
+
+
+class Records(Dataset):
+    """A topic of one partition. Its records are removed by a size limit, which may keep more than it has to."""
+
+    async def create(self) -> None:
+        await self.client.stream.create(self.name)
+        self._retention_bytes = 0
+
+    async def read(self, number: int) -> None:
+        await self.client.stream.read(self.name, 0, number)
+
+    async def _write(self, numbers: range) -> None:
+        await asyncio.gather(*(self.client.stream.produce(self.name, self.content(number)) for number in numbers))
+
+    async def _delete(self, numbers: range) -> None:
+        framing_bytes = 32
+        retention_bytes = (len(self.live) - len(numbers) + 1) * (self.record_bytes + framing_bytes)
+        if retention_bytes != self._retention_bytes:
+            await self.client.stream.change(self.name, retention_bytes=retention_bytes)
+            self._retention_bytes = retention_bytes
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        records = self.client.stream.records(self.name)
+        return {self.key(record.offset): record.value async for record in records if record.offset >= self.live.start}
+
+
+class Items(Dataset):
+    async def create(self) -> None:
+        await self.client.items.create(self.name, partition="id")
+
+    async def read(self, number: int) -> None:
+        await self.client.items.table(self.name).get(self.key(number))
+
+    async def _write(self, numbers: range) -> None:
+        items = [{"id": self.key(number), "content": self.content(number)} for number in numbers]
+        await self.client.items.table(self.name).batch(put=items)
+
+    async def _delete(self, numbers: range) -> None:
+        await self.client.items.table(self.name).batch(delete=[self.key(number) for number in numbers])
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        return {item["id"]: item["content"] async for item in self.client.items.table(self.name).scan()}
+
+
+class Objects(Dataset):
+    async def create(self) -> None:
+        await self.client.blob.create(self.name)
+
+    async def read(self, number: int) -> None:
+        await self.client.blob.get(self.name, self.key(number))
+
+    async def _write(self, numbers: range) -> None:
+        async def put(number: int) -> None:
+            await self.client.blob.put(self.name, self.key(number), self.content(number))
+
+        await map_concurrently(put, numbers, CALLERS)
+
+    async def _delete(self, numbers: range) -> None:
+        await self.client.blob.delete(self.name, [self.key(number) for number in numbers])
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        keys = [stored.key async for stored in self.client.blob.scan(self.name)]
+        return {key: await self.client.blob.get(self.name, key) for key in keys}
+
+
+class Documents(Dataset):
+    """A search index. A document's text is its content in Base64, cut into words that hardly ever repeat."""
+
+    WORD_LETTERS = 16
+
+    def content(self, number: int) -> bytes:
+        letters = base64.b64encode(super().content(number), b"xy")[::-1].lstrip(b"=")
+        words = [letters[start : start + self.WORD_LETTERS] for start in range(0, len(letters), self.WORD_LETTERS)]
+        return b" ".join(words)[: self.record_bytes]
+
+    async def create(self) -> None:
+        await self.client.search.create(self.name)
+
+    async def read(self, number: int) -> None:
+        word = self.content(number)[: self.WORD_LETTERS].decode()
+        await self.client.search.search({"query": {"match": {"text": word}}}, index=self.name)
+
+    async def _write(self, numbers: range) -> None:
+        documents = {self.key(number): {"text": self.content(number).decode()} for number in numbers}
+        await self.client.search.bulk(self.name, documents)
+
+    async def _delete(self, numbers: range) -> None:
+        await self.client.search.bulk(self.name, dict.fromkeys(map(self.key, numbers)))
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        await self.client.search.refresh(self.name)
+        hits = self.client.search.scan({"query": {"match_all": {}}}, index=self.name)
+        return {hit.id: hit.document["text"].encode() async for hit in hits}
+
+
+class RedisKeys(Dataset):
+    """Strings in the durable Redis database at `url`."""
+
+    def __init__(self, client: Client, name: str, record_bytes: int, url: str) -> None:
+        super().__init__(client, name, record_bytes)
+        self._url = urlsplit(url)
+        self._connection: Connection | None = None
+
+    async def create(self) -> None:
+        await self.execute((b"PING",))
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.writer.close()
+            self._connection = None
+
+    async def execute(self, *commands: RedisCommand) -> list[RedisReply]:
+        """Run a pipeline of idempotent commands, and repeat it on a new connection until it succeeds."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + DEADLINE_S
+        while True:
+            try:
+                connection = self._connection or await self._connect()
+                return await connection.execute(*commands)
+            except (OSError, TenfoldError):
+                self.close()
+                if clock() > deadline:
+                    raise
+                await asyncio.sleep(REDIS_RETRY_PAUSE_S)
+
+    async def _connect(self) -> Connection:
+        self._connection = Connection(*await asyncio.open_connection(self._url.hostname, self._url.port))
+        if self._url.password:
+            await self._connection.execute((b"AUTH", self._url.password.encode()))
+        return self._connection
+
+    async def read(self, number: int) -> None:
+        await self.execute((b"GET", self.key(number).encode()))
+
+    async def _write(self, numbers: range) -> None:
+        await self.execute(*((b"SET", self.key(number).encode(), self.content(number)) for number in numbers))
+
+    async def _delete(self, numbers: range) -> None:
+        await self.execute((b"DEL", *(self.key(number).encode() for number in numbers)))
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        stored: dict[str, bytes | None] = {}
+        cursor = b""
+        while cursor != b"0":
+            ((cursor, keys),) = await self.execute((b"SCAN", cursor or b"0", b"COUNT", 500))
+            values = await self.execute(*((b"GET", key) for key in keys))
+            stored.update(zip((key.decode() for key in keys), values, strict=True))
+        if (size := await self.execute((b"DBSIZE",))) != [len(stored)]:
+            raise WrongDataError(f"{self.name}: DBSIZE is {size[0]}, but SCAN returns {len(stored)} keys")
+        return stored

@@ -1,0 +1,226 @@
+"""`tenfold bench soak`: a long run of writes, deletes and faults, in which disk and memory use must level off.
+
+Every service gets new records at a fixed rate and loses its oldest ones, so the live data stays the same size. Nodes
+are killed, paused and partitioned in turn. The first node is never killed, because a restart would hide a memory leak.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Annotated, NamedTuple
+
+import typer
+
+from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
+from tenfold.bench.space import datasets
+from tenfold.bench.space.datasets import Dataset, RedisKeys, WrongDataError
+from tenfold.bench.space.usage import MIB, disk_mib_by_folder, memory_mib
+from tenfold.bench.targets import Target, describe_missed, render_targets
+from tenfold.chaos.cli import parse_duration
+from tenfold.chaos.report.plots import COLOURS, finish, pyplot
+from tenfold.client.cli.command import command
+from tenfold.client.cli.output import Output, note
+from tenfold.client.client import Client
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+app = typer.Typer()
+
+KIB = 1024
+NODES = 3
+SHARDS = 2
+ROUND_S = 2.0
+LIFETIME_S = 60.0
+"""How long a record lives. This and the times of the faults shrink in a short run."""
+FAULT_INTERVAL_S = 90.0
+FAULT_S = 10.0
+SAMPLES = 180
+
+JUDGED_DURATION_S_MIN = 15 * 60
+"""A shorter run ends before the log has been recycled a few times and the caches have filled."""
+DISK_GROWTH_MAX = 1.2
+MEMORY_GROWTH_MAX = 1.1
+"""The bounds for the peak in the last third of the run, relative to the peak in the middle third."""
+
+
+class Load(NamedTuple):
+    dataset: Dataset
+    records_per_round: int
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    time_s: float
+    node: str
+    disk_mib: float
+    memory_mib: float | None
+    """None while the node is down."""
+    disk_mib_by_folder: dict[str, float]
+
+
+@dataclass(slots=True)
+class Results:
+    samples: list[Sample] = field(default_factory=list)
+    faults: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+    """Wrong data, and requests that failed although a majority was up."""
+    written_mib: float = 0.0
+    live_mib: float = 0.0
+
+
+def _plan_loads(client: Client, redis_keys: RedisKeys) -> list[Load]:
+    return [
+        Load(datasets.Keys(client, "keys", KIB), 100),
+        Load(datasets.Messages(client, "messages", KIB), 50),
+        Load(datasets.Records(client, "records", KIB), 100),
+        Load(datasets.Items(client, "items", KIB), 40),
+        Load(datasets.Objects(client, "small-objects", 8 * KIB), 6),
+        Load(datasets.Objects(client, "large-objects", 512 * KIB), 1),
+        Load(datasets.Documents(client, "documents", KIB // 2), 20),
+        Load(redis_keys, 50),
+    ]
+
+
+class Soak:
+    """One run on a cluster that is up."""
+
+    def __init__(self, cluster: LocalCluster, duration_s: float) -> None:
+        self._cluster = cluster
+        self._duration_s = duration_s
+        self._clock = asyncio.get_running_loop().time
+        self._started_at = self._clock()
+        self._results = Results()
+
+    async def run(self, loads: Sequence[Load]) -> Results:
+        await asyncio.gather(*(load.dataset.create() for load in loads))
+        self._started_at = self._clock()
+        await asyncio.gather(self._inject_faults(), self._sample(), *map(self._write_and_verify, loads))
+        return self._results
+
+    async def _sleep_until(self, time_s: float) -> None:
+        await asyncio.sleep(self._started_at + time_s - self._clock())
+
+    async def _write_and_verify(self, load: Load) -> None:
+        """Run a fixed number of rounds. Those that a fault has delayed are made up for."""
+        dataset, count = load
+        live_count = count * math.ceil(min(LIFETIME_S, self._duration_s / 4) / ROUND_S)
+        try:
+            for round_number in range(math.ceil(self._duration_s / ROUND_S)):
+                await self._sleep_until(round_number * ROUND_S)
+                await dataset.add(count)
+                await dataset.read(dataset.live[-1])
+                if len(dataset.live) > live_count:
+                    await dataset.remove(count)
+            await self._sleep_until(self._duration_s)
+            self._results.written_mib += dataset.live.stop * dataset.record_bytes / MIB
+            self._results.live_mib += len(dataset.live) * dataset.record_bytes / MIB
+            await dataset.verify()
+        except (WrongDataError, TenfoldError, OSError) as error:
+            problem = str(error) if isinstance(error, WrongDataError) else f"{dataset.name}: {error!r}"
+            note(f"bench: {problem}")
+            self._results.problems.append(problem)
+
+    async def _inject_faults(self) -> None:
+        faults, nodes = self._cluster.faults, self._cluster.nodes
+        interval_s = min(FAULT_INTERVAL_S, self._duration_s / 4)
+        kinds = itertools.cycle(
+            [
+                ("kill", faults.kill, itertools.cycle(nodes[1:])),
+                ("pause", faults.pause, itertools.cycle(nodes)),
+                ("partition", faults.partition, itertools.cycle(nodes[::-1])),
+            ]
+        )
+        for number in range(1, round(self._duration_s / interval_s)):
+            await self._sleep_until(number * interval_s)
+            kind, inject, victims = next(kinds)
+            node = next(victims)
+            self._results.faults.append(f"{kind} {node}")
+            async with inject(node):
+                await asyncio.sleep(min(FAULT_S, interval_s / 3))
+
+    async def _sample(self) -> None:
+        count = min(SAMPLES, math.ceil(self._duration_s))
+        for number in range(1, count + 1):
+            time_s = self._duration_s * number / count
+            await self._sleep_until(time_s)
+            samples = await asyncio.to_thread(self._sample_nodes, time_s)
+            self._results.samples += samples
+            if number % 6 == 0:
+                usage = (f"{s.node} {s.disk_mib:.0f} and {s.memory_mib or 0:.0f}" for s in samples)
+                note(f"bench: {time_s:.0f} s; MiB of disk and memory: {', '.join(usage)}")
+
+    def _sample_nodes(self, time_s: float) -> list[Sample]:
+        samples = []
+        for node in self._cluster.nodes:
+            by_folder = disk_mib_by_folder(self._cluster, node)
+            samples.append(Sample(time_s, node, sum(by_folder.values()), memory_mib(self._cluster, node), by_folder))
+        return samples
+
+
+def judge_levelling(samples: Sequence[Sample], duration_s: float) -> list[Target]:
+    """Compare each node's peaks in the last and the middle third of the run. The first third is the warm-up."""
+    skip_reason = "" if duration_s >= JUDGED_DURATION_S_MIN else f"needs {JUDGED_DURATION_S_MIN // 60} minutes"
+    targets = []
+    for node in sorted({sample.node for sample in samples}):
+        disk = [(sample.time_s, sample.disk_mib) for sample in samples if sample.node == node]
+        memory = [(sample.time_s, sample.memory_mib or 0.0) for sample in samples if sample.node == node]
+        for resource, points, bound in (("disk", disk, DISK_GROWTH_MAX), ("memory", memory, MEMORY_GROWTH_MAX)):
+            name = f"peak {resource} of {node}, last third over middle third"
+            if skip_reason:
+                targets.append(Target(name, "times", bound, at_least=False, skip_reason=skip_reason))
+                continue
+            middle = max(mib for time_s, mib in points if duration_s / 3 < time_s <= 2 * duration_s / 3)
+            last = max(mib for time_s, mib in points if time_s > 2 * duration_s / 3)
+            peaks = {"middle_mib": middle, "last_mib": last}
+            targets.append(Target(name, "times", bound, at_least=False, figure=last / middle, rounds=[peaks]))
+    return targets
+
+
+def plot(path: Path, samples: Sequence[Sample]) -> bool:
+    """Plot each node's disk and memory use over time. Return False if matplotlib is missing."""
+    plt = pyplot()
+    if plt is None:
+        return False
+    figure, (disk_panel, memory_panel) = plt.subplots(1, 2, figsize=(9.0, 3.2))
+    for node, colour in zip(sorted({sample.node for sample in samples}), COLOURS, strict=False):
+        points = [sample for sample in samples if sample.node == node]
+        minutes = [sample.time_s / 60 for sample in points]
+        disk_panel.plot(minutes, [sample.disk_mib for sample in points], color=colour, label=node, linewidth=1)
+        memory_panel.plot(minutes, [sample.memory_mib or math.nan for sample in points], color=colour, linewidth=1)
+    for panel, label in ((disk_panel, "disk (MiB)"), (memory_panel, "resident memory (MiB)")):
+        panel.set(xlabel="minutes", ylabel=label)
+        panel.set_ylim(bottom=0)
+        panel.grid(True, linewidth=0.3)
+    finish(plt, figure, disk_panel, path)
+    return True
+
+
+@command(app)
+async def soak(
+    output: Output,
+    out: OutOption = DEFAULT_OUT,
+    duration: Annotated[str, typer.Option("--duration", help="Run for this long, such as 90s or 2h.")] = "30m",
+) -> None:
+    """Write and delete in every service under faults, and check that disk and memory use level off."""
+    duration_s = parse_duration(duration)
+    async with (
+        LocalCluster(nodes=NODES, shards=SHARDS, protocols=["redis", "elasticsearch"]) as cluster,
+        Client.from_directory(cluster.layout.root, deadline_s=datasets.DEADLINE_S) as client,
+    ):
+        with closing(RedisKeys(client, "redis", KIB, cluster.env()["REDIS_URL"])) as redis_keys:
+            results = await Soak(cluster, duration_s).run(_plan_loads(client, redis_keys))
+    targets = judge_levelling(results.samples, duration_s)
+    summary = (
+        f"{results.written_mib:.0f} MiB written, {results.live_mib:.0f} MiB live, {len(results.faults)} faults; "
+        f"{'; '.join(results.problems) or 'all data is correct'}"
+    )
+    document = {"duration_s": duration_s, **asdict(results), "findings": [target.to_document() for target in targets]}
+    plots = [out / "soak.svg"] if plot(out / "soak.svg", results.samples) else []
+    failure = "; ".join(results.problems) or describe_missed(targets)
+    publish(output, out, "soak", document, f"{summary}\n\n{render_targets(targets)}", failure, *plots)

@@ -1,0 +1,45 @@
+"""The disk space and the memory that a node uses."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+MIB = 1024 * 1024
+BLOCK_BYTES = 512
+"""The unit of `st_blocks`."""
+
+
+def disk_mib_by_folder(cluster: LocalCluster, node: str) -> dict[str, float]:
+    """Return the allocated space of each file and folder in a node's directory, as `du` counts it."""
+    return {path.name: _allocated_bytes(path) / MIB for path in sorted(cluster.layout.node_directory(node).iterdir())}
+
+
+def _allocated_bytes(path: Path) -> int:
+    files = [path, *(Path(folder, name) for folder, _, names in os.walk(path) for name in names)]
+    total = 0
+    for file in files:
+        with suppress(FileNotFoundError):  # The node deletes files meanwhile.
+            total += file.lstat().st_blocks * BLOCK_BYTES
+    return total
+
+
+def node_process(cluster: LocalCluster, node: str) -> psutil.Process | None:
+    """Return a node's process, or None if it is down. This sends no request, so it also works for a paused node."""
+    run_file = cluster.layout.read_run(node)
+    with suppress(psutil.NoSuchProcess):
+        return psutil.Process(run_file.pid) if run_file else None
+    return None
+
+
+def memory_mib(cluster: LocalCluster, node: str) -> float | None:
+    """Return a node's resident set size, or None if it is down."""
+    process = node_process(cluster, node)
+    with suppress(psutil.NoSuchProcess):
+        return (process.memory_info().rss / MIB or None) if process else None
+    return None
