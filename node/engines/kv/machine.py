@@ -23,11 +23,13 @@ from __future__ import annotations
 import re
 import struct
 from itertools import islice
+from operator import itemgetter
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.kv_puts import BULK_DECODE_OPS_MIN, decode_puts
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ReadView, View
+from tenfold.node.engines.kv.range_counts import RANGE_KEYS_MAX, RangeCounts
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.replication.state_machine.wipe import WipeBatch
 from tenfold.proto.gen.kv_pb2 import (
@@ -137,9 +139,14 @@ class KvMachine:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._earliest_expiry_ms: int | None = None  # A lower bound of the times in the expiry index.
+        self.range_counts = RangeCounts(_DATA_PREFIX, _DATA_END, min(RANGE_KEYS_MAX, limits.scan_count_keys_max))
 
     def load(self, view: View) -> None:
-        """Read the earliest expiry time, which is all that is kept in memory."""
+        """Forget the cached counts, and read the earliest expiry time."""
+        self.range_counts.clear()
+        self._load_earliest_expiry(view)
+
+    def _load_earliest_expiry(self, view: View) -> None:
         times = (_expiry_time_of(expiry_key) for expiry_key, _ in view.scan(_EXPIRY_PREFIX, _EXPIRY_END))
         self._earliest_expiry_ms = next(times, None)
 
@@ -153,7 +160,16 @@ class KvMachine:
     # -- commands ------------------------------------------------------------------------------------------------------
 
     def apply(self, command: KvCommand | PlainPuts, stamp: Stamp, view: View) -> KvResult | None:
-        """Apply a batch or a transaction.
+        """Apply a batch or a transaction."""
+        if not self.range_counts.is_in_use:
+            return self._apply_command(command, stamp, view)
+        first_change = len(stamp.changes)
+        result = self._apply_command(command, stamp, view)
+        self.range_counts.invalidate(map(itemgetter(0), stamp.changes[first_change:]))
+        return result
+
+    def _apply_command(self, command: KvCommand | PlainPuts, stamp: Stamp, view: View) -> KvResult | None:
+        """Write to the view, and add each changed key to `stamp.changes`.
 
         Batches of plain puts are the hot path, so they are handled inline. They have no result: the version of each
         put is the entry's index.
@@ -280,6 +296,9 @@ class KvMachine:
         end = _DATA_PREFIX + scan.end if scan.end else _DATA_END
         if start >= end:
             return answer
+        if scan.count_only and not (scan.limit or scan.reverse):
+            count, next_key = self.range_counts.count(view, start, end, self._limits.scan_count_keys_max)
+            return KvAnswer(count=count, more=next_key is not None, next=(next_key or b"")[len(_DATA_PREFIX) :])
         keys_max = self._limits.scan_count_keys_max if scan.count_only else self._limits.scan_keys_max
         if scan.limit:
             keys_max = min(scan.limit, keys_max)
@@ -316,7 +335,16 @@ class KvMachine:
             if expires_ms == _expiry_time_of(expiry_key):  # Otherwise a later put has made this entry stale.
                 view.delete(_DATA_PREFIX + key)
                 stamp.changes.append((key, _EXPIRED))
-        self.load(view)
+                if self.range_counts.is_in_use:
+                    self.range_counts.invalidate((key,))
+        self._load_earliest_expiry(view)
+
+    def keys_due(self, view: ReadView, now_ms: int) -> list[bytes]:
+        """Return the keys that the next pulses will look at. They include all that have expired by `now_ms`."""
+        if self._earliest_expiry_ms is None or self._earliest_expiry_ms > now_ms:
+            return []
+        due = view.scan(_expiry_key(self._earliest_expiry_ms), _expiry_key(now_ms + 1))
+        return [expiry_key[_EXPIRY_KEY_HEADER.size :] for expiry_key, _ in due]
 
     # -- reset ---------------------------------------------------------------------------------------------------------
 

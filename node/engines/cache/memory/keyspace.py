@@ -33,6 +33,10 @@ NEVER_MS = 1 << 62
 """The expiry time of a key that has none."""
 EXPIRY_SAMPLE_SIZES = (20, 2000)
 """A sweep checks a small sample of keys, and then a large one if at least a quarter of the first had expired."""
+EXACT_COUNT_KEYS = 1000
+"""With more expiry times than this, a count includes expired keys until they are deleted, as in Redis."""
+RANDOM_KEY_ATTEMPTS = 16
+"""RANDOMKEY lists all keys only after it has drawn this many that are gone."""
 
 
 class Keyspace:
@@ -115,6 +119,17 @@ class Keyspace:
         """Return all keys that have not expired."""
         now_ms = self.clock()
         return [key for key in self.data if self.expiries.get(key, NEVER_MS) > now_ms]
+
+    def is_live_in_memory(self, key: bytes) -> bool:
+        """Return whether a key is in memory and has not expired. This does not count as an access."""
+        return key in self.data and self.expiries.get(key, NEVER_MS) > self.clock()
+
+    def expired_keys(self) -> list[bytes]:
+        """Return the expired keys that are still in memory, or none if there are too many expiry times to check."""
+        if len(self.expiries) > EXACT_COUNT_KEYS:
+            return []
+        now_ms = self.clock()
+        return [key for key, expiry_ms in self.expiries.items() if expiry_ms <= now_ms]
 
     def key_count(self) -> int:
         """Return the number of keys in memory, including expired ones that are not deleted yet."""

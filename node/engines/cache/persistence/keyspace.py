@@ -105,14 +105,14 @@ class PersistedKeyspace(Keyspace):
         self._view = replica.state.view("kv")
         self._is_write_back = host.settings[db].write == "back"
         self._is_write_around = host.settings[db].write == "around"
-        self._store_prefix = host.settings[db].store.encode()
-        self._key_bytes_max = host.limits.key_bytes_max - len(self._store_prefix)
+        self.store_prefix = host.settings[db].store.encode()
+        self._key_bytes_max = host.limits.key_bytes_max - len(self.store_prefix)
         self.string_bytes_max = host.limits.value_bytes_max
         self.dirty: dict[bytes, None] = {}
         """The keys that were changed and are not proposed yet."""
         self.rows: dict[bytes, ContainerRows] = {}
         """The containers in memory that are stored with one row per element."""
-        self._encoder = WriteEncoder(self, self.rows, self._store_prefix, shard.rows_prefix)
+        self._encoder = WriteEncoder(self, self.rows, self.store_prefix, shard.rows_prefix)
         self.next_flush = Flush()
         self.flushes_in_flight: list[Flush] = []
         self.write_back_timer: asyncio.TimerHandle | None = None
@@ -145,11 +145,12 @@ class PersistedKeyspace(Keyspace):
 
     # Reading
 
-    def _read_stored(self, key: bytes) -> StoredValue | None:
-        record = self._view.get(DATA + self._store_prefix + key)
+    def read_stored(self, key: bytes) -> StoredValue | None:
+        """Return a key's record in the store, even if it has expired."""
+        record = self._view.get(DATA + self.store_prefix + key)
         return None if record is None else decode_record(record)
 
-    def _shard_time_ms(self) -> int:
+    def shard_time_ms(self) -> int:
         """Return the current time of the shard's clock, which itself advances only with ticks."""
         clock = copy(self._replica.clock)
         clock.advance(time.monotonic())
@@ -159,11 +160,11 @@ class PersistedKeyspace(Keyspace):
         """Read a key from the key-value store into memory, and convert its expiry time to the local clock."""
         if self._is_uncommitted(key):  # Such a key is never evicted, so it was deleted.
             return None
-        stored = self._read_stored(key)
+        stored = self.read_stored(key)
         if stored is None:
             return None
         if stored.expires_ms:
-            self.expiries[key] = self.clock() + stored.expires_ms - self._shard_time_ms()
+            self.expiries[key] = self.clock() + stored.expires_ms - self.shard_time_ms()
         unpacked = unpack(stored.value)
         value: Value = unpacked
         if type(unpacked) is list:  # It is the head of a container in rows.
@@ -180,21 +181,21 @@ class PersistedKeyspace(Keyspace):
 
     def keys(self) -> list[bytes]:
         """Return all keys that have not expired, from the store and from the uncommitted writes."""
-        start = DATA + self._store_prefix
-        shard_time_ms = self._shard_time_ms()
+        start = DATA + self.store_prefix
+        shard_time_ms = self.shard_time_ms()
         now_ms = self.clock()
         stored_keys = {
             name[len(start) :]
             for name, record in self._view.scan(start, prefix_end(start))
             if not decode_record(record).is_expired(shard_time_ms)
         }
-        deleted_keys = self._uncommitted_keys().difference(self.data)
+        deleted_keys = self.uncommitted_keys().difference(self.data)
         keys = (stored_keys | self.data.keys()) - deleted_keys
         return [key for key in keys if self.expiries.get(key, NEVER_MS) > now_ms]
 
     def count_expiring(self, keys: list[bytes]) -> int:
         """Return how many of these keys have an expiry time, in memory or only in the store."""
-        unloaded = (self._read_stored(key) for key in keys if key not in self.data)
+        unloaded = (self.read_stored(key) for key in keys if key not in self.data)
         return super().count_expiring(keys) + sum(1 for stored in unloaded if stored and stored.expires_ms)
 
     # Writing
@@ -279,7 +280,7 @@ class PersistedKeyspace(Keyspace):
         if not self._is_write_back:
             return []
         self._handed_over = True
-        return list(self._uncommitted_keys())
+        return list(self.uncommitted_keys())
 
     def import_key(self, key: bytes, expiry_ms: int | None, packed_value: bytes | None, tags: list[bytes]) -> None:
         """Adopt an uncommitted write of the previous leader, unless the store has a value from this term.
@@ -287,7 +288,7 @@ class PersistedKeyspace(Keyspace):
         No Redis command is served during the handover, so only key-value clients can have written the key. Limitation:
         their deletes leave no record and their writes in flight are not stored yet, so this write overrides both.
         """
-        stored = self._read_stored(key)
+        stored = self.read_stored(key)
         if not self._is_write_back or (stored is not None and stored.version > self._replica.core.term_start):
             return
         if packed_value is None:
@@ -303,7 +304,7 @@ class PersistedKeyspace(Keyspace):
         """Before an external write is queued, flush the earlier writes to its keys and make later ones wait."""
         if self._is_proposing:
             return
-        prefix = self._store_prefix
+        prefix = self.store_prefix
         keys = [name[len(prefix) :] for name in proposal.writes or () if name.startswith(prefix)]
         if not keys:
             return
@@ -328,8 +329,8 @@ class PersistedKeyspace(Keyspace):
             if service != "kv" or len(changes) == local_write_count:  # Equal counts: all writes are local ones.
                 continue
             for name, _ in changes:
-                if name.startswith(self._store_prefix):
-                    self._invalidate_if_stale(name[len(self._store_prefix) :], index)
+                if name.startswith(self.store_prefix):
+                    self._invalidate_if_stale(name[len(self.store_prefix) :], index)
 
     def _invalidate_if_stale(self, key: bytes, index: int) -> None:
         """Forget a key that was written at `index`, unless this keyspace's own write of it comes at or after that."""
@@ -357,7 +358,8 @@ class PersistedKeyspace(Keyspace):
     def _is_uncommitted(self, key: bytes) -> bool:
         return key in self.dirty or self._latest_flush_of([key]) is not None
 
-    def _uncommitted_keys(self) -> set[bytes]:
+    def uncommitted_keys(self) -> set[bytes]:
+        """Return the keys that are dirty or in flight. Those that are not in memory were deleted."""
         return set(self.dirty).union(*(flush.proposal_by_key for flush in self.flushes_in_flight))
 
     def flush_to_wait_for(self, keys: Collection[bytes]) -> Flush | None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import random
 import time
+from itertools import islice
 
 from tenfold.client.cache import PERSISTED_MODES
 from tenfold.node.engines.cache.commands.arguments import ScanOptions
-from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.keyspace import EXACT_COUNT_KEYS, RANDOM_KEY_ATTEMPTS, Keyspace
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.persistence.listing import PersistedListing
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import OK_REPLY, encode
 from tenfold.node.engines.cache.sharding.router import Router
@@ -20,8 +22,6 @@ SCAN_ID_BITS = 18
 """The bits of a SCAN cursor that name a list of keys."""
 SCANS_MAX = 16
 """A shard keeps the lists of this many scans. An older scan starts the shard again."""
-EXACT_COUNT_KEYS = 1000
-"""INFO counts the keys of a shard exactly up to this number."""
 COUNT_REUSE_FACTOR = 100
 """The count of a larger persisted shard is cached for this multiple of the time that counting took."""
 
@@ -36,6 +36,9 @@ async def run_on_shard(router: Router, context: Context, operation: bytes, shard
     async with router.shard_scan_lock:
         await asyncio.sleep(0)
     state = await router.wait_for_lease(int(shard))
+    if operation in (b"SIZE", b"ANY") and isinstance(space := state.space(context.db), PersistedKeyspace):
+        await PersistedListing(space, state.replica).fill_count_cache()
+        state = await router.wait_for_lease(int(shard))
     if operation == b"FLUSH" and words:  # FLUSHDB is marked by an extra argument. FLUSHALL has none.
         return await _delete_all_keys(state, {context.db})
     if operation == b"FLUSH":
@@ -50,12 +53,29 @@ async def run_on_shard(router: Router, context: Context, operation: bytes, shard
     if operation == b"DROP":
         return encode(state.invalidate(context.db, *words), 2)
     if operation == b"SIZE":
-        return encode(len(space.keys()), 2)
+        return encode(_size(state, space), 2)
     if operation == b"ANY":
-        return encode(random.choice(space.keys() or [None]), 2)
+        return encode(_random_key(state, space), 2)
     if operation == b"KEYS":
         return encode(list(filter(ScanOptions(words[0]).matches, space.keys())), 2)
     return _scan_page(state, space, *words)
+
+
+def _size(state: ShardState, space: Keyspace) -> int:
+    if isinstance(space, PersistedKeyspace):
+        return PersistedListing(space, state.replica).size()
+    return space.key_count() - len(space.expired_keys())
+
+
+def _random_key(state: ShardState, space: Keyspace) -> bytes | None:
+    if isinstance(space, PersistedKeyspace):
+        return PersistedListing(space, state.replica).random_key()
+    for _ in range(RANDOM_KEY_ATTEMPTS if space.data else 0):
+        # A dict has no access by position, but skipping an entry takes only nanoseconds.
+        key = next(islice(space.data, random.randrange(len(space.data)), None))
+        if space.is_live_in_memory(key):
+            return key
+    return random.choice(space.keys() or [None])
 
 
 def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
@@ -80,22 +100,30 @@ def _scan_page(
 ) -> bytes:
     """Return the id of the scan's list of keys, the next position in it or 0 at its end, and a page of keys.
 
-    A scan lists the shard's keys once, and pages through that list. `list_id` and `position` are those of the previous
-    reply, or 0 at first. `limit`, `glob` and `type_name` are the COUNT, MATCH and TYPE options of SCAN.
+    In a database that is only in memory, a scan copies the shard's keys into the list and pages through it. In a
+    persisted database, the list has only the first key of each page so far. `list_id` and `position` are those of the
+    previous reply, or 0 at first. `limit`, `glob` and `type_name` are the COUNT, MATCH and TYPE options of SCAN.
     """
     scan_id = int(list_id)
     start = int(position)
-    if scan_id not in state.scans:  # This is the first page, or the list is gone and the shard starts again.
+    if start >= len(state.scans.get(scan_id, ())):  # This is the first page, or the list is gone and it starts again.
         scan_id = 1 + next(state.host.tokens) % ((1 << SCAN_ID_BITS) - 1)  # Never 0, which starts a scan.
         start = 0
-        state.scans[scan_id] = space.keys()
+        state.scans[scan_id] = [b""] if isinstance(space, PersistedKeyspace) else list(space.data)
         while len(state.scans) > SCANS_MAX:
             del state.scans[next(iter(state.scans))]
     keys = state.scans[scan_id]
-    end = start + int(limit)
+    if isinstance(space, PersistedKeyspace):
+        page, next_key = PersistedListing(space, state.replica).page(keys[start], int(limit))
+        end = len(keys)  # Always a new position, so that a repeated request does not change what a cursor means.
+        if next_key is not None:
+            keys.append(next_key)
+    else:
+        end = start + int(limit)
+        page = list(filter(space.is_live_in_memory, keys[start:end]))
     if end >= len(keys):
         del state.scans[scan_id]
-    page = list(filter(ScanOptions(glob).matches, keys[start:end]))
+    page = list(filter(ScanOptions(glob).matches, page))
     if type_name:
         page = [key for key in page if TYPE_NAMES.get(type(space.find(key)), "").encode() == type_name]
     return encode([scan_id, end if end < len(keys) else 0, page], 2)

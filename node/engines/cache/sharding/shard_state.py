@@ -134,6 +134,7 @@ class ShardState:
         """Discard a database's memory because its persistence has changed. Acknowledged writes are flushed first."""
         space = self.spaces.pop(db, None)
         self.key_counts.pop(db, None)
+        self.scans.clear()  # What their lists mean depends on the persistence.
         if isinstance(space, PersistedKeyspace):
             space.flush()
         if space is not None:

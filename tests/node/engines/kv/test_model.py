@@ -160,7 +160,8 @@ class KvAgainstModel(RuleBasedStateMachine):
         keys_max = limits.scan_count_keys_max if options["count_only"] else limits.scan_keys_max
         while True:
             page = self.world.scan(start=start, end=end, **options)
-            assert page.count <= min(keys_max, options["limit"] or keys_max)
+            uses_cached_counts = options["count_only"] and not (options["limit"] or options["reverse"])
+            assert uses_cached_counts or page.count <= min(keys_max, options["limit"] or keys_max)
             assert len(page.items) <= 1 or page.ByteSize() <= limits.scan_bytes_max + 100
             assert page.count > 0 or not page.more
             yield page

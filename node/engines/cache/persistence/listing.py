@@ -1,0 +1,96 @@
+"""DBSIZE, RANDOMKEY and SCAN for one shard of a persisted database, without reading all of its keys.
+
+Each combines the key-value store with the keys whose state in memory is ahead of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from typing import cast
+
+from tenfold.node.engines.cache.memory.keyspace import RANDOM_KEY_ATTEMPTS
+from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.persistence.rows import DATA, decode_record, prefix_end
+from tenfold.node.engines.kv.machine import KvMachine
+from tenfold.node.replication.replica import Replica
+
+KEYS_PER_TURN = 2000
+"""A count yields to the event loop after reading this many keys."""
+
+
+class PersistedListing:
+    """The keys of a persisted keyspace, for the duration of one command."""
+
+    def __init__(self, space: PersistedKeyspace, replica: Replica) -> None:
+        self._space = space
+        self._view = replica.state.view("kv")
+        self._store = cast("KvMachine", replica.applier.machines["kv"])
+        self._start = DATA + space.store_prefix
+        self._end = prefix_end(self._start)
+
+    async def fill_count_cache(self) -> None:
+        """Count the stored keys in steps, so that `size` and `random_key` find most counts cached."""
+        position: bytes | None = self._start
+        while position is not None:
+            position = self._store.range_counts.count(self._view, position, self._end, KEYS_PER_TURN).next_key
+            await asyncio.sleep(0)
+
+    def _count_stored(self) -> int:
+        return self._store.range_counts.count(self._view, self._start, self._end, math.inf).keys
+
+    def _exists(self, key: bytes, uncommitted: set[bytes]) -> bool:
+        """Return whether a key exists and has not expired. This does not load it into memory."""
+        space = self._space
+        if key in space.data or key in uncommitted:
+            return space.is_live_in_memory(key)
+        stored = space.read_stored(key)
+        return stored is not None and not stored.is_expired(space.shard_time_ms())
+
+    def size(self) -> int:
+        """Return the number of keys."""
+        space = self._space
+        prefix = space.store_prefix
+        uncommitted = space.uncommitted_keys()
+        due = self._store.keys_due(self._view, space.shard_time_ms())
+        doubtful = uncommitted.union(
+            space.expired_keys(), (name.removeprefix(prefix) for name in due if name.startswith(prefix))
+        )
+        stored = sum(space.read_stored(key) is not None for key in doubtful)
+        return self._count_stored() - stored + sum(self._exists(key, uncommitted) for key in doubtful)
+
+    def random_key(self) -> bytes | None:
+        """Return a random key, or None if there is none."""
+        uncommitted = self._space.uncommitted_keys()
+        stored_count = self._count_stored()
+        for _ in range(RANDOM_KEY_ATTEMPTS if stored_count else 0):
+            rank = random.randrange(stored_count + len(uncommitted))
+            name = self._store.range_counts.key_at(self._view, self._start, self._end, rank)
+            key = random.choice(list(uncommitted)) if name is None else name[len(self._start) :]
+            if self._exists(key, uncommitted):
+                return key
+        return random.choice(self._space.keys() or [None])
+
+    def page(self, first_key: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
+        """Visit `limit` stored keys from `first_key` on. Return the keys in that range, and the next first key."""
+        space = self._space
+        shard_time_ms = space.shard_time_ms()
+        uncommitted = space.uncommitted_keys()
+        keys = []
+        next_key = None
+        for visited, (name, record) in enumerate(self._view.scan(self._start + first_key, self._end)):
+            key = name[len(self._start) :]
+            if visited == limit:
+                next_key = key
+                break
+            if key in uncommitted:
+                continue
+            if key in space.data:
+                exists = space.is_live_in_memory(key)
+            else:
+                exists = not decode_record(record).is_expired(shard_time_ms)
+            if exists:
+                keys.append(key)
+        in_range = (key for key in uncommitted if first_key <= key and (next_key is None or key < next_key))
+        return [*keys, *filter(space.is_live_in_memory, in_range)], next_key

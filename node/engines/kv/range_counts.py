@@ -1,0 +1,134 @@
+"""Caches how many keys each small range of the key space holds, so that a count reads only the ranges that changed.
+
+A plain put does not read, so it cannot know whether it adds a key. It only invalidates the count of its range. The
+cache is local to a replica, and only counts fill it.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+from itertools import accumulate, islice
+from typing import NamedTuple
+
+from tenfold.cluster.ports import ReadView
+
+RANGE_KEYS_MAX = 128
+WRITES_PER_RANGE_MAX = 8
+WRITES_MAX_FLOOR = 4096
+"""After more writes than both of these without a count, the cache is emptied. Writes then cost nothing extra."""
+
+UNKNOWN = -1
+
+
+class CountPage(NamedTuple):
+    keys: int
+    next_key: bytes | None
+    """Where the count continues, or None if it is complete."""
+
+
+class RangeCounts:
+    """The counts for the view's keys in [prefix, end). Report every write to `invalidate` while `is_in_use` is set.
+
+    Range i is [bounds[i], bounds[i + 1]). Its count is exact or UNKNOWN, once the reported writes are processed.
+    """
+
+    def __init__(self, prefix: bytes, end: bytes, range_keys_max: int = RANGE_KEYS_MAX) -> None:
+        self._prefix = prefix
+        self._end = end
+        self._range_keys_max = range_keys_max
+        self.clear()
+
+    def clear(self) -> None:
+        self.is_in_use = False
+        self._bounds = [self._prefix, self._end]
+        self._counts = [UNKNOWN]
+        self._written: list[bytes] = []
+
+    def invalidate(self, keys: Iterable[bytes]) -> None:
+        """Note keys, without the prefix, that were written or deleted. The next count looks up their ranges."""
+        self._written += keys
+        if len(self._written) > max(WRITES_MAX_FLOOR, WRITES_PER_RANGE_MAX * len(self._counts)):
+            self.clear()
+
+    def count(self, view: ReadView, start: bytes, end: bytes, reads_max: float) -> CountPage:
+        """Count the keys in [start, end), but stop after reading about `reads_max` keys from the view."""
+        for key in self._written:
+            self._counts[self._range_of(self._prefix + key)] = UNKNOWN
+        self._written.clear()
+        total = 0
+        reads = 0
+        while start < end:
+            if cached := self._cached_counts(start, end):
+                total += sum(cached)
+                start = self._bounds[self._range_of(start) + len(cached)]
+            elif reads >= reads_max:
+                return CountPage(total, start)
+            else:
+                key_count, start = self._read_one_range(view, start, end)
+                total += key_count
+                reads += key_count
+        return CountPage(total, None)
+
+    def key_at(self, view: ReadView, start: bytes, end: bytes, rank: int) -> bytes | None:
+        """Return the key in [start, end) that has `rank` keys before it, if any. Call `count` immediately before."""
+        while start < end:
+            if cached := self._cached_counts(start, end):
+                keys_before = [0, *accumulate(cached)]
+                skipped = bisect_right(keys_before, rank) - 1
+                rank -= keys_before[skipped]
+                start = self._bounds[self._range_of(start) + skipped]
+                if start >= end:
+                    break
+            stop = min(end, self._bounds[self._range_of(start) + 1])
+            for key, _ in view.scan(start, stop):
+                if not rank:
+                    return key
+                rank -= 1
+            start = stop
+        return None
+
+    def _range_of(self, key: bytes) -> int:
+        return bisect_right(self._bounds, key) - 1
+
+    def _cached_counts(self, start: bytes, end: bytes) -> list[int]:
+        """Return the known counts of the consecutive ranges that begin exactly at `start` and do not pass `end`."""
+        first = self._range_of(start)
+        if self._bounds[first] != start:
+            return []
+        last = self._range_of(end)
+        try:
+            return self._counts[first : self._counts.index(UNKNOWN, first, last)]
+        except ValueError:
+            return self._counts[first:last]
+
+    def _read_one_range(self, view: ReadView, start: bytes, end: bytes) -> tuple[int, bytes]:
+        """Count from `start` to the next bound, or as many keys as a range holds. Return the count and where it ended.
+
+        A few keys from the middle of a range are not cached, so that counting many prefixes does not add many bounds.
+        """
+        index = self._range_of(start)
+        low, high = self._bounds[index : index + 2]
+        stop = min(high, end)
+        keys = [key for key, _ in islice(view.scan(start, stop), self._range_keys_max + 1)]
+        if len(keys) > self._range_keys_max:
+            stop = keys.pop()
+        if self._counts[index] == UNKNOWN and (len(keys) == self._range_keys_max or (start, stop) == (low, high)):
+            self._remember(index, start, stop, len(keys))
+        return len(keys), stop
+
+    def _remember(self, index: int, start: bytes, stop: bytes, key_count: int) -> None:
+        """Store the count of a part of an unknown range. Join it to the previous range if both are small."""
+        bounds, counts = self._bounds, self._counts
+        self.is_in_use = True
+        if stop < bounds[index + 1]:
+            bounds.insert(index + 1, stop)
+            counts.insert(index + 1, UNKNOWN)
+        if start > bounds[index]:
+            bounds.insert(index + 1, start)
+            counts.insert(index + 1, key_count)
+        elif index and counts[index - 1] != UNKNOWN and counts[index - 1] + key_count <= self._range_keys_max:
+            counts[index - 1] += key_count
+            del bounds[index], counts[index]
+        else:
+            counts[index] = key_count
