@@ -5,7 +5,7 @@ from __future__ import annotations
 import typer
 
 from tenfold.bench import compare, dashboard, failover, fixture, lock, move, replication
-from tenfold.bench.space import soak
+from tenfold.bench.space import growth, soak
 
 app = typer.Typer()
 app.add_typer(failover.app)
@@ -16,3 +16,4 @@ app.add_typer(compare.app)
 app.add_typer(replication.app)
 app.add_typer(dashboard.app)
 app.add_typer(soak.app)
+app.add_typer(growth.app)

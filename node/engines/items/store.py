@@ -21,6 +21,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.dynamodb_values import Document, check_item_size, expression_error, item_size
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.node.engines.database.database import Database
+from tenfold.node.engines.items.drop import delete_batch
 from tenfold.node.engines.items.expressions import apply_update, evaluate_condition
 from tenfold.node.engines.items.grammar import parse_condition, parse_update
 from tenfold.node.engines.items.indexes import index_write_units, update_index, write_units
@@ -259,12 +260,7 @@ class Store(BaseStore[ItemOp, ItemQuery]):
         else:
             end_name = op.table + "0"  # "0" follows "/", so the range includes every "TABLE/INDEX".
             self._settings.mark_dropped(op.table, call.now_ms, call.database.commit)
-        keys = self._sql(
-            "SELECT tbl, part, sort FROM item WHERE tbl>=? AND tbl<? LIMIT ?", (op.table, end_name, BATCH_ROWS_MAX)
-        ).fetchall()
-        for key in keys:
-            self._sql(DELETE_ITEM, key)
-        return ItemResult(left=len(keys) == BATCH_ROWS_MAX)
+        return ItemResult(left=delete_batch(self._sql, op.table, end_name))
 
     # -- queries -------------------------------------------------------------------------------------------------------
 

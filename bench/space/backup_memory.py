@@ -1,0 +1,62 @@
+"""The extra peak memory of `tenfold backup` and `tenfold restore`."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from tenfold.bench.space.usage import MIB, memory_mib
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.process import environment
+
+POLL_S = 0.05
+
+
+async def _run_command(cluster: LocalCluster, *arguments: str | Path) -> float:
+    """Run a command. Return the peak, in MiB, of its resident memory plus the growth of the nodes of `cluster`."""
+
+    def nodes_mib() -> float:
+        return sum(memory_mib(cluster, node) or 0.0 for node in cluster.nodes)
+
+    nodes_before_mib = nodes_mib()
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "tenfold", *arguments, env=environment(), stdout=pipe, stderr=pipe
+    )
+    finished = asyncio.ensure_future(process.communicate())
+    peak_mib = 0.0
+    while not finished.done():
+        with suppress(psutil.NoSuchProcess):
+            command_mib = psutil.Process(process.pid).memory_info().rss / MIB
+            peak_mib = max(peak_mib, command_mib + max(0.0, nodes_mib() - nodes_before_mib))
+        await asyncio.sleep(POLL_S)
+    _, errors = finished.result()
+    if process.returncode:
+        raise RuntimeError(f"tenfold {arguments[0]} failed: {errors.decode()}")
+    return peak_mib
+
+
+async def measure_backup_memory(cluster: LocalCluster) -> dict[str, float]:
+    """Return the file's size, and how much more memory each command takes than `tenfold status`, in MiB."""
+    with tempfile.TemporaryDirectory() as scratch:
+        file, restored = Path(scratch, "backup"), Path(scratch, "restored")
+        status_mib = await _run_command(cluster, "status", "--dir", cluster.layout.root)
+        backup_mib = await _run_command(cluster, "backup", file, "--dir", cluster.layout.root)
+        try:
+            restore_mib = await _run_command(cluster, "restore", file, "--dir", restored, "--nodes", "1")
+        finally:
+            if Layout(restored).exists():
+                restored_cluster = LocalCluster.at(restored)
+                await restored_cluster.purge()
+                await restored_cluster.close()
+        return {
+            "file": file.stat().st_size / MIB,
+            "backup": backup_mib - status_mib,
+            "restore": restore_mib - status_mib,
+        }

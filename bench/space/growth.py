@@ -1,0 +1,156 @@
+"""`tenfold bench growth`: what each service costs at one and at ten times the size, and whether deletes free the disk.
+
+Each service has a cluster of one node to itself. They run side by side, since only CPU time and sizes are measured.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from typing import Annotated, NamedTuple
+
+import typer
+
+from tenfold.bench.load import ProcessUsage
+from tenfold.bench.report import DEFAULT_OUT, OutOption, QuickOption, publish
+from tenfold.bench.space import datasets
+from tenfold.bench.space.backup_memory import measure_backup_memory
+from tenfold.bench.space.datasets import Dataset, RedisKeys
+from tenfold.bench.space.usage import MIB, disk_mib_by_folder
+from tenfold.bench.targets import Target, describe_missed, render_targets
+from tenfold.client.cli.command import command
+from tenfold.client.cli.output import Output, note
+from tenfold.client.client import Client
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+app = typer.Typer()
+
+KIB = 1024
+GROWTH = 10
+BATCH_RECORDS = 250
+READS = 300
+QUICK_DIVISOR = 20
+SETTLE_S = 120.0
+"""The time between the last delete and the measurement of the disk."""
+CPU_RESOLUTION_S = 0.01
+
+CPU_RATIO_MAX = 1.5
+DISK_ALLOWANCE_MIB = 100.0
+BACKUP_MEMORY_MIB_MAX = 100.0
+
+
+class Service(NamedTuple):
+    kind: type[Dataset]
+    records: int
+    """The smaller of the two sizes."""
+    record_bytes: int
+    is_backed_up: bool = False
+
+
+SERVICES = {
+    "keys": Service(datasets.Keys, 15_000, KIB, is_backed_up=True),
+    "messages": Service(datasets.Messages, 4000, KIB),
+    "records": Service(datasets.Records, 10_000, KIB),
+    "items": Service(datasets.Items, 4000, KIB),
+    "small-objects": Service(datasets.Objects, 600, 16 * KIB),
+    "large-objects": Service(datasets.Objects, 40, 512 * KIB, is_backed_up=True),
+    "documents": Service(datasets.Documents, 2000, KIB // 2),
+    "redis": Service(RedisKeys, 4000, KIB),
+}
+
+
+async def _in_batches(change: Callable[[int], Awaitable[None]], count: int) -> None:
+    for done in range(0, count, BATCH_RECORDS):
+        await change(min(BATCH_RECORDS, count - done))
+
+
+async def _measure_cpu_us(dataset: Dataset, usage: ProcessUsage, writes: int, reads: int) -> dict[str, float]:
+    """Return the node's microseconds of CPU per operation. The writes add to the dataset."""
+
+    async def cost_us(work: Awaitable[None], operations: int) -> float:
+        before_s = usage.cpu_seconds()
+        await work
+        return max(usage.cpu_seconds() - before_s, CPU_RESOLUTION_S) / operations * 1e6
+
+    async def repeat(operation: Callable[[], Awaitable[object]]) -> None:
+        for _ in range(reads):
+            await operation()
+
+    costs = {"write": await cost_us(_in_batches(dataset.add, writes), writes)}
+    queries: dict[str, Callable[[], Awaitable[object]]] = {"read": lambda: dataset.read(random.choice(dataset.live))}
+    if isinstance(dataset, datasets.Keys):
+        queries["count"] = dataset.client.kv.count
+    for name, query in queries.items():
+        await query()  # The first call may load code or fill a cache.
+        costs[name] = await cost_us(repeat(query), reads)
+    return costs
+
+
+async def _measure_sizes(cluster: LocalCluster, dataset: Dataset, service: Service, reads: int) -> list[Target]:
+    """Grow the dataset to both sizes, and measure CPU per operation and the memory of a backup at each."""
+    usage = ProcessUsage([status.pid for status in await cluster.status() if status.pid is not None])
+    writes = service.records * 3 // 4
+    targets = []
+    costs = []
+    for size in (service.records, GROWTH * service.records):
+        await _in_batches(dataset.add, size - writes - len(dataset.live))
+        costs.append(await _measure_cpu_us(dataset, usage, writes, reads))
+        note(f"bench: {dataset.name} measured at {size:,}")
+        if service.is_backed_up:
+            mib = await measure_backup_memory(cluster)
+            for step in ("backup", "restore"):
+                name = f"{dataset.name}: {step} of {mib['file']:.0f} MiB"
+                targets.append(Target(name, "MiB extra", BACKUP_MEMORY_MIB_MAX, at_least=False, figure=mib[step]))
+    small, large = costs
+    for operation in small:
+        name = f"{dataset.name}: CPU per {operation}"
+        figures = {"small_us": small[operation], "large_us": large[operation]}
+        ratio = large[operation] / small[operation]
+        targets.append(Target(name, "times", CPU_RATIO_MAX, at_least=False, figure=ratio, rounds=[figures]))
+    return targets
+
+
+async def measure_service(name: str, *, quick: bool) -> list[Target]:
+    """Measure one service in a cluster of its own. Raises WrongDataError if it loses or changes a record."""
+    service = SERVICES[name]
+    divisor = QUICK_DIVISOR if quick else 1
+    service = service._replace(records=service.records // divisor)
+    async with AsyncExitStack() as stack:
+        cluster = await stack.enter_async_context(LocalCluster(nodes=1, shards=2, protocols=["redis", "elasticsearch"]))
+        client = Client.from_directory(cluster.layout.root, deadline_s=datasets.DEADLINE_S)
+        await stack.enter_async_context(client)
+        dataset: Dataset
+        if service.kind is RedisKeys:
+            dataset = RedisKeys(client, name, service.record_bytes, cluster.env()["REDIS_URL"])
+            stack.callback(dataset.close)
+        else:
+            dataset = service.kind(client, name, service.record_bytes)
+        await dataset.create()
+        targets = await _measure_sizes(cluster, dataset, service, READS // divisor)
+        await _in_batches(dataset.remove, len(dataset.live) - service.records)
+        await asyncio.sleep(0 if quick else SETTLE_S)
+        by_folder = disk_mib_by_folder(cluster, cluster.nodes[0])
+        await dataset.verify()
+    bound_mib = round(2 * service.records * service.record_bytes / MIB + DISK_ALLOWANCE_MIB)
+    disk_mib = sum(by_folder.values())
+    disk = Target(f"{name}: disk after deletes", "MiB", bound_mib, at_least=False, figure=disk_mib, rounds=[by_folder])
+    return [*targets, disk]
+
+
+@command(app)
+async def growth(
+    output: Output,
+    out: OutOption = DEFAULT_OUT,
+    only: Annotated[str, typer.Option("--only", help=f"Measure only one of: {', '.join(SERVICES)}.")] = "",
+    quick: QuickOption = False,
+) -> None:
+    """Measure CPU per operation at one and ten times the size, disk use after deletes, and the memory of a backup."""
+    if only and only not in SERVICES:
+        raise invalid("only", f"{only!r} is not one of {', '.join(SERVICES)}")
+    by_service = await asyncio.gather(*(measure_service(name, quick=quick) for name in ([only] if only else SERVICES)))
+    targets = [target for service_targets in by_service for target in service_targets]
+    document = {"quick": quick, "findings": [target.to_document() for target in targets]}
+    publish(output, out, "growth", document, render_targets(targets), "" if quick else describe_missed(targets))
