@@ -28,6 +28,7 @@ GROUPS = {
     **{f"process/{stem}": "commands" for stem in ("test_keys", "test_faults", "test_locks", "test_queues")},
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "process",
+    "bench/test_space": "commands",
     "examples/test_experiments": "examples",
 }
 """The group of each module that starts real clusters. Other modules of tests/process are in the group `process`.

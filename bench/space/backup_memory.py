@@ -56,7 +56,7 @@ async def measure_backup_memory(cluster: LocalCluster) -> dict[str, float]:
                 await restored_cluster.purge()
                 await restored_cluster.close()
         return {
-            "file": file.stat().st_size / MIB,
+            "file": (await asyncio.to_thread(file.stat)).st_size / MIB,
             "backup": backup_mib - status_mib,
             "restore": restore_mib - status_mib,
         }

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
+from statistics import median
 from typing import Annotated, NamedTuple
 
 import typer
@@ -46,7 +47,10 @@ JUDGED_DURATION_S_MIN = 15 * 60
 """A shorter run ends before the log has been recycled a few times and the caches have filled."""
 DISK_GROWTH_MAX = 1.2
 MEMORY_GROWTH_MAX = 1.1
-"""The bounds for the peak in the last third of the run, relative to the peak in the middle third."""
+"""The bounds for the median in the last third of the run, relative to the median in the middle third.
+
+Peaks are reported but not judged. They depend on how a fault coincides with a compaction or a garbage collection.
+"""
 
 
 class Load(NamedTuple):
@@ -164,21 +168,22 @@ class Soak:
 
 
 def judge_levelling(samples: Sequence[Sample], duration_s: float) -> list[Target]:
-    """Compare each node's peaks in the last and the middle third of the run. The first third is the warm-up."""
+    """Compare each node's medians in the last and the middle third of the run. The first third is the warm-up."""
     skip_reason = "" if duration_s >= JUDGED_DURATION_S_MIN else f"needs {JUDGED_DURATION_S_MIN // 60} minutes"
     targets = []
     for node in sorted({sample.node for sample in samples}):
         disk = [(sample.time_s, sample.disk_mib) for sample in samples if sample.node == node]
-        memory = [(sample.time_s, sample.memory_mib or 0.0) for sample in samples if sample.node == node]
+        memory = [(sample.time_s, mib) for sample in samples if sample.node == node and (mib := sample.memory_mib)]
         for resource, points, bound in (("disk", disk, DISK_GROWTH_MAX), ("memory", memory, MEMORY_GROWTH_MAX)):
-            name = f"peak {resource} of {node}, last third over middle third"
+            name = f"median {resource} of {node}, last third over middle third"
             if skip_reason:
                 targets.append(Target(name, "times", bound, at_least=False, skip_reason=skip_reason))
                 continue
-            middle = max(mib for time_s, mib in points if duration_s / 3 < time_s <= 2 * duration_s / 3)
-            last = max(mib for time_s, mib in points if time_s > 2 * duration_s / 3)
-            peaks = {"middle_mib": middle, "last_mib": last}
-            targets.append(Target(name, "times", bound, at_least=False, figure=last / middle, rounds=[peaks]))
+            middle = [mib for time_s, mib in points if duration_s / 3 < time_s <= 2 * duration_s / 3]
+            last = [mib for time_s, mib in points if time_s > 2 * duration_s / 3]
+            peaks = {"middle_peak_mib": max(middle), "last_peak_mib": max(last)}
+            growth = median(last) / median(middle)
+            targets.append(Target(name, "times", bound, at_least=False, figure=growth, rounds=[peaks]))
     return targets
 
 
