@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, closing
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from statistics import median
@@ -51,6 +51,10 @@ MEMORY_GROWTH_MAX = 1.1
 
 Peaks are reported but not judged. They depend on how a fault coincides with a compaction or a garbage collection.
 """
+
+
+Inject = Callable[[str], AbstractAsyncContextManager[object]]
+"""Injects a fault into a node for the duration of a block."""
 
 
 class Load(NamedTuple):
@@ -133,7 +137,7 @@ class Soak:
     async def _inject_faults(self) -> None:
         faults, nodes = self._cluster.faults, self._cluster.nodes
         interval_s = min(FAULT_INTERVAL_S, self._duration_s / 4)
-        kinds = itertools.cycle(
+        kinds: Iterator[tuple[str, Inject, Iterator[str]]] = itertools.cycle(
             [
                 ("kill", faults.kill, itertools.cycle(nodes[1:])),
                 ("pause", faults.pause, itertools.cycle(nodes)),
