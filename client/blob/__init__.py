@@ -44,7 +44,7 @@ from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_ite
 from tenfold.client.stream.topics import Topics
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.formats.sigv4 import presign_url
-from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery, BlobRule
+from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery, BlobRule, BlobSettings
 
 Names = list[str]
 """An alias, because the method `Blob.list` hides the built-in type inside the class."""
@@ -142,10 +142,9 @@ class Blob(FileTransfers):
     ) -> None:
         """Replace some of the rules in one `field` of a bucket's settings. This retries after a concurrent change."""
         while True:
-            settings = await self._read_settings(bucket)
-            rules = [*(rule for rule in getattr(settings, field) if not is_replaced(rule)), *new_rules]
-            change = {"settings": {field: rules}, "fields": [field], "if_settings": settings}
-            result = await self.execute(BlobOp.SET, bucket, **change)
+            stored: BlobSettings = await self._read_settings(bucket)
+            rules = [*(rule for rule in getattr(stored, field) if not is_replaced(rule)), *new_rules]
+            result = await self.execute(BlobOp.SET, bucket, settings={field: rules}, fields=[field], if_settings=stored)
             if not result.left:
                 return
 

@@ -153,7 +153,9 @@ class Faults:
         duration = fields.pop("duration", DEFAULT_DURATION_S)
         return self._inject(kind, [nodes], duration, protocol=protocol, **fields)
 
-    def _inject(self, kind: Kind, nodes: Iterable[Nodes], duration: Duration, **fields: Any) -> Injection[RuleHandle]:
+    def _inject(
+        self, kind: Kind, nodes: Iterable[Nodes], duration: Duration, /, **fields: Any
+    ) -> Injection[RuleHandle]:
         return self.add(Rule(kind, _names(*nodes), duration_s=to_seconds("duration", duration), **fields))
 
     # -- rules ---------------------------------------------------------------------------------------------------------

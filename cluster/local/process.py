@@ -111,9 +111,9 @@ def _node_directory(process: psutil.Process) -> Path | None:
 
 
 def is_alive(process: psutil.Process) -> bool:
-    """Return whether the process is running. A zombie is not, because it has released its files and ports."""
+    """Return whether the process still holds its files and ports. A zombie does until its last thread has exited."""
     try:
-        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+        return process.is_running() and (process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1)
     except psutil.NoSuchProcess:
         return False
 

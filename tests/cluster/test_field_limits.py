@@ -90,5 +90,5 @@ def test_schema_lists_field_limits():
     assert by_field["ItemAnswer", "items"] == ("repeated Item", "")
     rows = {row.field: row.bound for row in rows_of([Toy.DESCRIPTOR])}
     assert (rows["size"], rows["low"], rows["tags"]) == ("2 to 9", "-1 at most", "at most 2, at most 1 bytes")
-    with pytest.raises(TenfoldError, match="name: 'x', must be one of blob, "):
+    with pytest.raises(TenfoldError, match=r"name: 'x', must be one of .*blob, "):
         describe_schema("x")

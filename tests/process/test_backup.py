@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from tenfold import Client, LocalCluster
+from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.postgres.programs import find
 from tests.process.command import REPOSITORY, TENFOLD
 
@@ -196,3 +197,20 @@ async def test_a_cluster_that_lost_two_of_three_nodes_serves_again(tmp_path):
             new_numbers = await issue_numbers(client)
             assert all(new > lost for new, lost in zip(new_numbers, lost_numbers, strict=True))
         assert await cluster.purge() == []
+
+
+async def test_a_running_survivor_is_recovered_when_whole_shards_are_lost(tmp_path):
+    directory = tmp_path / "cluster"
+    keys = [f"key {number}" for number in range(60)]
+    async with LocalCluster(nodes=4, replicas=2, shards=8, dir=directory, protocols=["none"]) as cluster:
+        async with connect(directory) as client:
+            await asyncio.gather(*(client.kv.put(key, "before") for key in keys))
+        for node in ("n2", "n3", "n4"):
+            await cluster.destroy(node)
+        result, _ = await run(directory, "recover", "--yes")
+        lost_shards = {shard["shard"] for shard in result["shards"] if shard["loss"] == "everything"}
+        assert 0 < len(lost_shards) < 8
+        async with connect(directory) as client:
+            for key, entry in zip(keys, await client.kv.get_many(keys), strict=True):
+                assert (entry is None) == (shard_of(key.encode(), 8) in lost_shards)
+            await asyncio.gather(*(client.kv.put(key, "after") for key in keys))

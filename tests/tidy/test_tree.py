@@ -8,6 +8,7 @@ from tenfold.chaos import history
 from tenfold.chaos.sim import case
 from tenfold.cluster.local import cluster_file, layout, master_keys
 from tenfold.node import config
+from tenfold.node.backup import file_format as backup_format
 from tenfold.node.engines.cache.durable import layout as redis_layout
 from tenfold.node.storage import chunks, identity
 from tests.tidy import tree
@@ -92,6 +93,7 @@ def test_the_formats_on_disk_are_listed():
         history.FORMAT,
         case.FORMAT,
         redis_layout.FORMAT,
+        backup_format.FORMAT,
     ]
 
 
