@@ -9,6 +9,7 @@ from tenfold.cluster.local.admin import AdminClient
 from tenfold.proto.gen.reset_pb2 import ResetReply, ResetRequest
 
 RESET_TIMEOUT_S = 60.0
+OLD_RELEASE_MESSAGE = "a node runs an older release; upgrade it with `tenfold restart --rolling`"
 ATTEMPT_S = 2.5
 """A leader replies within a second even if the reset is unfinished, so one that takes this long is probably paused."""
 
@@ -23,6 +24,8 @@ async def reset_cluster(admin: AdminClient, timeout_s: float) -> None:
             request = ResetRequest(reset=reply.reset)
             reply = await admin.call("Run", request, deadline - now(), service="Reset", attempt_timeout_s=ATTEMPT_S)
     except TenfoldError as error:
+        if error.code is Code.UNKNOWN_CAPABILITY and "older release" not in error.message:  # gRPC's own error
+            raise TenfoldError(error.code, OLD_RELEASE_MESSAGE) from None
         if error.code is not Code.DEADLINE_EXCEEDED:
             raise
         reason = reply.obstacle or "the metadata shard has no reachable leader"
