@@ -30,7 +30,7 @@ NODE_AND_REQUEST_FAULTS = {
     "lag": "A Postgres standby fell behind the primary.",
     "throttle": "The request was rejected with the service's throttling error and had no effect. It must be retried.",
     "error": "The request failed with the service's retriable server error. It must be retried.",
-    "slow": "The request was delayed. A timeout, lease or visibility timeout may have expired meanwhile.",
+    "slow": "The request was delayed. Meanwhile, other requests may have overtaken it, or a lease or timeout expired.",
     "lose-reply": "The request took effect, but the connection closed before the reply. A client that retries applies "
     "it twice, unless the request is idempotent.",
     "duplicate": "A message was delivered again, as at-least-once delivery allows. Handling it twice must be harmless.",

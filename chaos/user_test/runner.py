@@ -193,7 +193,7 @@ class _Run:
                 return False
         await self._sample_log.take()
         await self.injector.arm()
-        self._progress("running the program under faults")
+        self._progress("running the program")
         for name, process in processes[unfaulted:]:
             self._start_process(name, process)
         if self._experiment.command is None:
