@@ -33,6 +33,7 @@ ADAPTERS = (
     "client/sync_faults.py",
     "node/faults/channels.py",
     "node/faults/service.py",
+    "bench/space/",
     "chaos/workloads/generic/aws.py",
     "chaos/workloads/cache/jobs/",
     "examples/",
