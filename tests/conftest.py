@@ -29,7 +29,7 @@ GROUPS = {
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "process",
     "bench/test_space": "commands",
-    "examples/test_experiments": "examples",
+    "examples/test_experiments": "commands",
 }
 """The group of each module that starts real clusters. Other modules of tests/process are in the group `process`.
 

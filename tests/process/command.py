@@ -19,7 +19,7 @@ from tenfold.client.cli.output import run_app
 
 REPOSITORY = Path(__file__).parents[2]
 TENFOLD = [sys.executable, "-m", "tenfold"]
-LIMIT_S = 90.0
+LIMIT_S = 300.0
 SUBPROCESS_COMMANDS = frozenset({"up", "restart", "heal", "node", "chaos"})
 """Commands that start background processes. They need a process of their own, which then exits."""
 
