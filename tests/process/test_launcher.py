@@ -10,7 +10,6 @@ import pytest
 import tenfold
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code
-from tenfold.cluster.local import launcher
 from tenfold.cluster.local.cluster_file import HOST, new_cluster
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.local.launcher import Condition
@@ -74,7 +73,8 @@ async def test_a_port_taken_during_start_up_is_replaced_without_restarting_other
         taken_port = other_server.getsockname()[1]
         answers = iter([True])
         monkeypatch.setattr(
-            launcher, "is_free", lambda port: next(answers, False) if port == taken_port else is_free(port)
+            "tenfold.cluster.local.free_ports.is_free",
+            lambda port: next(answers, False) if port == taken_port else is_free(port),
         )
         layout = Layout(tmp_path / "c")
         layout.create(new_cluster(2, 1, 1, [], [taken_port, *free_ports(1)]))
