@@ -27,7 +27,7 @@ GROUPS = {
     **{f"process/{stem}": "experiments" for stem in EXPERIMENTS},
     **{f"process/{stem}": "commands" for stem in ("test_keys", "test_faults", "test_locks", "test_queues")},
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
-    "tidy/test_documents": "process",
+    "tidy/test_documents": "commands",
     "bench/test_space": "commands",
     "examples/test_experiments": "commands",
 }

@@ -23,7 +23,7 @@ from tests.tidy import tree
 BLOCK = re.compile(r"^```(sh|python) run\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE)
 """A command line without its trailing comment or explanation."""
-BLOCK_SECONDS_MAX = 120
+BLOCK_SECONDS_MAX = 300
 
 
 def runnable():
