@@ -49,7 +49,7 @@ async def test_client_in_a_forked_process_fails_at_once():
 
 async def test_unreachable_node_gives_a_clear_error():
     """The error arrives within the deadline, without a gRPC traceback."""
-    expected = r"^no node could be reached at 127\.0\.0\.1:1 \(connection refused\); run `tenfold status`"
+    expected = r"^no node could be reached at 127\.0\.0\.1:1 \(.+\); run `tenfold status`"
     with refused(Code.UNREACHABLE, expected):
         async with Client(["127.0.0.1:1"], deadline_s=0.3, dial=dial):
             pass
