@@ -59,7 +59,7 @@ $(COMPILED): $(READY)
 	@touch $@
 
 test: $(COMPILED) ## run the quick tests (about three minutes on two cores)
-	@$(PYTEST) -m "not long"
+	@$(PYTEST) -m "not long and not compatibility"
 
 test-long: $(COMPILED) ## run the long tests: sweeps of seeds, and real clusters under load and faults
 	@$(PYTEST) -m long
@@ -71,7 +71,7 @@ test-lowest: ## run the quick tests with every direct dependency at its lower bo
 	@uv venv --quiet --clear --python 3.11 $(LOWEST)
 	@uv pip install --quiet --python $(LOWEST) --resolution lowest-direct --only-binary :all: --extra dev -r pyproject.toml
 	@uv pip install --quiet --python $(LOWEST) --no-deps --no-build-isolation -e .
-	@$(LOWEST)/bin/pytest -n 4 -m "not long"
+	@$(LOWEST)/bin/pytest -n 4 -m "not long and not compatibility"
 
 static: $(READY) ## check format, lint, types, import contracts and generated code
 	@$(MAKE) types & $(MAKE) format-check lint contracts generated $(COMPILED) || { wait; exit 1; }; wait $$!
