@@ -89,6 +89,14 @@ class Worker:
     async def wait_for_exit(self) -> None:
         await self.process.wait()
 
+    async def wait_or_kill(self) -> None:
+        """Wait for a process that was asked to exit, and kill it if that takes longer than EXIT_TIMEOUT_S."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(EXIT_TIMEOUT_S):
+                await self.process.wait()
+        self.signal(SIGKILL)
+        await self.process.wait()
+
 
 class WorkerPool(BaseWorkload):
     """A workload with worker processes. It cannot run in the simulator. A subclass must set `_context`."""
@@ -159,7 +167,7 @@ class WorkerPool(BaseWorkload):
         worker = self.workers[index]
         self._begin_fault(worker, fault)
         terminate(worker)
-        await worker.wait_for_exit()
+        await worker.wait_or_kill()
         self._count_outcomes(worker)
         self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name)
         self.workers[index] = await self.start_replacement(worker)
@@ -209,11 +217,7 @@ class WorkerPool(BaseWorkload):
         for worker in self.workers:
             worker.ask_to_exit()
         for worker in self.workers:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(EXIT_TIMEOUT_S):
-                    await worker.process.wait()
-            worker.signal(SIGKILL)
-            await worker.wait_for_exit()
+            await worker.wait_or_kill()
         for worker in self.workers:
             if (worker.process.returncode or 0) > 0:  # a negative code is a signal
                 raise _unexpected_exit(worker)

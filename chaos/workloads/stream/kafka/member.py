@@ -49,6 +49,8 @@ A slower commit may have succeeded in one attempt and failed in the next."""
 HEARTBEAT_INTERVAL_MS = 500
 PROBE_TIMEOUT_S = 1
 TRANSACTION_TIMEOUT_MS = 20_000
+SEND_OFFSETS_TIMEOUT_S = 20.0
+"""Without a timeout, `send_offsets_to_transaction` can wait forever, silently, after the group's coordinator moves."""
 COMMIT_PROBABILITY = 0.8
 
 PolledMessage = Any
@@ -247,7 +249,7 @@ class Copier(Reader):
             self._producer.begin_transaction()
             for message, item in zip(messages, items, strict=True):
                 self._producer.produce(self._config.output_topic, item, partition=message.partition())
-            self._producer.send_offsets_to_transaction(offsets, self._group_metadata)
+            self._producer.send_offsets_to_transaction(offsets, self._group_metadata, SEND_OFFSETS_TIMEOUT_S)
             self._stall(messages, early=False)
             outcome = "info"
             self._producer.commit_transaction()

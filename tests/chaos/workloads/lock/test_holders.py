@@ -6,6 +6,7 @@ The tests use idle processes in place of real lock holders.
 from __future__ import annotations
 
 import asyncio
+import signal
 import sys
 from asyncio.subprocess import PIPE
 from collections.abc import AsyncIterator
@@ -132,3 +133,20 @@ async def test_a_holder_that_reaches_no_node_is_reported(
     assert {worker.process.returncode for worker in holders.workers} == {0}, (
         "whatever ends a run, no holder outlives it"
     )
+
+
+async def test_a_worker_that_ignores_the_request_to_leave_is_killed(
+    holders: HolderProcesses, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tenfold.chaos.workloads.generic.workers.EXIT_TIMEOUT_S", 0.05)
+    stuck, other = holders.workers
+    stuck.pause()
+    await wait_until_paused(stuck, True)
+
+    async def reuse_other(_: Worker) -> Worker:
+        return other
+
+    monkeypatch.setattr(holders, "start_replacement", reuse_other)
+    async with asyncio.timeout(10):
+        await holders.leave(0)
+    assert stuck.process.returncode == -signal.SIGKILL
