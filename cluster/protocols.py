@@ -13,6 +13,8 @@ import secrets
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from types import MappingProxyType
+from typing import NamedTuple
+from urllib.parse import quote
 
 import msgspec
 
@@ -28,14 +30,28 @@ INTERNAL_HEADER = "tenfold-internal"
 """The same mark on the requests that such a client sends to the Elasticsearch endpoint."""
 
 
+class Login(NamedTuple):
+    """The user name and the password of a client: the cluster's own, or those of a named credential."""
+
+    user: str
+    secret: str
+
+
 class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     """The content of `protocol.json` in a protocol's package."""
 
     serves: tuple[str, ...]
     """The service names that `tenfold up --protocols` chooses from."""
     variables: dict[str, str]
-    """The clients' environment variables. A value may contain `{address}`, `{secret}` and `{login}`, which is the
-    `user:secret@` of a URL."""
+    """The clients' environment variables. A value may contain `{address}`, `{user}`, `{secret}` and `{login}`,
+    which is the `user:secret@` of a URL."""
+    login_variables: dict[str, str] = {}
+    """Further variables for clients that must log in, which the owner of a local cluster need not do everywhere."""
+    tls_variables: dict[str, str] = {}
+    """The variables that are added or replaced for TLS. They may also contain `{ca_file}`, `{quoted_ca_file}` for a
+    URL, and `{sasl}`, which is `SASL_` if authentication is on."""
+    has_own_roles: bool = False
+    """Whether its server has users of its own, so that named credentials do not apply."""
     needs: tuple[str, ...] = ()
     """The optional Python modules that the protocol imports."""
     extra: str = ""
@@ -84,14 +100,30 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
         """The names of the protocols that have an enabled service. "Door" is an older word for a protocol."""
         return [name for name, protocol in PROTOCOLS.items() if any(map(self.serves, protocol.serves))]
 
-    def variables(self, protocol: str, address: str) -> dict[str, str]:
-        """Return the environment variables for clients of `protocol` at `address`."""
+    def variables(self, protocol: str, address: str, login: Login | None = None, ca_file: str = "") -> dict[str, str]:
+        """Return the environment variables for clients of `protocol` at `address`.
+
+        `login` is that of a named credential, and by default the cluster's own. With `ca_file`, clients use TLS.
+        """
+        spec = PROTOCOLS[protocol]
+        user, secret = login or Login(USER, self.secret)
+        if user != USER and spec.has_own_roles:
+            return {}
         placeholders = {
             "address": address,
-            "secret": self.secret or USER,  # some clients require a secret even if authentication is off
-            "login": f"{USER}:{self.secret}@" if self.secret else "",
+            "user": user,
+            "secret": secret or USER,  # some clients require a secret even if authentication is off
+            "login": f"{user}:{secret}@" if secret else "",
+            "sasl": "SASL_" if secret else "",
+            "ca_file": ca_file,
+            "quoted_ca_file": quote(ca_file),
         }
-        return {name: template.format(**placeholders) for name, template in PROTOCOLS[protocol].variables.items()}
+        templates = dict(spec.variables)
+        if secret and (ca_file or user != USER):
+            templates |= spec.login_variables
+        if ca_file:
+            templates |= spec.tls_variables
+        return {name: template.format(**placeholders) for name, template in templates.items()}
 
 
 def parse_service_names(names: Iterable[str]) -> list[str]:

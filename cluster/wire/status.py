@@ -30,6 +30,8 @@ STATUS: dict[Code, grpc.StatusCode] = {
     Code.INVALID_CURSOR: grpc.StatusCode.INVALID_ARGUMENT,
     Code.UNKNOWN_CAPABILITY: grpc.StatusCode.UNIMPLEMENTED,
     Code.CROSS_SHARD: grpc.StatusCode.INVALID_ARGUMENT,
+    Code.UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
+    Code.PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
     Code.VERSION_MISMATCH: grpc.StatusCode.FAILED_PRECONDITION,
     Code.NUMBER_OVERFLOW: grpc.StatusCode.OUT_OF_RANGE,
     Code.COMPACTED: grpc.StatusCode.OUT_OF_RANGE,

@@ -19,6 +19,7 @@ from contextlib import suppress
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import REQUEST_KINDS, TARGETS
+from tenfold.node.access.table import CredentialTable
 from tenfold.node.faults.table import FaultTable, Request
 from tenfold.node.metrics.requests import OTHER_OPERATION, ProtocolCounters
 
@@ -33,11 +34,16 @@ class RequestHook:
     """The hook of one protocol on one node. Without a table and counters it has its own, which nobody else sees."""
 
     def __init__(
-        self, protocol: str, table: FaultTable | None = None, counters: ProtocolCounters | None = None
+        self,
+        protocol: str,
+        table: FaultTable | None = None,
+        counters: ProtocolCounters | None = None,
+        credentials: CredentialTable | None = None,
     ) -> None:
         self.protocol = protocol
         self.operations = TARGETS[protocol].operations
         self.counters = ProtocolCounters() if counters is None else counters
+        self.credentials = CredentialTable() if credentials is None else credentials
         self.has_rules = False
         """Whether any rule aims at this protocol on this node. Hot paths test this and nothing else."""
         self._table = FaultTable("") if table is None else table

@@ -1,0 +1,76 @@
+"""A grant gives a right on the names of a service that start with a prefix. Its text is `RIGHT:SERVICE[:PREFIX]`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from types import MappingProxyType
+from typing import NamedTuple
+
+from tenfold.cluster.errors import invalid
+
+ALL_SERVICES = "all"
+SERVICES = ("kv", "lock", "queue", "stream", "blob", "items", "cache", "search", "edge")
+SERVICE_OF_PROTOCOL: Mapping[str, str] = MappingProxyType(
+    {
+        "s3": "blob",
+        "sqs": "queue",
+        "sns": "queue",
+        "dynamodb": "items",
+        "kafka": "stream",
+        "redis": "cache",
+        "elasticsearch": "search",
+    }
+)
+"""A protocol and the native client reach the same data, so they share their grants."""
+PREFIX_BYTES_MAX = 1024
+
+
+class Right(IntEnum):
+    """What a credential may do. Each right includes the lower ones."""
+
+    READ = 1
+    WRITE = 2
+    ADMIN = 3
+
+    @property
+    def label(self) -> str:
+        return self.name.lower()
+
+
+class Grant(NamedTuple):
+    """A right on all names of `service` that start with `prefix`."""
+
+    right: Right
+    service: str
+    prefix: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.right.label}:{self.service}" + (f":{self.prefix}" if self.prefix else "")
+
+    def applies_to(self, right: Right, service: str) -> bool:
+        """Return whether it gives `right` on some names of `service`."""
+        return self.right >= right and self.service in (service, ALL_SERVICES)
+
+
+CLUSTER_ADMIN = Grant(Right.ADMIN, ALL_SERVICES)
+"""The only grant that allows operations on the cluster itself, such as injecting faults."""
+
+
+def parse_grant(text: str) -> Grant:
+    """Parse `RIGHT:SERVICE[:PREFIX]`. A protocol's name stands for its service. Raises InvalidArgument."""
+    right_name, _, scope = text.partition(":")
+    service_name, _, prefix = scope.partition(":")
+    service = SERVICE_OF_PROTOCOL.get(service_name.lower(), service_name.lower())
+    if right_name.upper() not in Right.__members__:
+        raise invalid("grants", f"{text[:100]!r} must be RIGHT:SERVICE[:PREFIX], with the right read, write or admin")
+    if service in ("sql", "postgres"):
+        raise invalid("grants", "Postgres has its own roles; use CREATE ROLE and GRANT")
+    if service not in (*SERVICES, ALL_SERVICES):
+        choices = ", ".join((*SERVICES, *SERVICE_OF_PROTOCOL, ALL_SERVICES))
+        raise invalid("grants", f"{service_name[:100]!r} is not a service; choose from {choices}")
+    if not prefix.isprintable() or len(prefix.encode()) > PREFIX_BYTES_MAX:
+        raise invalid("grants", f"a prefix must be printable text of at most {PREFIX_BYTES_MAX} bytes")
+    if prefix.endswith("*"):
+        raise invalid("grants", f"{prefix[:100]!r} is a prefix, not a pattern; leave out the *")
+    return Grant(Right[right_name.upper()], service, prefix)

@@ -1,0 +1,68 @@
+"""The rights on keys. Some services keep their settings in the key-value store, and a grant on `kv` excludes those."""
+
+from __future__ import annotations
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.errors import PermissionDenied
+
+EDGE = b"{edge}/"
+EDGE_PURGES = b"{edge}/purge/"
+EDGE_NODES = b"{edge}/node/"
+EDGE_PORTS = b"{edge}/port/"
+CACHE_SETTINGS = b"{cache}/"
+SEARCH_ATTACHMENTS = b"{search}/"
+SYSTEM_PREFIXES = (EDGE, CACHE_SETTINGS, SEARCH_ATTACHMENTS, b"{postgres}/")
+
+
+def require_key(credential: Credential, right: Right, key: bytes) -> None:
+    """Raise PermissionDenied unless a credential may read or write a key."""
+    if not key.startswith(SYSTEM_PREFIXES):
+        credential.require(right, "kv", key)
+    elif right is Right.READ:
+        _require_system_read(credential, key)
+    elif key.startswith(EDGE_PURGES):
+        credential.require(Right.WRITE, "edge")
+    elif key.startswith(EDGE) and not key.startswith((EDGE_NODES, EDGE_PORTS)):
+        credential.require(Right.ADMIN, "edge")
+    else:  # These settings connect one service to another, so they would give access to the other's data.
+        credential.require_admin(f"writing the key {key.decode(errors='replace')}")
+
+
+def _require_system_read(credential: Credential, key: bytes) -> None:
+    if key.startswith((EDGE_NODES, EDGE_PURGES)):
+        credential.require(Right.READ, "edge")
+    elif key.startswith(EDGE):  # The configuration contains secrets and private keys.
+        credential.require(Right.ADMIN, "edge")
+    elif key.startswith(CACHE_SETTINGS):
+        credential.require_some(Right.READ, "cache")
+    elif key.startswith(SEARCH_ATTACHMENTS):
+        credential.require(Right.READ, "search", key.removeprefix(SEARCH_ATTACHMENTS))
+    else:
+        credential.require_admin(f"reading the key {key.decode(errors='replace')}")
+
+
+def can_read_key(credential: Credential, key: bytes) -> bool:
+    """Return whether a credential may read a key."""
+    try:
+        require_key(credential, Right.READ, key)
+    except PermissionDenied:
+        return False
+    return True
+
+
+def require_range(credential: Credential, start: bytes, end: bytes) -> None:
+    """Raise PermissionDenied unless one grant covers the keys from `start` up to `end`, which is empty for no limit.
+
+    The range may still contain settings. The caller must leave out the keys for which `can_read_key` is false.
+    """
+    require_key(credential, Right.READ, common_prefix(start, end))
+
+
+def common_prefix(start: bytes, end: bytes) -> bytes:
+    """Return the longest prefix of all keys from `start` up to but excluding `end`."""
+    for length in range(min(len(start), len(end)), 0, -1):
+        stem = start[:length].rstrip(b"\xff")
+        if stem and end <= stem[:-1] + bytes([stem[-1] + 1]):
+            return start[:length]
+    return b""

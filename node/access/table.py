@@ -1,0 +1,84 @@
+"""A node's copy of the named credentials.
+
+The copy is loaded when a client first presents a name, so a cluster without credentials pays nothing. The `access`
+engine then keeps it current (see node/engines/access/background.py).
+
+Invariant: a credential that was removed or changed is revoked as an object, which ends the connections that use it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from collections.abc import Awaitable, Callable, Iterable
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.errors import Code, TenfoldError
+
+LOAD_TIMEOUT_S = 10.0
+
+ReadCredentials = Callable[[], Awaitable[Iterable[Credential]]]
+
+
+async def _no_credentials() -> Iterable[Credential]:
+    return ()
+
+
+class CredentialTable:
+    """The credentials by name. `read` must be a linearizable read of all of them."""
+
+    def __init__(self, read: ReadCredentials = _no_credentials) -> None:
+        self.read = read
+        self.in_use = asyncio.Event()
+        """Set while the table has entries, which must then be kept current."""
+        self._credentials: dict[str, Credential] = {}
+        self._lock = asyncio.Lock()
+        self._reads_begun = 0
+        self._last_read_completed = 0
+
+    def cached(self, name: str) -> Credential | None:
+        """Return a credential if this node's copy has it."""
+        return self._credentials.get(name)
+
+    async def find(self, name: str) -> Credential | None:
+        """Return the credential `name`, or None if there is none. Raises Unavailable if the cluster does not answer."""
+        if name not in self._credentials:
+            await self.refresh()
+        return self._credentials.get(name)
+
+    async def authenticate(self, name: str, secret: str) -> Credential | None:
+        """Return the credential `name` if `secret` is its secret, and otherwise None. Raises Unavailable."""
+        credential = await self.find(name)
+        return credential if credential is not None and secrets_match(credential.secret, secret) else None
+
+    async def refresh(self) -> None:
+        """Load all changes that were made before this call. Concurrent calls share a read. Raises Unavailable."""
+        reads_before = self._reads_begun
+        try:
+            async with asyncio.timeout(LOAD_TIMEOUT_S), self._lock:
+                if self._last_read_completed <= reads_before:
+                    self._reads_begun += 1
+                    self.replace(await self.read())
+                    self._last_read_completed = self._reads_begun
+        except (TenfoldError, TimeoutError) as error:
+            raise TenfoldError(Code.UNAVAILABLE, f"the credentials cannot be read: {error or 'timed out'}") from None
+
+    def replace(self, credentials: Iterable[Credential]) -> None:
+        """Make `credentials` the table's content. Unchanged ones keep their objects, and the others are revoked."""
+        outdated = self._credentials
+        self._credentials = {}
+        for credential in credentials:
+            known = outdated.get(credential.name)
+            is_unchanged = known is not None and (known.secret, known.grants) == (credential.secret, credential.grants)
+            self._credentials[credential.name] = outdated.pop(credential.name) if is_unchanged else credential
+        if self._credentials:
+            self.in_use.set()
+        else:
+            self.in_use.clear()
+        for credential in outdated.values():
+            credential.revoke()
+
+
+def secrets_match(expected: str, received: str) -> bool:
+    """Compare two secrets in constant time."""
+    return hmac.compare_digest(expected.encode(), received.encode(errors="replace"))
