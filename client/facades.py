@@ -3,76 +3,97 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from tenfold.client.blob import Blob, SyncBlob
-from tenfold.client.cache import Cache, SyncCache
-from tenfold.client.core.context import ClientContext
-from tenfold.client.core.sync_wrapper import Loop
-from tenfold.client.edge import Edge, SyncEdge
-from tenfold.client.items import Items, SyncItems
-from tenfold.client.kv import Kv, SyncKv
-from tenfold.client.lock import Lock
-from tenfold.client.lock.sync import SyncLock
-from tenfold.client.queue import Queue, SyncQueue
-from tenfold.client.search import Search, SyncSearch
-from tenfold.client.stream import Stream, SyncStream
-from tenfold.client.txn import Transactions
+if TYPE_CHECKING:
+    from tenfold.client.blob import Blob, SyncBlob
+    from tenfold.client.cache import Cache, SyncCache
+    from tenfold.client.core.context import ClientContext
+    from tenfold.client.core.sync_wrapper import Loop
+    from tenfold.client.edge import Edge, SyncEdge
+    from tenfold.client.items import Items, SyncItems
+    from tenfold.client.kv import Kv, SyncKv
+    from tenfold.client.lock import Lock
+    from tenfold.client.lock.sync import SyncLock
+    from tenfold.client.queue import Queue, SyncQueue
+    from tenfold.client.search import Search, SyncSearch
+    from tenfold.client.stream import Stream, SyncStream
+    from tenfold.client.txn import Transactions
 
 
 class Facades:
-    """The services of `Client`. Each is created on first use."""
+    """The services of `Client`. Each is imported and created on first use."""
 
     _context: ClientContext
 
     @cached_property
     def blob(self) -> Blob:
         """Store objects of any size in buckets, which S3 clients can also use."""
+        from tenfold.client.blob import Blob
+
         return Blob(self._context, self.txn)
 
     @cached_property
     def cache(self) -> Cache:
         """Configure the Redis-compatible cache and load values through it."""
+        from tenfold.client.cache import Cache
+
         return Cache(self._context, self.kv)
 
     @cached_property
     def edge(self) -> Edge:
         """Configure the HTTP gateway that runs on every node."""
+        from tenfold.client.edge import Edge
+
         return Edge(self._context, self.kv)
 
     @cached_property
     def items(self) -> Items:
         """Manage tables of items, which DynamoDB clients can also use."""
+        from tenfold.client.items import Items
+
         return Items(self.txn)
 
     @cached_property
     def kv(self) -> Kv:
         """Read and write keys in the replicated key-value store."""
+        from tenfold.client.kv import Kv
+
         return Kv(self._context)
 
     @cached_property
     def lock(self) -> Lock:
         """Acquire and inspect distributed locks."""
+        from tenfold.client.lock import Lock
+
         return Lock(self._context, self.kv)
 
     @cached_property
     def queue(self) -> Queue:
         """Send and receive messages with at-least-once delivery."""
+        from tenfold.client.queue import Queue
+
         return Queue(self.txn)
 
     @cached_property
     def search(self) -> Search:
         """Index JSON documents and run full-text searches."""
+        from tenfold.client.search import Search
+
         return Search(self._context, self.kv, self.txn)
 
     @cached_property
     def stream(self) -> Stream:
         """Produce and consume records in partitioned topics."""
+        from tenfold.client.stream import Stream
+
         return Stream(self._context, self.kv)
 
     @cached_property
     def txn(self) -> Transactions:
         """Run the low-level shard operations on which the other services are built."""
+        from tenfold.client.txn import Transactions
+
         return Transactions(self._context)
 
 
@@ -86,53 +107,71 @@ class SyncFacades:
     @property
     def blob(self) -> SyncBlob:
         """Store objects of any size in buckets, which S3 clients can also use."""
+        from tenfold.client.blob import SyncBlob
+
         client, loop = self._require_connection()
         return SyncBlob(client.blob, loop)
 
     @property
     def cache(self) -> SyncCache:
         """Configure the Redis-compatible cache and load values through it."""
+        from tenfold.client.cache import SyncCache
+
         client, loop = self._require_connection()
         return SyncCache(client.cache, loop)
 
     @property
     def edge(self) -> SyncEdge:
         """Configure the HTTP gateway that runs on every node."""
+        from tenfold.client.edge import SyncEdge
+
         client, loop = self._require_connection()
         return SyncEdge(client.edge, loop)
 
     @property
     def items(self) -> SyncItems:
         """Manage tables of items, which DynamoDB clients can also use."""
+        from tenfold.client.items import SyncItems
+
         client, loop = self._require_connection()
         return SyncItems(client.items, loop)
 
     @property
     def kv(self) -> SyncKv:
         """Read and write keys in the replicated key-value store."""
+        from tenfold.client.kv import SyncKv
+
         client, loop = self._require_connection()
         return SyncKv(client.kv, loop)
 
     @property
     def lock(self) -> SyncLock:
         """Acquire and inspect distributed locks."""
+        from tenfold.client.lock.sync import SyncLock
+
         client, loop = self._require_connection()
         return SyncLock(client.lock, loop)
 
     @property
     def queue(self) -> SyncQueue:
         """Send and receive messages with at-least-once delivery."""
+        from tenfold.client.queue import SyncQueue
+
         client, loop = self._require_connection()
         return SyncQueue(client.queue, loop)
 
     @property
     def search(self) -> SyncSearch:
         """Index JSON documents and run full-text searches."""
+        from tenfold.client.search import SyncSearch
+
         client, loop = self._require_connection()
         return SyncSearch(client.search, loop)
 
     @property
     def stream(self) -> SyncStream:
         """Produce and consume records in partitioned topics."""
+        from tenfold.client.stream import SyncStream
+
         client, loop = self._require_connection()
         return SyncStream(client.stream, loop)

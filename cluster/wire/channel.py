@@ -7,6 +7,8 @@ connection together. The server side is `node/transport/calls.py`.
 grpc.aio binds a channel to the running event loop and supports one loop per process. Create channels inside a running
 loop, never at import time or before a fork. Each channel has its own subchannel pool, so two channels to one address
 are two connections, and bulk transfers do not delay control traffic.
+
+Importing gRPC is slow, so it waits for the first call that needs it. Most clients of a local node never make one.
 """
 
 from __future__ import annotations
@@ -14,12 +16,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from dataclasses import replace
-from functools import partial
-from typing import Any
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
-
-import grpc
-import grpc.aio
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
@@ -31,14 +30,15 @@ from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, method
 from tenfold.cluster.wire.status import error_of, from_rpc_error
 from tenfold.proto.gen.node_pb2 import CallFrame
 
+if TYPE_CHECKING:
+    import grpc.aio
+
 # With gRPC's default backoff, a restarted node stays unreachable for four seconds.
 RECONNECT_INITIAL_MS = 50
 RECONNECT_MAX_MS = 200
 CONNECT_MS = 1000
 """The timeout of one connection attempt. A busy machine can take several hundred milliseconds to accept."""
 FRAME_BYTES = 64  # the most that a CallFrame without an error adds to its body
-GRPC_FAILURES = (grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError, asyncio.CancelledError)
-"""Everything that grpc.aio raises when a call fails."""
 CLIENT_KEEPALIVE_MS = 800
 """The keepalive interval of clients, which can detect a hung node only through their connection.
 
@@ -81,13 +81,26 @@ def dial(address: str, limits: Limits = DEFAULT) -> GrpcChannel:
     return GrpcChannel(address, client_limits(limits))
 
 
+def _grpc_failures() -> tuple[type[BaseException], ...]:
+    """Return everything that grpc.aio raises when a call fails."""
+    return (_grpc().AioRpcError, _grpc().InternalError, asyncio.InvalidStateError, asyncio.CancelledError)
+
+
+@cache
+def _grpc() -> Any:
+    """Import and return the module `grpc.aio`."""
+    import grpc.aio
+
+    return grpc.aio
+
+
 def _translate_error(error: BaseException) -> BaseException:
     """Convert an exception from grpc.aio into the one that `ports.Channel` specifies.
 
     grpc.aio raises CancelledError both when the current task is cancelled and when only the call or the channel is. The
     second case becomes ChannelBroken.
     """
-    if isinstance(error, grpc.aio.AioRpcError):
+    if isinstance(error, _grpc().AioRpcError):
         return from_rpc_error(error)
     if isinstance(error, asyncio.CancelledError):
         if _current_task_is_cancelled():
@@ -125,11 +138,12 @@ class GrpcStream:
         call = self._call
         initial = await call.initial_metadata()
         trailing = await call.trailing_metadata()
-        return grpc.aio.AioRpcError(await call.code(), initial, trailing, await call.details())
+        status: grpc.aio.AioRpcError = _grpc().AioRpcError(await call.code(), initial, trailing, await call.details())
+        return status
 
     async def _resolve_error(self, error: BaseException) -> BaseException:
         """Return the exception to raise for `error`, preferring the status with which the call really ended."""
-        if self._final_status is not None and isinstance(error, grpc.aio.AioRpcError):
+        if self._final_status is not None and isinstance(error, _grpc().AioRpcError):
             error = await self._final_status
         return _translate_error(error)
 
@@ -139,10 +153,10 @@ class GrpcStream:
             if not self._is_connected:
                 await self._wait_for_connection()
             await self._call.write(message)
-        except (grpc.aio.InternalError, asyncio.InvalidStateError):  # the call has ended: its status says why
+        except (_grpc().InternalError, asyncio.InvalidStateError):  # the call has ended: its status says why
             await self.read()
             raise ChannelBroken("the stream has ended") from None
-        except GRPC_FAILURES as error:
+        except _grpc_failures() as error:
             raise await self._resolve_error(error) from None
 
     def write_now(self, message: Any) -> bool:
@@ -172,9 +186,9 @@ class GrpcStream:
         """Return the next message, or None if the other end closed the stream with OK."""
         try:
             message = await self._call.read()
-        except GRPC_FAILURES as error:
+        except _grpc_failures() as error:
             raise await self._resolve_error(error) from None
-        return None if message is grpc.aio.EOF else message
+        return None if message is _grpc().EOF else message
 
     def cancel(self) -> None:
         self._call.cancel()
@@ -302,9 +316,9 @@ class GrpcChannel:
 
     def __init__(self, address: str, limits: Limits = DEFAULT) -> None:
         asyncio.get_running_loop()  # raises RuntimeError outside a running loop
-        engine.ensure_started()
+        engine.require_same_process()
         self.address = address
-        self._channel: Any = grpc.aio.insecure_channel(address, options=options(limits))
+        self._channel: Any = None  # gRPC's channel, once a call has needed it
         self._limits = limits
         self._body_bytes_max = limits.message_bytes_max - FRAME_BYTES
         self._multicallables: dict[tuple[str, str], Any] = {}
@@ -333,7 +347,7 @@ class GrpcChannel:
         """Make a unary call as a gRPC call of its own."""
         try:
             return await self._multicallable(service, method)(request, timeout=timeout_s)
-        except GRPC_FAILURES as error:
+        except _grpc_failures() as error:
             raise _translate_error(error) from None
 
     async def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
@@ -348,9 +362,9 @@ class GrpcChannel:
                 local_stream.cancel()
         call = self._multicallable(service, method)(request)
         try:
-            while (reply := await call.read()) is not grpc.aio.EOF:
+            while (reply := await call.read()) is not _grpc().EOF:
                 yield reply
-        except GRPC_FAILURES as error:
+        except _grpc_failures() as error:
             raise _translate_error(error) from None
         finally:
             call.cancel()
@@ -383,7 +397,8 @@ class GrpcChannel:
             self._closed = True
             for stream in self._local_streams:
                 stream.end()
-            await self._channel.close()
+            if self._channel is not None:
+                await self._channel.close()
             if self._tasks:  # the tasks of the multiplexers, whose streams have now ended
                 await asyncio.wait(self._tasks)
 
@@ -399,6 +414,9 @@ class GrpcChannel:
     def _create_multicallable(self, service: str, name: str) -> Any:
         """Create gRPC's callable for a method, of the unary or streaming kind that the method needs."""
         rpc = method(service, name)
+        if self._channel is None:
+            engine.ensure_started()
+            self._channel = _grpc().insecure_channel(self.address, options=options(self._limits))
         factories = {  # by whether the client streams and whether the server streams
             (False, False): self._channel.unary_unary,
             (False, True): self._channel.unary_stream,

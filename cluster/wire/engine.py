@@ -12,8 +12,6 @@ from __future__ import annotations
 import os
 from functools import cache
 
-import grpc.aio
-
 from tenfold.cluster.errors import invalid
 
 FORK_EARLIER = 'fork before the first client starts, or use multiprocessing.get_context("spawn")'
@@ -26,9 +24,16 @@ def ensure_started() -> None:
     Call this inside the event loop before creating a channel or a server. Raises InvalidArgument in a process that was
     forked after the thread started.
     """
+    import grpc.aio
+
+    require_same_process()
+    grpc.aio.init_grpc_aio()
+
+
+def require_same_process() -> None:
+    """Raise InvalidArgument in a process that was forked after its parent had created a channel or a server."""
     if _starting_pid() != os.getpid():
         raise invalid("client", f"cannot be used in a process forked after another client started; {FORK_EARLIER}")
-    grpc.aio.init_grpc_aio()
 
 
 @cache

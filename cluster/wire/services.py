@@ -7,14 +7,17 @@ automatically, so there is no registration and no generated stub code.
 from __future__ import annotations
 
 import importlib
-import pkgutil
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import cache
 from types import MappingProxyType
 from typing import Any
 
 import tenfold.proto.gen
+
+CLIENT_SCHEMA = "node_pb2"
+"""The generated module with the methods that every client calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,29 +43,53 @@ class Method:
         return re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", self.name).lower()
 
 
+class MethodTable(Mapping[tuple[str, str], Method]):
+    """All methods, keyed by (service, method). Looking up one of `node_pb2` imports no other schema."""
+
+    def __getitem__(self, key: tuple[str, str]) -> Method:
+        return _methods_in(CLIENT_SCHEMA).get(key) or discover()[key]
+
+    def __iter__(self) -> Iterator[tuple[str, str]]:
+        return iter(discover())
+
+    def __len__(self) -> int:
+        return len(discover())
+
+
+@cache
 def discover() -> Mapping[tuple[str, str], Method]:
     """Return all methods, keyed by (service, method). Raises AssertionError if one is defined twice."""
+    import pkgutil
+
     table: dict[tuple[str, str], Method] = {}
     modules = [module.name for module in pkgutil.iter_modules(tenfold.proto.gen.__path__)]
     for module in sorted(name for name in modules if name.endswith("_pb2")):
-        descriptor = importlib.import_module(f"tenfold.proto.gen.{module}").DESCRIPTOR
-        for service in descriptor.services_by_name.values():
-            for rpc in service.methods:
-                key = (service.name, rpc.name)
-                assert key not in table, f"{service.full_name}/{rpc.name} is defined twice"
-                table[key] = Method(
-                    service=service.name,
-                    name=rpc.name,
-                    service_full_name=service.full_name,
-                    request=rpc.input_type._concrete_class,
-                    reply=rpc.output_type._concrete_class,
-                    client_streaming=rpc.client_streaming,
-                    server_streaming=rpc.server_streaming,
-                )
+        for key, rpc in _methods_in(module).items():
+            assert key not in table, f"{rpc.path} is defined twice"
+            table[key] = rpc
     return MappingProxyType(table)
 
 
-METHODS: Mapping[tuple[str, str], Method] = discover()
+@cache
+def _methods_in(module: str) -> Mapping[tuple[str, str], Method]:
+    """Import one generated module and return its methods."""
+    descriptor = importlib.import_module(f"tenfold.proto.gen.{module}").DESCRIPTOR
+    return {
+        (service.name, rpc.name): Method(
+            service=service.name,
+            name=rpc.name,
+            service_full_name=service.full_name,
+            request=rpc.input_type._concrete_class,
+            reply=rpc.output_type._concrete_class,
+            client_streaming=rpc.client_streaming,
+            server_streaming=rpc.server_streaming,
+        )
+        for service in descriptor.services_by_name.values()
+        for rpc in service.methods
+    }
+
+
+METHODS = MethodTable()
 
 
 def method(service: str, name: str) -> Method:

@@ -11,49 +11,51 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from typing import Any
-
-import grpc
-import grpc.aio
+from typing import TYPE_CHECKING, Any
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
+
+if TYPE_CHECKING:
+    import grpc.aio
 
 CODE_KEY = "tenfold-code"
 DETAILS_KEY = "tenfold-details-bin"
 MESSAGE_CHARACTERS_MAX = 1024
 DETAILS_BYTES_MAX = 4096  # far below grpc's bound on metadata (8 KiB by default)
 
-STATUS: dict[Code, grpc.StatusCode] = {
-    Code.INVALID_ARGUMENT: grpc.StatusCode.INVALID_ARGUMENT,
-    Code.WRONG_CLUSTER: grpc.StatusCode.FAILED_PRECONDITION,
-    Code.INVALID_CURSOR: grpc.StatusCode.INVALID_ARGUMENT,
-    Code.UNKNOWN_CAPABILITY: grpc.StatusCode.UNIMPLEMENTED,
-    Code.CROSS_SHARD: grpc.StatusCode.INVALID_ARGUMENT,
-    Code.UNAUTHENTICATED: grpc.StatusCode.UNAUTHENTICATED,
-    Code.PERMISSION_DENIED: grpc.StatusCode.PERMISSION_DENIED,
-    Code.VERSION_MISMATCH: grpc.StatusCode.FAILED_PRECONDITION,
-    Code.NUMBER_OVERFLOW: grpc.StatusCode.OUT_OF_RANGE,
-    Code.COMPACTED: grpc.StatusCode.OUT_OF_RANGE,
-    Code.ALREADY_EXISTS: grpc.StatusCode.ALREADY_EXISTS,
-    Code.OVERLOADED: grpc.StatusCode.RESOURCE_EXHAUSTED,
-    Code.SHUTTING_DOWN: grpc.StatusCode.UNAVAILABLE,
-    Code.DISK_FULL: grpc.StatusCode.RESOURCE_EXHAUSTED,
-    Code.DEADLINE_PASSED: grpc.StatusCode.DEADLINE_EXCEEDED,
-    Code.DEADLINE_EXCEEDED: grpc.StatusCode.DEADLINE_EXCEEDED,
-    Code.UNKNOWN_OUTCOME: grpc.StatusCode.UNKNOWN,
-    Code.UNAVAILABLE: grpc.StatusCode.UNAVAILABLE,
-    Code.INTERNAL: grpc.StatusCode.INTERNAL,
+STATUS: dict[Code, str] = {
+    Code.INVALID_ARGUMENT: "INVALID_ARGUMENT",
+    Code.WRONG_CLUSTER: "FAILED_PRECONDITION",
+    Code.INVALID_CURSOR: "INVALID_ARGUMENT",
+    Code.UNKNOWN_CAPABILITY: "UNIMPLEMENTED",
+    Code.CROSS_SHARD: "INVALID_ARGUMENT",
+    Code.UNAUTHENTICATED: "UNAUTHENTICATED",
+    Code.PERMISSION_DENIED: "PERMISSION_DENIED",
+    Code.VERSION_MISMATCH: "FAILED_PRECONDITION",
+    Code.NUMBER_OVERFLOW: "OUT_OF_RANGE",
+    Code.COMPACTED: "OUT_OF_RANGE",
+    Code.ALREADY_EXISTS: "ALREADY_EXISTS",
+    Code.OVERLOADED: "RESOURCE_EXHAUSTED",
+    Code.SHUTTING_DOWN: "UNAVAILABLE",
+    Code.DISK_FULL: "RESOURCE_EXHAUSTED",
+    Code.DEADLINE_PASSED: "DEADLINE_EXCEEDED",
+    Code.DEADLINE_EXCEEDED: "DEADLINE_EXCEEDED",
+    Code.UNKNOWN_OUTCOME: "UNKNOWN",
+    Code.UNAVAILABLE: "UNAVAILABLE",
+    Code.INTERNAL: "INTERNAL",
 }
-"""The gRPC status of each code. Codes that are not listed use FAILED_PRECONDITION."""
+"""The name of the gRPC status of each code. Codes that are not listed use FAILED_PRECONDITION."""
 
 
 def to_status(error: TenfoldError) -> tuple[grpc.StatusCode, str, tuple[tuple[str, str | bytes], ...]]:
     """Return the status code, details and trailing metadata for an error raised by a handler."""
+    import grpc
+
     trailing: list[tuple[str, str | bytes]] = [(CODE_KEY, str(int(error.code)))]
     if encoded := details_of(error):
         trailing.append((DETAILS_KEY, encoded))
-    status = STATUS.get(error.code, grpc.StatusCode.FAILED_PRECONDITION)
+    status = grpc.StatusCode[STATUS.get(error.code, "FAILED_PRECONDITION")]
     return status, error.message[:MESSAGE_CHARACTERS_MAX], tuple(trailing)
 
 
@@ -74,6 +76,8 @@ def error_of(code: int | str, message: str, details: bytes) -> TenfoldError:
 
 def from_rpc_error(error: grpc.aio.AioRpcError) -> Exception:
     """Return the exception to raise for a failed call: the server's TenfoldError, or one chosen by status."""
+    import grpc
+
     remote_error = _tenfold_error_in(error)
     if remote_error is not None:
         return remote_error
