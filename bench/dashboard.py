@@ -19,7 +19,7 @@ from tenfold.bench.report import DEFAULT_OUT, Column, OutOption, publish, render
 from tenfold.bench.targets import Target, describe_missed, render_targets
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
-from tenfold.cluster.local.process import environment
+from tenfold.cluster.local.node_command import environment
 
 app = typer.Typer()
 

@@ -23,7 +23,7 @@ from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
 from tenfold.bench.targets import Target, describe_missed, render_targets
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail, render_table
-from tenfold.cluster.local.process import environment
+from tenfold.cluster.local.node_command import environment
 
 app = typer.Typer()
 

@@ -119,16 +119,22 @@ def main() -> None:
     """Run the `tenfold` command.
 
     Garbage collection is off during imports, where it would take a fifth of the run time of a short command.
+    `tenfold up` first starts the process that its nodes are forked from, so that both import their code at once.
     """
     gc.disable()
     _exit_unless_linux()
+    fork_server = None
+    if sys.argv[1:2] == ["up"] and "--help" not in sys.argv:
+        from tenfold.cluster.local.node_command import spawn_fork_server_for_up
+
+        fork_server = spawn_fork_server_for_up(sys.argv[2:])
     from tenfold.client.cli.output import run_app
 
     app = compose(sys.argv[1:])
     gc.freeze()
     gc.enable()
     atexit.register(gc.freeze)
-    sys.exit(run_app(app, name="tenfold"))
+    sys.exit(run_app(app, name="tenfold", context_object=fork_server))
 
 
 def _exit_unless_linux() -> None:

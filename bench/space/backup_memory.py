@@ -13,7 +13,7 @@ import psutil
 from tenfold.bench.space.usage import MIB, memory_mib
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.local.process import environment
+from tenfold.cluster.local.node_command import environment
 
 POLL_S = 0.05
 

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import psutil
 
+from tenfold.cluster.local import node_command
 from tenfold.cluster.local import process as processes
 from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -45,7 +46,7 @@ def janitor(chore: Chore, directory: Path) -> Iterator[None]:
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         cwd="/",
-        env=processes.environment(),
+        env=node_command.environment(),
         start_new_session=True,
     )
     try:

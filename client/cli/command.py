@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from copy import copy
 from inspect import Parameter
 from pathlib import Path
@@ -47,6 +47,7 @@ from tenfold.cluster.errors import TenfoldError
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
+    from tenfold.cluster.local.layout import Layout
     from tenfold.cluster.local.local_cluster import LocalCluster
 
 __all__ = ["DEFAULT_DIRECTORY", "Dir", "Group", "command", "commands", "connect", "definite_failures", "method_command"]
@@ -220,13 +221,25 @@ def connect(directory: Path, deadline_s: float) -> Client:
     """Return a client of the cluster in `directory`. If no node is running, fail now instead of at the deadline."""
     # Imported late, so that `--help` and commands without a client start fast.
     from tenfold.client.client import Client
-    from tenfold.cluster.local.launcher import Launcher
     from tenfold.cluster.local.layout import Layout
 
     layout = Layout(directory)
-    if not Launcher(layout).processes(layout.read().names):
+    if not _has_running_node(layout):
         fail(Exit.FAILED, f"the cluster in {layout.root} is down; start it with `tenfold up --dir {layout.root}`")
     return Client.from_directory(directory, deadline_s=deadline_s)
+
+
+def _has_running_node(layout: Layout) -> bool:
+    """Return whether any node has a process. The launcher, which is slow to import, is asked only in case of doubt."""
+    nodes = layout.read().names
+    for node in nodes:
+        run = layout.read_run(node)
+        with suppress(OSError):
+            if run is not None and Path(f"/proc/{run.pid}/cwd").readlink() == layout.node_directory(node):
+                return True
+    from tenfold.cluster.local.launcher import Launcher
+
+    return bool(Launcher(layout).processes(nodes))
 
 
 @asynccontextmanager

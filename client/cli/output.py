@@ -250,12 +250,17 @@ def run_command(work: Coroutine[Any, Any, R]) -> R:
     return result
 
 
-def run_app(app: typer.Typer, arguments: Sequence[str] | None = None, name: str | None = None) -> int:
-    """Run a command line (by default `sys.argv`) and return its exit code. Only SystemExit can propagate."""
+def run_app(
+    app: typer.Typer, arguments: Sequence[str] | None = None, name: str | None = None, context_object: object = None
+) -> int:
+    """Run a command line (by default `sys.argv`) and return its exit code. Only SystemExit can propagate.
+
+    The command finds `context_object` in `context.obj`.
+    """
     if sys.stdout is None:  # Do nothing if the result could not be printed.
         return report_error(Failure(Exit.FAILED, "stdout is closed"))
     try:
-        code = app(args=arguments, prog_name=name, standalone_mode=False)
+        code = app(args=arguments, prog_name=name, standalone_mode=False, obj=context_object)
         sys.stdout.flush()
     except (Exception, KeyboardInterrupt) as error:
         return report_error(error)

@@ -10,6 +10,7 @@ from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
 
+from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import renamed
 
 
@@ -17,14 +18,14 @@ class Group(TyperGroup):
     """A group of commands whose help shows no type after flags."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _hide_flag_types(super().get_params(ctx))
+        return _adjust_parameters(super().get_params(ctx))
 
 
 class Command(TyperCommand):
     """A command that also accepts the old option names in `renamed.OPTIONS`, without ever showing them."""
 
     def get_params(self, ctx: Any) -> list[Any]:
-        return _hide_flag_types(super().get_params(ctx))
+        return _adjust_parameters(super().get_params(ctx))
 
     def make_parser(self, ctx: Any) -> Any:
         """Add the old names to the parser only, so that the help does not list them."""
@@ -48,9 +49,10 @@ class Command(TyperCommand):
             raise
 
 
-def _hide_flag_types(parameters: list[Any]) -> list[Any]:
-    """Keep the help from showing `<bool>` after a flag, which takes no value."""
+def _adjust_parameters(parameters: list[Any]) -> list[Any]:
+    """Speed up the conversion of values, and keep the help from showing `<bool>` after a flag, which takes none."""
     for parameter in parameters:
+        convert_plain_values(parameter)
         if getattr(parameter, "is_flag", False):
             parameter.metavar = ""
     return parameters

@@ -5,7 +5,7 @@ Invariants:
 - A node is started only under the directory's lock, and only if it is not running.
 - A signal goes only to a process that is recognised as that node.
 - An interrupted start leaves none of its processes behind. A failed start leaves the nodes that are listening.
-- The launcher that started a process reaps it.
+- The launcher that started a process reaps it, or the fork server that it used does.
 - A node is marked as started (`NodeEntry.born`) before its first process starts, so it is never mistaken for a new
   node after losing its directory.
 """
@@ -23,6 +23,7 @@ from typing import NamedTuple
 import psutil
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.local import forking, node_command
 from tenfold.cluster.local import process as processes
 from tenfold.cluster.local.cluster_file import ClusterFile, zone_for
 from tenfold.cluster.local.free_ports import PortClaims, free_ports, is_free
@@ -30,7 +31,7 @@ from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import ProtocolSettings, update_settings
 
-POLL_S = 0.02
+POLL_S = 0.01
 LISTEN_TIMEOUT_S = 60.0
 STOP_GRACE_S = 15.0
 KILL_GRACE_S = 10.0
@@ -67,7 +68,9 @@ class Launcher:
         """The old port of each protocol that the last `start` moved because the port was in use."""
         self.doors: Callable[[ProtocolSettings | None], ProtocolSettings] = _default_protocol_settings
         """A function from the stored protocol settings to those to start with. "Doors" is the released term."""
-        self._children: dict[str, subprocess.Popen[bytes]] = {}
+        self.fork_server: subprocess.Popen[bytes] | None = None
+        """A fork server that was started ahead of time. The next `start` uses or discards it."""
+        self._children: dict[str, subprocess.Popen[bytes] | forking.ForkedNode] = {}
 
     @property
     def cluster(self) -> ClusterFile:
@@ -266,7 +269,7 @@ class Launcher:
         self._mark_as_started(nodes)
         failures: dict[str, _StartFailure] = {}
         try:
-            for node in nodes:
+            for node in await self._fork_children(nodes):
                 try:
                     self._spawn_child(node)
                 except OSError as error:
@@ -276,6 +279,27 @@ class Launcher:
             self._kill_children(nodes)
             raise
         return failures
+
+    async def _fork_children(self, nodes: Sequence[str]) -> list[str]:
+        """Fork the nodes from one process if that saves time, and return those that still have to be started."""
+        started_server, self.fork_server = self.fork_server, None
+        if started_server is not None and not nodes:
+            forking.discard(started_server)
+        if len(nodes) < (2 if started_server is None else 1):
+            return list(nodes)
+        requests = []
+        try:
+            for node in nodes:
+                self.layout.forget_run(node)
+                directory = self.layout.node_directory(node)
+                command = node_command.command(directory, self.die_with_parent)
+                requests.append(forking.ForkRequest(command, str(directory), str(self.layout.log_path(node))))
+            server = forking.ForkServer(requests, started_server)
+        except OSError:  # Starting the nodes one by one reports this for the node that it concerns.
+            return list(nodes)
+        children = dict(zip(nodes, await server.fork(LISTEN_TIMEOUT_S), strict=True))
+        self._children |= {node: child for node, child in children.items() if child is not None}
+        return [node for node, child in children.items() if child is None]
 
     def _spawn_child(self, node: str) -> None:
         """Delete the node's stale run.json and start its process."""

@@ -32,7 +32,7 @@ from tenfold.proto.gen import node_pb2
 
 REPLICAS = 3
 READY_TIMEOUT_S = 60.0
-READY_POLL_S = 0.05
+READY_POLL_S = 0.02
 
 
 @dataclass(frozen=True, slots=True)

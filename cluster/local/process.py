@@ -9,34 +9,14 @@ from __future__ import annotations
 
 import os
 import signal
-import site
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 
 import psutil
 
-# The directory that contains the `tenfold` package. Not resolved, because the subpackages may be symbolic links.
-SOURCE = Path(__file__).absolute().parents[3]
-DIE_WITH_PARENT = "--die-with-parent"
-# Lets a node notice that its parent died before the node could ask the kernel for a signal.
-PARENT_VARIABLE = "TENFOLD_PARENT_PID"
-
-
-def command(directory: Path, die_with_parent: bool) -> list[str]:
-    """Return the command line of the node in `directory`. -P keeps the working directory off the import path."""
-    extra = [DIE_WITH_PARENT] if die_with_parent else []
-    return [sys.executable, "-P", "-m", "tenfold.node", "--dir", str(directory), *extra]
-
-
-def environment() -> dict[str, str]:
-    """Return this process's environment with its source tree first on PYTHONPATH, so that nodes run the same code."""
-    variables = dict(os.environ)
-    if str(SOURCE) not in site.getsitepackages():
-        variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(SOURCE), variables.get("PYTHONPATH", "")]))
-    return variables
+from tenfold.cluster.local.node_command import PARENT_VARIABLE, command, environment
 
 
 def spawn(directory: Path, log: Path, *, die_with_parent: bool) -> subprocess.Popen[bytes]:

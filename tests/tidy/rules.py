@@ -64,6 +64,7 @@ FILE_OPENERS = (
     "node/engines/postgres/superuser.py",
     "node/protocols/endpoints/siblings.py",
     "node/__main__.py",
+    "node/fork_server.py",
     "proto/generate.py",
     "docs/generate/__main__.py",
     "examples/",

@@ -77,6 +77,7 @@ NoAuth = Annotated[
 @command(app, interrupted="interrupted; stopping the nodes that are still starting")
 async def up(
     output: Output,
+    context: typer.Context,
     nodes: Annotated[int | None, typer.Option(help=f"Create this many nodes. Default: {DEFAULT_NODES}.")] = None,
     replicas: Replicas = None,
     shards: Annotated[
@@ -118,6 +119,7 @@ async def up(
             protocols=protocols.split(",") if protocols is not None else None,
             auth=False if no_auth else None,
         )
+        cluster.launcher.fork_server = context.obj  # Started by `tenfold.main`.
         try:
             if cluster.layout.exists():
                 requested = {"nodes": nodes, "replicas": replicas, "shards": shards, "repair_after": repair_after}

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local import node_command
 from tenfold.cluster.local import process as processes
 from tenfold.cluster.local.cluster_file import new_cluster
 from tenfold.cluster.local.launcher import DATA_LOST_MESSAGE, Condition, Launcher
@@ -30,8 +31,8 @@ def launcher(directory):
 @pytest.mark.parametrize(
     ("arguments", "is_node"),
     [
-        (processes.command(Path("/c/n1"), die_with_parent=False), True),
-        (processes.command(Path("/c/n1"), die_with_parent=True), True),
+        (node_command.command(Path("/c/n1"), die_with_parent=False), True),
+        (node_command.command(Path("/c/n1"), die_with_parent=True), True),
         (["python3", "-m", "node", "--dir", "/c/n1"], True),  # of an older release
         (["strace", "python3", "-m", "node", "--dir", "/c/n1"], False),
         (["python3", "-m", "node"], False),

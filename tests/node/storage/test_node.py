@@ -12,7 +12,7 @@ import pytest
 from tenfold.client.client import Client
 from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.local.process import command, environment
+from tenfold.cluster.local.node_command import command, environment
 from tenfold.cluster.ports import DiskFull, StateDamaged, StorageFailed
 from tenfold.node.storage.rocks_state import engine_failure
 

@@ -19,7 +19,7 @@ import typer
 from tenfold.client.cli.cluster.foreground import catch_interrupts, wait_for_interrupt
 from tenfold.client.cli.output import Output, format_count, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.local.process import environment
+from tenfold.cluster.local.node_command import environment
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster

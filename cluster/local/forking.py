@@ -1,0 +1,155 @@
+"""Start several nodes by forking them from one process, which imports their code only once.
+
+Importing is most of the time that a node takes to start. The other end is `node/fork_server.py`, which describes the
+messages. Forking is only a shortcut: the launcher starts a node that was not forked in the usual way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import select
+import signal
+import subprocess
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+import psutil
+
+from tenfold.cluster.local import process as processes
+from tenfold.cluster.local.node_command import command_bytes, spawn_fork_server
+
+POLL_S = 0.005
+UNKNOWN_EXIT_CODE = -1
+"""The exit code of a node that has outlived its fork server."""
+
+
+class ForkRequest(NamedTuple):
+    """A node to fork: its command line, its working directory and the file for its output."""
+
+    command: list[str]
+    directory: str
+    log: str
+
+
+class ForkServer:
+    """One fork server, which serves one call of `fork`. It stays as the nodes' parent until the last one has exited.
+
+    `started` is a server that is already running. It is replaced if its command line is too short for the nodes'.
+    """
+
+    def __init__(self, requests: Sequence[ForkRequest], started: subprocess.Popen[bytes] | None = None) -> None:
+        longest_command = max((request.command for request in requests), key=lambda words: len(command_bytes(words)))
+        if started is not None and not _has_room(started, longest_command):
+            discard(started)
+            started = None
+        self._process = started or spawn_fork_server(longest_command)
+        assert self._process.stdin is not None and self._process.stdout is not None
+        self._stdin = self._process.stdin
+        self._stdout = self._process.stdout
+        self._requests = requests
+        self._nodes: dict[int, ForkedNode] = {}  # By the position of their request.
+        self._exit_codes: dict[int, int] = {}  # By pid.
+        self._unparsed = b""
+        self._has_forked_all = False
+
+    async def fork(self, timeout_s: float) -> list[ForkedNode | None]:
+        """Fork the nodes, and return a handle for each request, or None if that node was not forked.
+
+        If the call is cancelled, no node is left behind.
+        """
+        with suppress(BrokenPipeError), self._stdin:
+            self._stdin.write(json.dumps(self._requests).encode())
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not self._has_forked_all and self.read_reports():
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            self._abort()
+            return [None] * len(self._requests)
+        except BaseException:  # This includes cancellation and KeyboardInterrupt.
+            self._abort()
+            raise
+        return [self._nodes.get(position) for position in range(len(self._requests))]
+
+    def _abort(self) -> None:
+        """Kill the server and every node that it has forked."""
+        self._process.kill()
+        while self.read_reports(wait_s=POLL_S):
+            pass
+        for node in self._nodes.values():
+            node.kill()
+            node.wait()
+
+    def read_reports(self, wait_s: float = 0) -> bool:
+        """Handle what the server has reported so far. Return False, and reap it, once there is nothing more to come."""
+        while not self._stdout.closed and self._is_readable(wait_s):
+            received = os.read(self._stdout.fileno(), 4096)
+            *lines, self._unparsed = (self._unparsed + received).split(b"\n")
+            for line in lines:
+                self._handle_report(line.split())
+            if not received or (self._has_forked_all and len(self._exit_codes) >= len(self._nodes)):
+                self._stdout.close()
+                discard(self._process)
+        return not self._stdout.closed
+
+    def _is_readable(self, wait_s: float) -> bool:
+        poller = select.poll()  # select() fails for descriptors above 1023.
+        poller.register(self._stdout, select.POLLIN)
+        return bool(poller.poll(wait_s * 1000))
+
+    def _handle_report(self, words: list[bytes]) -> None:
+        match words:
+            case [b"started", position, pid]:
+                self._nodes[int(position)] = ForkedNode(self, int(pid))
+            case [b"forked"]:
+                self._has_forked_all = True
+            case [b"exited", pid, exit_code]:
+                self._exit_codes[int(pid)] = int(exit_code)
+
+    def exit_code(self, pid: int) -> int | None:
+        """Return the exit code that the server has reported for a node, if any."""
+        return self._exit_codes.get(pid)
+
+
+class ForkedNode:
+    """A forked node's process, with the methods of `subprocess.Popen` that the launcher uses."""
+
+    def __init__(self, server: ForkServer, pid: int) -> None:
+        self.pid = pid
+        self._server = server
+        self._process: psutil.Process | None = None
+        with suppress(psutil.NoSuchProcess):
+            self._process = psutil.Process(pid)
+
+    def poll(self, wait_s: float = 0) -> int | None:
+        """Return the exit code, or None while the process is alive."""
+        is_server_alive = self._server.read_reports(wait_s)
+        if (exit_code := self._server.exit_code(self.pid)) is not None:
+            return exit_code
+        if is_server_alive or (self._process is not None and processes.is_alive(self._process)):
+            return None
+        return UNKNOWN_EXIT_CODE
+
+    def kill(self) -> None:
+        if self._process is not None:
+            processes.send(self._process, signal.SIGKILL)
+
+    def wait(self) -> None:
+        """Block until the process, which has been killed, is gone."""
+        while self.poll(wait_s=POLL_S) is None:
+            pass
+
+
+def discard(server: subprocess.Popen[bytes]) -> None:
+    """Kill and reap a fork server."""
+    with server:
+        server.kill()
+
+
+def _has_room(server: subprocess.Popen[bytes], command: Sequence[str]) -> bool:
+    """Return whether `command` fits in the place of the server's command line."""
+    assert isinstance(server.args, list)
+    return len(command_bytes(server.args)) >= len(command_bytes(command))

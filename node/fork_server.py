@@ -1,0 +1,135 @@
+"""A process that imports the node's code once and forks several nodes from it. See `cluster/local/forking.py`.
+
+It reads one JSON document from stdin: the command line, the directory and the log file of each node. It reports on
+stdout, one line each:
+
+    started POSITION PID    from each node, once the launcher can recognise its process
+    forked                  when no more nodes will start
+    exited PID CODE         when a node has been reaped
+
+A forked node looks like one that was started alone: it has its own session, command line and working directory. The
+server dies with its parent, and exits by itself after the last node.
+
+Invariant: nothing that is imported here starts a thread, opens a connection or keeps random numbers, because a fork
+would lose the first and share the others.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import importlib
+import json
+import os
+import signal
+import sys
+from contextlib import suppress
+
+from tenfold.cluster.local.node_command import PARENT_VARIABLE, command_bytes
+
+PR_SET_PDEATHSIG = 1  # From <linux/prctl.h>.
+ARGUMENT_ADDRESS_FIELDS = slice(45, 47)
+"""Where `arg_start` and `arg_end` are among the fields that follow the name in /proc/PID/stat. See proc(5)."""
+NODE_ARGUMENTS_START = 4
+"""A node's own arguments follow `python -P -m tenfold.node`."""
+
+
+def main() -> int:
+    """Serve one request. This returns in the server, and in each node, with that process's exit code."""
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != int(os.environ[PARENT_VARIABLE]):
+        return 1
+    _import_node()
+    requests = json.loads(sys.stdin.buffer.read() or b"[]")
+    if len(os.listdir("/proc/self/task")) > 1:  # A library has started a thread. The launcher will do without forks.
+        return 1
+    os.environ[PARENT_VARIABLE] = str(os.getpid())
+    gc.freeze()  # The collector would otherwise write to every object, and so copy the shared pages.
+    reports = os.dup(sys.stdout.fileno())
+    # Each node closes its copy of this pipe after its report, so the end of the pipe means that all have reported.
+    all_reported, not_reported = os.pipe()
+    for position, (command, directory, log) in enumerate(requests):
+        if _fork_node(command, directory, log):
+            _report(reports, f"started {position} {os.getpid()}")
+            for descriptor in (reports, all_reported, not_reported):
+                os.close(descriptor)
+            from tenfold.node.__main__ import run_process
+
+            return run_process(command[NODE_ARGUMENTS_START:])
+    os.close(not_reported)
+    os.read(all_reported, 1)
+    _report(reports, "forked")
+    _reap_nodes(reports)
+    return 0
+
+
+def _import_node() -> None:
+    """Import what every node imports while it starts, with the same shortcuts as `node/__main__.py`."""
+    gc.disable()
+    sys.modules["rich"] = None  # type: ignore[assignment]  # None blocks structlog's optional import of it.
+    importlib.import_module("tenfold.node.__main__")
+
+    from tenfold.cluster.limits import DEFAULT
+    from tenfold.cluster.wire.services import discover
+    from tenfold.node.engines import engines_with
+    from tenfold.node.services.registry import discover_services
+
+    discover()
+    discover_services(DEFAULT)
+    for engine in engines_with("background"):
+        importlib.import_module(f"tenfold.node.engines.{engine}.background")
+
+
+def _fork_node(command: list[str], directory: str, log: str) -> bool:
+    """Fork a node's process. Return True in it, and False in the server, also if that has failed."""
+    try:
+        if os.fork():
+            return False
+    except OSError:
+        return False
+    try:
+        os.setsid()
+        os.chdir(directory)
+        _redirect(os.devnull, os.O_RDONLY, sys.stdin.fileno())
+        _redirect(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, sys.stdout.fileno(), sys.stderr.fileno())
+        _set_command_line(command)
+    except (OSError, ValueError):
+        os._exit(1)  # The launcher starts this node again without a fork, and then gets the error itself.
+    return True
+
+
+def _redirect(path: str, flags: int, *descriptors: int) -> None:
+    """Make `descriptors` refer to the file `path`."""
+    opened = os.open(path, flags, 0o666)
+    for descriptor in descriptors:
+        os.dup2(opened, descriptor)
+    os.close(opened)
+
+
+def _set_command_line(command: list[str]) -> None:
+    """Overwrite the command line that `ps` and the launcher see. Raises ValueError if it does not fit."""
+    with open("/proc/self/stat", "rb") as file:
+        fields = file.read().rpartition(b")")[2].split()
+    start, end = map(int, fields[ARGUMENT_ADDRESS_FIELDS])
+    encoded = command_bytes(command)
+    if len(encoded) > end - start:
+        raise ValueError("the command line is longer than the server's")
+    ctypes.memmove(start, encoded.ljust(end - start, b"\0"), end - start)
+    sys.orig_argv = command  # A node that has lost its state executes this again.
+
+
+def _reap_nodes(reports: int) -> None:
+    """Wait for each node to exit, and report its exit code."""
+    with suppress(ChildProcessError):  # No node is left.
+        while True:
+            pid, status = os.wait()
+            _report(reports, f"exited {pid} {os.waitstatus_to_exitcode(status)}")
+
+
+def _report(reports: int, line: str) -> None:
+    with suppress(BrokenPipeError):  # The launcher has lost interest, and the nodes keep running.
+        os.write(reports, f"{line}\n".encode())
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
