@@ -90,7 +90,8 @@ class ForkServer:
             *lines, self._unparsed = (self._unparsed + received).split(b"\n")
             for line in lines:
                 self._handle_report(line.split())
-            if not received or (self._has_forked_all and len(self._exit_codes) >= len(self._nodes)):
+            have_all_exited = all(node.pid in self._exit_codes for node in self._nodes.values())
+            if not received or (self._has_forked_all and have_all_exited):
                 self._stdout.close()
                 discard(self._process)
         return not self._stdout.closed
