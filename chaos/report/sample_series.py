@@ -31,10 +31,10 @@ def traffic_series(samples: Sequence[Sample], origin_s: float) -> tuple[list[Ser
         all_traffic = [traffic for sample in group for traffic in sample.protocols]
         errors.points.append((time_s, round(sum(traffic.errors_per_s for traffic in all_traffic) / len(group), 1)))
         for protocol in protocols:
-            own = [traffic for traffic in all_traffic if traffic.protocol == protocol]
-            rate = sum(traffic.requests_per_s for traffic in own) / len(group)
+            of_protocol = [traffic for traffic in all_traffic if traffic.protocol == protocol]
+            rate = sum(traffic.requests_per_s for traffic in of_protocol) / len(group)
             rates[protocol].points.append((time_s, round(rate, 1)))
-            if own:
-                latencies[protocol].points.append((time_s, round(max(traffic.p99_s for traffic in own), 6)))
+            if of_protocol:
+                latencies[protocol].points.append((time_s, round(max(traffic.p99_s for traffic in of_protocol), 6)))
     has_errors = any(value for _, value in errors.points)
     return [*rates.values(), errors] if has_errors else list(rates.values()), list(latencies.values())

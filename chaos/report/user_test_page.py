@@ -100,11 +100,11 @@ def _failure_section(run: ProcessRun, identifiers: Set[str]) -> Html:
 def _processes_section(page: Page, test: UserTest, identifiers: Set[str]) -> Html:
     runs = sorted(test.processes, key=lambda run: run.start_s)
     # If there are too many, those that failed and the latest ones matter most.
-    kept = sorted(runs, key=lambda run: (_style(run) is not FAILED, -run.start_s))[:RUNS_MAX]
-    kept.sort(key=lambda run: run.start_s)
-    characters_max = min(OUTPUT_CHARACTERS_MAX, ALL_OUTPUT_CHARACTERS_MAX // max(1, len(kept)))
+    shown_runs = sorted(runs, key=lambda run: (_style(run) is not FAILED, -run.start_s))[:RUNS_MAX]
+    shown_runs.sort(key=lambda run: run.start_s)
+    characters_max = min(OUTPUT_CHARACTERS_MAX, ALL_OUTPUT_CHARACTERS_MAX // max(1, len(shown_runs)))
     rows: list[list[Content]] = []
-    for run in kept:
+    for run in shown_runs:
         command = element("p", element("code", "$ ", shorten(run.command, COMMAND_CHARACTERS_MAX)))
         summary = format_count(len(run.output.splitlines()), "line") if run.output else "no output"
         rows.append(
@@ -119,9 +119,9 @@ def _processes_section(page: Page, test: UserTest, identifiers: Set[str]) -> Htm
     return section(
         "Processes",
         "When each of your commands ran, beside the faults.",
-        page.chart(_processes_chart(test, kept)),
+        page.chart(_processes_chart(test, shown_runs)),
         element("div.runs", table(["process", "started", "ran for", "ending", "command and output"], rows)),
-        omission(len(kept), len(runs), "runs"),
+        omission(len(shown_runs), len(runs), "runs"),
     )
 
 

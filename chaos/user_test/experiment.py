@@ -200,12 +200,12 @@ def is_node_target(target: str) -> bool:
     return target in tuple(NodeChoice) or NODE_NAME.fullmatch(target) is not None
 
 
-def describe_unknown(word: str, what: str, choices: Iterable[str]) -> str:
+def describe_unknown(word: str, expected: str, choices: Iterable[str]) -> str:
     """Return a message about a word that is not among `choices`, with the closest choice if there is one."""
     names = list(choices)
     closest = difflib.get_close_matches(word.lower(), names, n=1)
     suggestion = f" (did you mean {closest[0]}?)" if closest else ""
-    return f"{word!r} is not {what}{suggestion}; choose from {', '.join(names)}"
+    return f"{word!r} is not {expected}{suggestion}; choose from {', '.join(names)}"
 
 
 def parse_fault_name(text: str) -> Fault:

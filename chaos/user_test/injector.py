@@ -27,7 +27,7 @@ from tenfold.cluster.faults.targets import operations_for
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 EXPIRY_MARGIN_S = 30.0
-"""How long a rule lasts beyond its planned end if nobody removes it. It covers the start-up of the program."""
+"""How long a rule lasts beyond its planned end unless it is removed. It covers the start-up of the program."""
 OPENING_STEP_S = 0.25
 """In the opening, how long a partition or a pause lasts before the next fault joins it."""
 RECOVERY_TIMEOUT_S = 30.0

@@ -72,10 +72,10 @@ class Value:
             raise self.error(f"contains the character U+{ord(unusable[0]):04X}")
         return str(self.node.value)
 
-    def choice(self, what: str, choices: Iterable[str]) -> str:
+    def choice(self, expected: str, choices: Iterable[str]) -> str:
         names = list(choices)
         if self.text() not in names:
-            raise self.error(describe_unknown(self.text(), what, names))
+            raise self.error(describe_unknown(self.text(), expected, names))
         return self.text()
 
     def boolean(self) -> bool:
@@ -124,28 +124,28 @@ class Value:
         if not self.is_mapping:
             raise self.error("must be a mapping of `key: value` entries")
         merged: dict[str, Value] = {}
-        own: dict[str, Value] = {}
+        explicit: dict[str, Value] = {}
         for key_node, value_node in self.node.value:
             line = key_node.start_mark.line + 1
             key = Value(self.path, line, self.key, key_node).text()
             value = Value(self.path, line, key, value_node)
-            if key in own:
-                raise value.error(f"is already set on line {own[key].line}")
+            if key in explicit:
+                raise value.error(f"is already set on line {explicit[key].line}")
             if key_node.tag != MERGE_TAG:
-                own[key] = value
+                explicit[key] = value
             elif allow_merge:
                 merged |= value.entries(allow_merge=False)
             else:
                 raise value.error("a mapping that is merged into another cannot use `<<` itself")
-        return merged | own
+        return merged | explicit
 
-    def fields(self, what: str, keys: Iterable[str]) -> dict[str, Value]:
+    def fields(self, subject: str, keys: Iterable[str]) -> dict[str, Value]:
         """Return the entries of a mapping that may have only these keys. An entry without a value is an error."""
         names = list(keys)
         entries = self.entries()
         for key, value in entries.items():
             if key not in names:
-                raise _error_at(self.path, value.line, describe_unknown(key, f"a key of {what}", names))
+                raise _error_at(self.path, value.line, describe_unknown(key, f"a key of {subject}", names))
             if value.is_null:
                 raise value.error("has no value; add one or remove the key")
         return entries

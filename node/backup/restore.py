@@ -127,10 +127,10 @@ def plan_cluster(manifest: Manifest, topology: Topology) -> ClusterFile:
     node_count = original_count if topology.nodes is None else topology.nodes
     replicas = topology.replicas
     if replicas is None:
-        wanted = manifest.replication_factor
+        replication_factor = manifest.replication_factor
         if node_count > original_count:  # Someone who adds nodes expects failover, as from `tenfold up`.
-            wanted = max(wanted, REPLICAS)
-        replicas = min(wanted, node_count)
+            replication_factor = max(replication_factor, REPLICAS)
+        replicas = min(replication_factor, node_count)
     zones = topology.zones if topology.zones is not None else [zone for zone in manifest.zones if zone]
     check_settings(node_count, replicas, manifest.shards, zones)
     ports = free_ports(node_count, list(manifest.protocols.ports.values()) if manifest.protocols else [])

@@ -19,8 +19,8 @@ ESCAPED_BYTES = range(0xDC80, 0xDD00)
 def printable(data: bytes | str, *, multiline: bool = False) -> str:
     r"""Return text in which invalid UTF-8 and invisible characters are escaped as in Python: \xff, \n, \u202e."""
     text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
-    kept = "\n\t" if multiline else ""
-    return "".join(char if char.isprintable() or char in kept else _escape(char) for char in text)
+    unescaped = "\n\t" if multiline else ""
+    return "".join(char if char.isprintable() or char in unescaped else _escape(char) for char in text)
 
 
 def _escape(char: str) -> str:
