@@ -19,6 +19,7 @@ from tenfold.chaos.user_test.commands import Commands
 from tenfold.chaos.user_test.experiment import KILL, PAUSE, Experiment, Fault, NodeChoice, Scope
 from tenfold.chaos.user_test.processes import Replica
 from tenfold.chaos.user_test.sampling import SampleLog
+from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.hits import Hit
@@ -48,7 +49,7 @@ class Injected:
     rule_id: str = ""
     hits: list[Hit] = field(default_factory=list)
     immune_reads: int = 0
-    """For stale-reads without a hit: the reads during it, all of which were consistent or for another resource."""
+    """For stale-reads without a hit: the reads during it, all of which were consistent or for another table or key."""
 
     @property
     def counts(self) -> bool:
@@ -127,11 +128,23 @@ class Injector:
                 by_rule[hit.rule].hits.append(hit)
         for injected in self.injected:
             if injected.entry.kind == Kind.STALE_READS and not injected.hits and injected.end_s is not None:
+                if injected.entry.resource and not await self._resource_exists(injected):
+                    continue  # The name is mistyped, so the program's reads say nothing about it.
                 reads = operations_for(Kind.STALE_READS, injected.target)
                 named = [read for read in reads if injected.entry.op.lower() in ("", read.lower())]
                 injected.immune_reads = sample_log.count_requests(
                     injected.target, named, injected.start_s, injected.end_s
                 )
+
+    async def _resource_exists(self, injected: Injected) -> bool:
+        """Return whether a table or a key starts as the `resource` of a stale-reads fault does, up to any `*`."""
+        stem, wildcard, _ = injected.entry.resource.partition("*")
+        async with Client(list(self._cluster.addresses.values())) as client:
+            if injected.target == "dynamodb":
+                names = [name for name in await client.items.names() if name.startswith(stem)]
+            else:
+                names = [item.key.decode(errors="replace") async for item in client.kv.scan(prefix=stem, limit=1)]
+        return bool(names) if wildcard else stem in names
 
     # -- the timeline --------------------------------------------------------------------------------------------------
 

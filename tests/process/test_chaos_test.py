@@ -112,6 +112,19 @@ def test_a_fault_that_hits_nothing_gives_exit_code_2_and_spares_the_setup_and_th
     assert Path(result["report"]) == tmp_path / "run" / "report.html" and Path(result["report"]).exists()
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("resource", "expected_code"), [("balance", 0), ("balanse", 2)])
+def test_consistent_reads_satisfy_stale_reads_only_for_a_key_that_exists(cluster, tmp_path, resource, expected_code):
+    (tmp_path / "reads.yaml").write_text(
+        'setup: tenfold kv put balance 1 --dir "$TENFOLD_DIR"\n'
+        'command: tenfold kv get balance --dir "$TENFOLD_DIR"\n'
+        "until: command\n"
+        f"faults: [{{fault: stale-reads, target: native, resource: {resource}}}]\n"
+    )
+    code, result = chaos_test(tmp_path, tmp_path / "reads.yaml", "--dir", cluster)
+    assert code == expected_code, result
+
+
 def test_a_hanging_command_fails_with_its_last_output(cluster, tmp_path):
     options = ["--dir", cluster, "--out", tmp_path, "--faults", "latency", "--duration", "100ms", "--timeout", "100ms"]
     process = tenfold("chaos", "test", *options, "--", "sh", "-c", "echo waiting for ever; sleep 600")
