@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from tenfold.client.access import Access, SyncAccess
     from tenfold.client.blob import Blob, SyncBlob
     from tenfold.client.cache import Cache, SyncCache
     from tenfold.client.core.context import ClientContext
@@ -25,6 +26,13 @@ class Facades:
     """The services of `Client`. Each is imported and created on first use."""
 
     _context: ClientContext
+
+    @cached_property
+    def access(self) -> Access:
+        """Create and revoke named credentials."""
+        from tenfold.client.access import Access
+
+        return Access(self._context, self.txn)
 
     @cached_property
     def blob(self) -> Blob:
@@ -103,6 +111,14 @@ class SyncFacades:
     def _require_connection(self) -> tuple[Any, Loop]:
         """Return the asynchronous client and its loop. Raises InvalidArgument if the client is not connected."""
         raise NotImplementedError
+
+    @property
+    def access(self) -> SyncAccess:
+        """Create and revoke named credentials."""
+        from tenfold.client.access import SyncAccess
+
+        client, loop = self._require_connection()
+        return SyncAccess(client.access, loop)
 
     @property
     def blob(self) -> SyncBlob:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from enum import IntEnum
 from types import MappingProxyType
@@ -24,6 +25,10 @@ SERVICE_OF_PROTOCOL: Mapping[str, str] = MappingProxyType(
 )
 """A protocol and the native client reach the same data, so they share their grants."""
 PREFIX_BYTES_MAX = 1024
+CREDENTIAL_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+"""It needs no escaping in a URL, a token, an AWS signature or a SCRAM message."""
+RESERVED_NAMES = re.compile(r"default|tenfold(-.*)?")
+"""The owner's user names, and the principals of nodes and tools."""
 
 
 class Right(IntEnum):
@@ -55,6 +60,19 @@ class Grant(NamedTuple):
 
 CLUSTER_ADMIN = Grant(Right.ADMIN, ALL_SERVICES)
 """The only grant that allows operations on the cluster itself, such as injecting faults."""
+
+
+def is_credential_name(name: str) -> bool:
+    """Return whether a credential can have this name."""
+    return bool(CREDENTIAL_NAME.fullmatch(name)) and not RESERVED_NAMES.fullmatch(name)
+
+
+def check_credential_name(name: str) -> None:
+    """Raise InvalidArgument unless a credential can have this name."""
+    if RESERVED_NAMES.fullmatch(name):
+        raise invalid("name", f"{name[:100]!r} is reserved for the cluster itself; choose another name")
+    if not is_credential_name(name):
+        raise invalid("name", f"{name[:100]!r} must be 1 to 64 letters, digits, '_', '-' or '.', with no sign first")
 
 
 def parse_grant(text: str) -> Grant:

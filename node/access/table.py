@@ -13,9 +13,12 @@ import hmac
 from collections.abc import Awaitable, Callable, Iterable
 
 from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import is_credential_name
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.protocols import USER
 
 LOAD_TIMEOUT_S = 10.0
+OWNER_NAMES = (USER, "default")
 
 ReadCredentials = Callable[[], Awaitable[Iterable[Credential]]]
 
@@ -36,13 +39,18 @@ class CredentialTable:
         self._reads_begun = 0
         self._last_read_completed = 0
 
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the table has entries or is reading them, so that a change could make it outdated."""
+        return bool(self._credentials) or self._lock.locked()
+
     def cached(self, name: str) -> Credential | None:
         """Return a credential if this node's copy has it."""
         return self._credentials.get(name)
 
     async def find(self, name: str) -> Credential | None:
         """Return the credential `name`, or None if there is none. Raises Unavailable if the cluster does not answer."""
-        if name not in self._credentials:
+        if name not in self._credentials and is_credential_name(name):
             await self.refresh()
         return self._credentials.get(name)
 
@@ -50,6 +58,18 @@ class CredentialTable:
         """Return the credential `name` if `secret` is its secret, and otherwise None. Raises Unavailable."""
         credential = await self.find(name)
         return credential if credential is not None and secrets_match(credential.secret, secret) else None
+
+    async def log_in(self, user: str, secret: str, owner_secret: str) -> Credential | None:
+        """Return the credential with this name and secret, or None for the owner, whose secret may be empty for off.
+
+        Raises Unauthenticated for a wrong name or secret, and Unavailable.
+        """
+        if not owner_secret or (user in OWNER_NAMES and secrets_match(owner_secret, secret)):
+            return None
+        credential = await self.authenticate(user, secret)
+        if credential is None:
+            raise TenfoldError(Code.UNAUTHENTICATED)
+        return credential
 
     async def refresh(self) -> None:
         """Load all changes that were made before this call. Concurrent calls share a read. Raises Unavailable."""

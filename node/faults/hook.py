@@ -1,4 +1,4 @@
-"""The request hook: the one place at which every protocol counts its requests and asks about faults.
+"""The request hook: the one place at which every protocol authorizes and counts its requests and asks about faults.
 
 A protocol describes a request by its operation and its resources. The hook decides whether a fault hits it, and the
 protocol then produces that fault in the way of the real service:
@@ -16,6 +16,9 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
+from tenfold.cluster.access.credential import Credential, Name
+from tenfold.cluster.access.grants import SERVICE_OF_PROTOCOL, Right
+from tenfold.cluster.access.operations import right_for
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import REQUEST_KINDS, TARGETS
@@ -57,6 +60,22 @@ class RequestHook:
         self.has_rules = any(rule.protocol == self.protocol and node in (rule.nodes or [node]) for rule in rules)
         self._rules_changed.set()
         self._rules_changed.clear()
+
+    def right_for(self, credential: Credential, operation: str) -> Right:
+        """Return the right that an operation needs. If it has none, raise PermissionDenied but for an administrator."""
+        right = right_for(self.protocol, operation)
+        if right is None:
+            credential.require_admin(operation)
+        return right or Right.ADMIN
+
+    def authorize(self, credential: Credential, operation: str, names: Sequence[Name]) -> None:
+        """Raise PermissionDenied unless a credential has the operation's right on all `names`.
+
+        A request that names nothing needs the right on the whole service.
+        """
+        right = self.right_for(credential, operation)
+        for name in names or [""]:
+            credential.require(right, SERVICE_OF_PROTOCOL[self.protocol], name)
 
     def describe(
         self, operation: str, resources: Sequence[str] = (), description: str = "", parts: Sequence[Request] = ()

@@ -6,8 +6,8 @@ import pytest
 
 from tests.tidy import tree
 
-INTERNAL_ENGINES = frozenset({"database", "reset", "two_phase_commit"})
-"""These serve other engines and have no API of their own."""
+INTERNAL_ENGINES = frozenset({"access", "database", "reset", "two_phase_commit"})
+"""These serve other engines, and hold no data of programs."""
 
 OTHER_NAMES = {"postgres": "sql"}
 """The command group and the workload of an engine, where they are not named like it."""

@@ -1,0 +1,131 @@
+"""Named credentials, available as `client.access`. Only an administrator of the cluster can use it."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+
+from tenfold.proto.gen.access_pb2 import AccessOp, RefreshAccessRequest, StoredCredential, StoredCredentials
+
+from tenfold.client.core.arguments import as_text
+from tenfold.client.core.context import ClientContext
+from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
+from tenfold.client.txn import Transactions
+from tenfold.cluster.access.grants import check_credential_name, parse_grant
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.proto.gen.txn_pb2 import TxnOp
+
+STORE = "access"
+ROUTING_KEY = b"credentials"
+SECRET_BYTES = 16
+REFRESH_TIMEOUT_S = 3.0
+
+
+@dataclass(frozen=True)
+class CredentialInfo:
+    """A credential without its secret. Each of its `grants` has the form RIGHT:SERVICE[:PREFIX]."""
+
+    name: str
+    grants: Sequence[str]
+    created: datetime
+
+
+@dataclass(frozen=True)
+class IssuedCredential(CredentialInfo):
+    """A credential with its password for all protocols, and its `token` for `Client` and TENFOLD_TOKEN."""
+
+    secret: str = field(repr=False)
+    token: str = field(repr=False)
+
+
+class Access:
+    """Create and revoke named credentials.
+
+        reports = await client.access.create("reports", "read:kv:config/", "write:queue:reports-")
+        async with Client(addresses, token=reports.token) as restricted:
+            ...
+
+    A change is in force on every node that responds when the call returns. The others follow within seconds of their
+    return, and refuse all named credentials if they are cut off for more than 30 seconds.
+    """
+
+    def __init__(self, context: ClientContext, transactions: Transactions) -> None:
+        self._context = context
+        self._transactions = transactions
+
+    async def create(self, name: str, *grants: str) -> IssuedCredential:
+        """Create a credential with a new secret. Each grant is RIGHT:SERVICE[:PREFIX], such as "read:kv:config/".
+
+        Fails with the code ALREADY_EXISTS if the name is taken.
+        """
+        check_credential_name(as_text(name, "name"))
+        if not grants:
+            raise invalid("grants", "give at least one, such as read:kv:config/")
+        credential = StoredCredential(
+            name=name,
+            secret=secrets.token_hex(SECRET_BYTES),
+            grants=dict.fromkeys(str(parse_grant(as_text(grant, "grants"))) for grant in grants),
+            session_key=secrets.token_bytes(SECRET_BYTES),
+            created_ms=self._context.clock.wall_ms(),
+        )
+        return await self._with_secret(await self._change(AccessOp.CREATE, credential))
+
+    async def get(self, name: str) -> IssuedCredential:
+        """Return a credential with its secret. Fails with the code CONDITION_FAILED if there is none."""
+        for stored in await self.read_stored():
+            if stored.name == name:
+                return await self._with_secret(stored)
+        raise TenfoldError(Code.CONDITION_FAILED, f"there is no credential {name!r}; see `tenfold access list`")
+
+    async def list(self) -> Sequence[CredentialInfo]:
+        """Return all credentials, sorted by name and without their secrets."""
+        return [CredentialInfo(stored.name, [*stored.grants], _created(stored)) for stored in await self.read_stored()]
+
+    async def revoke(self, name: str) -> None:
+        """Delete a credential and close its connections. Fails with the code CONDITION_FAILED if there is none."""
+        await self._change(AccessOp.REVOKE, StoredCredential(name=as_text(name, "name")))
+
+    async def rotate(self, name: str) -> IssuedCredential:
+        """Give a credential a new secret, and close the connections that have logged in with the old one."""
+        credential = StoredCredential(name=as_text(name, "name"), secret=secrets.token_hex(SECRET_BYTES))
+        return await self._with_secret(await self._change(AccessOp.ROTATE, credential))
+
+    async def read_stored(self) -> Sequence[StoredCredential]:
+        """Return the low-level records of all credentials."""
+        answer = await self._transactions.ask(TxnOp(layer=STORE, key=ROUTING_KEY))
+        return StoredCredentials.FromString(answer).credentials
+
+    async def _change(self, kind: AccessOp.Kind.ValueType, credential: StoredCredential) -> StoredCredential:
+        """Commit a change, and have all nodes load it."""
+        body = AccessOp(kind=kind, credential=credential).SerializeToString()
+        (result,) = await self._transactions.run(TxnOp(layer=STORE, key=ROUTING_KEY, body=body))
+        await asyncio.gather(*map(self._refresh, self._context.router.placement.addresses))
+        return StoredCredential.FromString(result)
+
+    async def _refresh(self, node: str) -> None:
+        with suppress(TenfoldError, ChannelBroken):  # A node that does not respond polls for changes.
+            channel = self._context.router.channel(node)
+            await channel.call("Access", "Refresh", RefreshAccessRequest(), timeout_s=REFRESH_TIMEOUT_S)
+
+    async def _with_secret(self, stored: StoredCredential) -> IssuedCredential:
+        token = f"{stored.name}:{stored.secret}"
+        return IssuedCredential(stored.name, [*stored.grants], _created(stored), stored.secret, token)
+
+
+def _created(stored: StoredCredential) -> datetime:
+    return datetime.fromtimestamp(stored.created_ms // 1000, UTC)
+
+
+class SyncAccess(SyncWrapper[Access]):
+    """The blocking version of `Access`, available as `SyncClient.access`."""
+
+    create = blocking(Access.create)
+    get = blocking(Access.get)
+    list = blocking(Access.list)
+    revoke = blocking(Access.revoke)
+    rotate = blocking(Access.rotate)

@@ -1,0 +1,37 @@
+"""The right that each operation of a protocol needs.
+
+It follows from the catalogue in cluster/faults/operations.py: reading needs `read`, changing data needs `write`, and
+any other change needs `admin`. An operation that the catalogue lacks has no right, and needs an administrator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.faults.targets import TARGETS
+
+
+def _having(right: Right, operations: str) -> dict[str, Right]:
+    return dict.fromkeys(operations.split(), right)
+
+
+EXCEPTIONS: Mapping[str, Mapping[str, Right]] = {
+    "kafka": _having(Right.READ, "JoinGroup SyncGroup Heartbeat LeaveGroup ConsumerGroupHeartbeat OffsetCommit")
+    | _having(Right.WRITE, "InitProducerId AddPartitionsToTxn AddOffsetsToTxn"),
+    "elasticsearch": _having(Right.READ, "open_point_in_time close_point_in_time clear_scroll")
+    | _having(Right.WRITE, "indices.refresh"),
+}
+"""The operations that change something, but that every reader or every writer has to send."""
+
+
+def right_for(protocol: str, operation: str) -> Right | None:
+    """Return the right that an operation needs on its resources, or None if it has none."""
+    known = TARGETS[protocol].operations.get(operation)
+    if known is None:
+        return None
+    if exception := EXCEPTIONS.get(protocol, {}).get(operation):
+        return exception
+    if not known.is_write:
+        return Right.READ
+    return Right.WRITE if known.is_data else Right.ADMIN

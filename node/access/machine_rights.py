@@ -1,0 +1,122 @@
+"""The rights that native requests need for keys, locks and streams. Every function raises PermissionDenied.
+
+A kind of request that is not listed here needs an administrator of the cluster.
+"""
+
+from __future__ import annotations
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.access.keys import common_prefix, require_key, require_range
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp, KvQuery
+from tenfold.proto.gen.lock_pb2 import LockCommand, LockQuery
+from tenfold.proto.gen.node_pb2 import WatchRequest
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
+
+LOCK_NAME_EVENTS = b"n"
+LEASE_EVENTS = b"a"
+LEASE_ID_BYTES = 8
+
+TOPIC_ADMINISTRATION = frozenset(
+    (StreamOp.TOPIC, StreamOp.PARTITION, StreamOp.DROP, StreamOp.FORGET, StreamOp.SET, StreamOp.TRIM)
+)
+TOPIC_QUERIES = frozenset(
+    (
+        StreamQuery.READ,
+        StreamQuery.TIME,
+        StreamQuery.MAX_TIME,
+        StreamQuery.EVENTS,
+        StreamQuery.TOPICS,
+        StreamQuery.READERS,
+    )
+)
+
+
+def check_kv_command(credential: Credential, command: KvCommand) -> None:
+    transaction = command.transaction
+    for compare in transaction.compares:
+        require_key(credential, Right.READ, compare.key)
+    for op in (*command.ops, *transaction.then_ops, *transaction.else_ops):
+        require_key(credential, Right.READ if op.kind == KvOp.GET else Right.WRITE, op.key)
+
+
+def check_kv_query(credential: Credential, query: KvQuery) -> None:
+    if query.HasField("scan"):
+        require_range(credential, query.scan.start, query.scan.end)
+    for key in query.get.keys:
+        require_key(credential, Right.READ, key)
+
+
+def check_lock_command(credential: Credential, command: LockCommand) -> None:
+    """A lease needs no name, because only its owner knows its random id."""
+    credential.require_some(Right.WRITE, "lock")
+    names: list[str] = []
+    match command.WhichOneof("command"):
+        case "acquire":
+            names = [command.acquire.name]
+        case "release":
+            names = [command.release.name]
+        case "join":
+            names = [acquire.name for acquire in command.join.acquires]
+            names += [release.name for release in command.join.releases]
+        case "renew" | "end_lease":
+            pass
+        case "force_release":
+            credential.require(Right.ADMIN, "lock", command.force_release.name)
+        case other:
+            credential.require_admin(f"the lock command {other}")
+    for name in names:
+        credential.require(Right.WRITE, "lock", name)
+
+
+def check_lock_query(credential: Credential, query: LockQuery) -> None:
+    """The caller must filter the answer to `edges`, which names no lock."""
+    match query.WhichOneof("query"):
+        case "get":
+            credential.require(Right.READ, "lock", query.get)
+        case "list":
+            credential.require(Right.READ, "lock", query.list.prefix)
+        case "check":
+            credential.require(Right.READ, "lock", query.check.name)
+        case "edges":
+            credential.require_some(Right.WRITE, "lock")
+        case other:
+            credential.require_admin(f"the lock query {other}")
+
+
+def check_stream_op(credential: Credential, op: StreamOp) -> None:
+    """As in Kafka, committing the offset of a group is part of reading."""
+    if op.kind == StreamOp.APPEND or (op.kind == StreamOp.SET and op.aggregate):
+        credential.require(Right.WRITE, "stream", op.topic)
+    elif op.kind in TOPIC_ADMINISTRATION:
+        credential.require(Right.ADMIN, "stream", op.topic)
+    elif op.kind == StreamOp.OFFSET:
+        credential.require(Right.READ, "stream", op.topic)
+        if not credential.allows(Right.ADMIN, "stream", op.topic):  # Dropping a topic deletes all its offsets.
+            credential.require(Right.READ, "stream", op.name)
+    elif op.kind == StreamOp.PRODUCER and not op.name:
+        credential.require_some(Right.WRITE, "stream")
+    else:
+        credential.require_admin(f"the stream operation {op.kind}")
+
+
+def check_stream_query(credential: Credential, query: StreamQuery) -> None:
+    if query.kind in TOPIC_QUERIES:
+        credential.require(Right.READ, "stream", query.topic)
+    elif query.kind == StreamQuery.OFFSETS:
+        credential.require(Right.READ, "stream", query.name)
+    else:
+        credential.require_admin(f"the stream query {query.kind}")
+
+
+def check_watch(credential: Credential, request: WatchRequest) -> None:
+    """The caller must filter the events of keys. proto/lock.proto describes the keys of lock events."""
+    prefix = common_prefix(request.start, request.end)
+    if request.capability == "kv":
+        require_range(credential, request.start, request.end)
+    elif request.capability == "lock" and prefix.startswith(LOCK_NAME_EVENTS):
+        credential.require(Right.READ, "lock", prefix.removeprefix(LOCK_NAME_EVENTS))
+    elif request.capability == "lock" and prefix.startswith(LEASE_EVENTS) and len(prefix) > LEASE_ID_BYTES:
+        credential.require_some(Right.WRITE, "lock")
+    else:
+        credential.require_admin(f"this watch of {request.capability}")

@@ -1,0 +1,145 @@
+"""Checks the calls and watches of a named credential on the node's own port.
+
+Each sub-request is checked by what its body does, so it makes no difference which client has built it. The guard parses
+the body itself, and passes on its own encoding, so that the shard cannot read it in another way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from google.protobuf.message import DecodeError, Message
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.access.keys import can_read_key
+from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.node.access import machine_rights, store_rights
+from tenfold.node.access.sessions import decrypt_session, encrypt_session, scope_token
+from tenfold.node.access.table_names import TableNames
+from tenfold.proto.gen.kv_pb2 import KvAnswer, KvCommand, KvEvent, KvQuery
+from tenfold.proto.gen.lock_pb2 import LockAnswer, LockCommand, LockQuery
+from tenfold.proto.gen.node_pb2 import OPEN_SESSION, QUERY, CallReply, CallRequest, SubReply, SubRequest, WatchReply
+from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamQuery
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnQuery
+
+TRANSACTION_ID_BYTES = 16
+CLIENT_STEPS = frozenset((Txn.RUN, Txn.PREPARE, Txn.FINISH, Txn.SETTLE))
+"""The other steps deliver outboxes and forget decisions, which concern all services. A shard's leader does that too."""
+
+
+class NativeGuard:
+    """Access control for `Node.Call`."""
+
+    def __init__(self) -> None:
+        self.tables = TableNames()
+
+    async def call(
+        self, credential: Credential, request: CallRequest, serve: Callable[[CallRequest], Awaitable[CallReply]]
+    ) -> CallReply:
+        """Answer a call. `serve` executes the sub-requests that are allowed, and the others get their errors."""
+        refusals = [await self._refusal_of(credential, sub) for sub in request.requests]
+        allowed = CallRequest(cluster_id=request.cluster_id, principal=credential.name, deadline_ms=request.deadline_ms)
+        allowed.requests.extend(sub for sub, refusal in zip(request.requests, refusals, strict=True) if refusal is None)
+        served = await serve(allowed) if allowed.requests else CallReply()
+        for sub, reply in zip(allowed.requests, served.replies, strict=True):
+            _filter_reply(credential, sub, reply)
+        served_replies = iter(served.replies)
+        replies = [next(served_replies) if refusal is None else refusal for refusal in refusals]
+        return CallReply(epoch=served.epoch, replies=replies)
+
+    async def _refusal_of(self, credential: Credential, sub: SubRequest) -> SubReply | None:
+        """Return the error for a sub-request that is not allowed. An allowed one is rewritten for its shard."""
+        try:
+            for fence in sub.fences:
+                credential.require(Right.WRITE, "lock", fence.name)
+            if sub.mode != OPEN_SESSION:
+                check = self._check_query if sub.mode == QUERY else self._check_command
+                sub.body = (await check(credential, sub.capability, sub.body)).SerializeToString()
+        except DecodeError:
+            error = invalid("body", "not a valid message")
+            return SubReply(code=error.code, message=error.message)
+        except TenfoldError as error:
+            return SubReply(code=error.code, message=error.message)
+        if sub.session:
+            sub.session = decrypt_session(sub.session, credential.session_key)
+        return None
+
+    async def _check_command(self, credential: Credential, service: str, body: bytes) -> Message:
+        match service:
+            case "kv":
+                kv_command = KvCommand.FromString(body)
+                machine_rights.check_kv_command(credential, kv_command)
+                return kv_command
+            case "lock":
+                lock_command = LockCommand.FromString(body)
+                machine_rights.check_lock_command(credential, lock_command)
+                return lock_command
+            case "stream":
+                stream_command = StreamCommand.FromString(body)
+                for op in stream_command.ops:
+                    machine_rights.check_stream_op(credential, op)
+                return stream_command
+            case "txn":
+                txn_command = TxnCommand.FromString(body)
+                for txn in txn_command.ops:
+                    await self._check_step(credential, txn)
+                return txn_command
+        raise credential.refusal(f"admin:all, which a command of {service[:20]} needs")
+
+    async def _check_step(self, credential: Credential, txn: Txn) -> None:
+        """Check a step of a transaction. Any client may resolve one whose random id it has learned in a conflict."""
+        has_valid_id = len(txn.id) == TRANSACTION_ID_BYTES or (txn.step == Txn.RUN and not txn.id)
+        if txn.step not in CLIENT_STEPS or not has_valid_id:
+            credential.require_admin("this step of a transaction")
+        for op in txn.ops:
+            await store_rights.check_op(credential, op, self.tables)
+        if txn.token:
+            txn.token = scope_token(txn.token, credential.session_key)
+
+    async def _check_query(self, credential: Credential, service: str, body: bytes) -> Message:
+        match service:
+            case "kv":
+                kv_query = KvQuery.FromString(body)
+                machine_rights.check_kv_query(credential, kv_query)
+                return kv_query
+            case "lock":
+                lock_query = LockQuery.FromString(body)
+                machine_rights.check_lock_query(credential, lock_query)
+                return lock_query
+            case "stream":
+                stream_query = StreamQuery.FromString(body)
+                machine_rights.check_stream_query(credential, stream_query)
+                return stream_query
+            case "txn":
+                txn_query = TxnQuery.FromString(body)
+                if txn_query.kind == TxnQuery.LAYER:
+                    await store_rights.check_query(credential, txn_query.op, self.tables)
+                elif txn_query.kind != TxnQuery.STATE:
+                    credential.require_admin("listing unfinished transactions")
+                elif len(txn_query.op.key) != TRANSACTION_ID_BYTES:
+                    txn_query.op.key = scope_token(txn_query.op.key, credential.session_key)
+                return txn_query
+        raise credential.refusal(f"admin:all, which a query of {service[:20]} needs")
+
+
+def _filter_reply(credential: Credential, sub: SubRequest, reply: SubReply) -> None:
+    """Remove from a reply what the credential must not see."""
+    if reply.session:
+        reply.session = encrypt_session(reply.session, credential.session_key)
+    if reply.code or sub.mode != QUERY:
+        return
+    if sub.capability == "kv" and KvQuery.FromString(sub.body).HasField("scan"):
+        page = KvAnswer.FromString(reply.body)
+        readable = [item for item in page.items if can_read_key(credential, item.key)]
+        count = page.count - (len(page.items) - len(readable))
+        reply.body = KvAnswer(items=readable, count=count, more=page.more, next=page.next).SerializeToString()
+    elif sub.capability == "lock" and LockQuery.FromString(sub.body).HasField("edges"):
+        graph = LockAnswer.FromString(reply.body)
+        edges = [edge for edge in graph.edges if credential.allows(Right.WRITE, "lock", edge.name)]
+        reply.body = LockAnswer(edges=edges, more=graph.more).SerializeToString()
+
+
+def filter_key_events(credential: Credential, reply: WatchReply) -> None:
+    """Remove the changes of keys that the credential must not see."""
+    reply.events[:] = [event for event in reply.events if can_read_key(credential, KvEvent.FromString(event).key)]

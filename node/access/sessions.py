@@ -1,0 +1,38 @@
+"""Keeps a credential away from the sessions and idempotency tokens of other clients.
+
+A shard returns the stored result to anybody who repeats a session's id and sequence number, and these ids are log
+indexes, which are easy to guess. A named credential therefore gets its ids encrypted, with a key that it does not have.
+An id that it makes up decrypts to a random number. The cipher is a Feistel network of four rounds (Luby and Rackoff).
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+
+HALF_BITS = 32
+HALF_MASK = (1 << HALF_BITS) - 1
+ROUNDS = (0, 1, 2, 3)
+TOKEN_BYTES = 32
+
+
+def encrypt_session(session: int, key: bytes) -> int:
+    """Return the id under which a credential knows a session."""
+    return _feistel(session, key, ROUNDS)
+
+
+def decrypt_session(session: int, key: bytes) -> int:
+    """Return the id under which a shard knows a session."""
+    return _feistel(session, key, ROUNDS[::-1])
+
+
+def scope_token(token: bytes, key: bytes) -> bytes:
+    """Return the idempotency token under which a shard stores that of a credential."""
+    return blake2b(token, key=key, person=b"token", digest_size=TOKEN_BYTES).digest()
+
+
+def _feistel(block: int, key: bytes, rounds: tuple[int, ...]) -> int:
+    left, right = block >> HALF_BITS, block & HALF_MASK
+    for number in rounds:
+        digest = blake2b(b"%d %d" % (number, right), key=key, digest_size=HALF_BITS // 8).digest()
+        left, right = right, left ^ int.from_bytes(digest)
+    return right << HALF_BITS | left

@@ -1,0 +1,196 @@
+"""The rights that native requests need for queues, blobs, items and consumer groups, which are in the shard database.
+
+Every function raises PermissionDenied. A store or a kind of request that is not listed here, such as the store of the
+credentials, needs an administrator of the cluster.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.node.access.machine_rights import check_kv_command
+from tenfold.node.access.table_names import TableNames
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
+from tenfold.proto.gen.items_pb2 import ItemOp, ItemQuery
+from tenfold.proto.gen.kv_pb2 import KvCommand
+from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueSettings
+from tenfold.proto.gen.stream_group_pb2 import GroupOp
+from tenfold.proto.gen.txn_pb2 import TxnOp
+
+QUEUE_RIGHTS: Mapping[int, Right] = {
+    **dict.fromkeys((QueueOp.SEND, QueueOp.SEND_ALL, QueueOp.RECEIVE, QueueOp.CHANGE), Right.WRITE),
+    **dict.fromkeys((QueueOp.DELETE, QueueOp.DELETE_ALL), Right.WRITE),
+    **dict.fromkeys((QueueOp.SET, QueueOp.DROP, QueueOp.PURGE, QueueOp.REDRIVE), Right.ADMIN),
+}
+ITEM_RIGHTS: Mapping[int, Right] = {
+    ItemOp.CHECK: Right.READ,
+    **dict.fromkeys((ItemOp.PUT, ItemOp.PUT_ALL, ItemOp.UPDATE, ItemOp.DELETE), Right.WRITE),
+    **dict.fromkeys((ItemOp.DROP, ItemOp.SET, ItemOp.FILL), Right.ADMIN),
+}
+BUCKET_OPERATIONS = frozenset((BlobOp.MAKE, BlobOp.SET, BlobOp.EMPTY))
+OBJECT_OPERATIONS = frozenset(
+    (BlobOp.PUT, BlobOp.COPY, BlobOp.DESCRIBE, BlobOp.BEGIN, BlobOp.PART, BlobOp.COMPLETE, BlobOp.ABORT)
+)
+MEMBER_OPERATIONS = frozenset((GroupOp.BEAT, GroupOp.COMMIT, GroupOp.LEAVE, GroupOp.GIVEN))
+TABLE_DESCRIPTIONS = "#tables"
+TABLE_ID = re.compile(r"[0-9a-f]+")
+
+
+async def check_op(credential: Credential, op: TxnOp, tables: TableNames) -> None:
+    """Check one operation of a transaction. Raises DecodeError too."""
+    match op.layer:
+        case "kv":
+            check_kv_command(credential, KvCommand.FromString(op.body))
+        case "queue":
+            _check_queue_op(credential, QueueOp.FromString(op.body))
+        case "blob":
+            _check_blob_op(credential, BlobOp.FromString(op.body))
+        case "stream":
+            _check_group_op(credential, op.key, GroupOp.FromString(op.body))
+        case "items":
+            await _check_item_op(credential, op.key, ItemOp.FromString(op.body), tables)
+        case other:
+            credential.require_admin(f"an operation of {other}")
+
+
+async def check_query(credential: Credential, query: TxnOp, tables: TableNames) -> None:
+    """Check a query of a store. Raises DecodeError too."""
+    match query.layer:
+        case "queue":
+            queue_query = QueueQuery.FromString(query.body)
+            credential.require(Right.READ, "queue", queue_query.queue or queue_query.prefix)
+        case "blob":
+            _check_blob_query(credential, BlobQuery.FromString(query.body))
+        case "stream":
+            credential.require(Right.READ, "stream", query.key)
+        case "items":
+            await _check_item_query(credential, query.key, ItemQuery.FromString(query.body), tables)
+        case other:
+            credential.require_admin(f"a query of {other}")
+
+
+def _check_queue_op(credential: Credential, op: QueueOp) -> None:
+    """Also check the queues to which the operation moves messages, now or later."""
+    if op.kind not in QUEUE_RIGHTS:
+        credential.require_admin(f"the queue operation {op.kind}")
+        return
+    credential.require(QUEUE_RIGHTS[op.kind], "queue", op.queue)
+    dead_letter_queue = QueueSettings.FromString(op.about).dead if op.kind == QueueOp.SET else ""
+    for target in filter(None, (op.other, op.history.source, dead_letter_queue)):
+        credential.require(Right.WRITE, "queue", target)
+
+
+def _object_name(credential: Credential, bucket: str, key: str = "") -> str:
+    """Return the name that grants apply to. With a slash in the bucket, it could pass for that of another's object."""
+    if "/" in bucket:
+        credential.require_admin("a bucket with a slash in its name")
+    return f"{bucket}/{key}"
+
+
+def _check_blob_op(credential: Credential, op: BlobOp) -> None:
+    if op.kind in BUCKET_OPERATIONS:
+        credential.require(Right.ADMIN, "blob", _object_name(credential, op.bucket))
+    elif op.kind in OBJECT_OPERATIONS:
+        credential.require(Right.WRITE, "blob", _object_name(credential, op.bucket, op.key))
+    elif op.kind == BlobOp.DELETE:
+        credential.require_some(Right.WRITE, "blob", _object_name(credential, op.bucket))
+    else:
+        credential.require_admin(f"the blob operation {op.kind}")
+    for target in op.targets:
+        credential.require(Right.WRITE, "blob", _object_name(credential, op.bucket, target.key))
+    if op.kind == BlobOp.COPY or op.HasField("source"):
+        credential.require(Right.READ, "blob", _object_name(credential, op.source.bucket, op.source.key))
+    for notification in op.settings.notices:
+        if notification.queue:
+            credential.require(Right.WRITE, "queue", notification.queue)
+        if notification.topic or not notification.queue:
+            credential.require(Right.WRITE, "stream", notification.topic)
+
+
+def _check_blob_query(credential: Credential, query: BlobQuery) -> None:
+    match query.kind:
+        case BlobQuery.GET | BlobQuery.PARTS:
+            credential.require(Right.READ, "blob", _object_name(credential, query.bucket, query.key))
+        case BlobQuery.LIST | BlobQuery.UPLOADS:
+            credential.require(Right.READ, "blob", _object_name(credential, query.bucket, query.prefix))
+        case BlobQuery.SETTINGS | BlobQuery.FLOOR:  # Every upload needs these.
+            credential.require_some(Right.READ, "blob", _object_name(credential, query.bucket))
+        case BlobQuery.BUCKETS:
+            credential.require(Right.READ, "blob")
+        case other:
+            credential.require_admin(f"the blob query {other}")
+
+
+def _check_group_op(credential: Credential, group: bytes, op: GroupOp) -> None:
+    if op.kind in MEMBER_OPERATIONS:
+        topics = [subscription.topic for subscription in op.topics] + [part.topic for part in op.parts]
+        for name in (group, *topics):
+            credential.require(Right.READ, "stream", name)
+    elif op.kind == GroupOp.FORGET:
+        credential.require(Right.ADMIN, "stream", op.topics[0].topic if op.topics else group)
+    else:
+        credential.require_admin(f"the group operation {op.kind}")
+
+
+async def _check_item_op(credential: Credential, key: bytes, op: ItemOp, tables: TableNames) -> None:
+    """Also check the indexes and the stream that the operation names, which are tables to the store."""
+    right = ITEM_RIGHTS.get(op.kind, Right.ADMIN)
+    if op.table == TABLE_DESCRIPTIONS:
+        await _check_description_op(credential, key, op, tables)
+    elif op.kind in ITEM_RIGHTS:
+        await _require_table(credential, right, op.table, tables)
+    else:
+        credential.require(Right.ADMIN, "items")
+    indexes = [index.table for index in (*op.indexes, *op.settings.indexes)]
+    for table in filter(None, (*indexes, op.settings.stream)):
+        await _require_table(credential, right, table, tables)
+
+
+async def _check_description_op(credential: Credential, name: bytes, op: ItemOp, tables: TableNames) -> None:
+    """Check a change of a table's description, which must not claim the id, and thus the items, of another table."""
+    if credential.allows(Right.ADMIN, "items"):
+        return
+    credential.require(Right.ADMIN, "items", name)
+    if op.kind == ItemOp.DELETE:
+        return
+    table_id = _table_id_in(op.document, name) if op.kind == ItemOp.PUT else ""
+    if not table_id:
+        raise credential.refusal("admin on all of items")
+    for owner in await tables.names_of(table_id):
+        credential.require(Right.ADMIN, "items", owner)
+
+
+def _table_id_in(document: bytes, name: bytes) -> str:
+    """Return the id in the description of the table `name`, or "" if the document is anything else."""
+    try:
+        description = json.loads(document)
+        is_valid = description["TableName"].encode() == name and TABLE_ID.fullmatch(description["TableId"])
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        return ""
+    return str(description["TableId"]) if is_valid else ""
+
+
+async def _check_item_query(credential: Credential, key: bytes, query: ItemQuery, tables: TableNames) -> None:
+    if query.kind not in (ItemQuery.ITEMS, ItemQuery.CHANGED, ItemQuery.COUNTED):
+        credential.require(Right.READ, "items")
+    elif query.table == TABLE_DESCRIPTIONS:
+        is_one_table = query.kind == ItemQuery.ITEMS and not query.all
+        credential.require(Right.READ, "items", key if is_one_table else "")
+    else:
+        await _require_table(credential, Right.READ, query.table, tables)
+
+
+async def _require_table(credential: Credential, right: Right, stored_name: str, tables: TableNames) -> None:
+    """Require a right on the table whose id `stored_name` starts with. An unknown id needs it on all tables."""
+    if credential.allows(right, "items") and stored_name != TABLE_DESCRIPTIONS:
+        return
+    credential.require_some(right, "items")
+    names = await tables.names_of(stored_name.partition("/")[0])
+    if not names:
+        credential.require(Right.ADMIN, "items")
+    for name in names:
+        credential.require(right, "items", name)

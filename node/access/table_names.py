@@ -1,0 +1,32 @@
+"""Finds the name of a table of items. Grants apply to names, but native requests have only a table's id."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+
+ReadTables = Callable[[], Awaitable[Iterable[tuple[str, str]]]]
+"""Returns the id and the name of every table."""
+
+
+async def _no_tables() -> Iterable[tuple[str, str]]:
+    return ()
+
+
+class TableNames:
+    """A cache of the names by id. It needs no invalidation, because a table never changes either."""
+
+    def __init__(self, read: ReadTables = _no_tables) -> None:
+        self.read = read
+        self._names: dict[str, list[str]] = {}
+        self._lock = asyncio.Lock()
+
+    async def names_of(self, table_id: str) -> list[str]:
+        """Return the names of the tables that have an id: normally one, or none. Raises TenfoldError."""
+        async with self._lock:  # It also keeps the requests that wait here in their order.
+            if table_id not in self._names:
+                tables = await self.read()
+                self._names = {}
+                for known_id, name in tables:
+                    self._names.setdefault(known_id, []).append(name)
+            return self._names.get(table_id, [])

@@ -1,0 +1,97 @@
+"""Keeps this node's copy of the credentials current.
+
+Whoever changes a credential tells every node that it can reach. A node that has credentials in use also polls, in case
+it has missed that call. If it cannot read them for `STALE_AFTER_S`, it treats them all as revoked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from functools import partial
+from typing import TYPE_CHECKING
+
+import structlog
+from tenfold.proto.gen.access_pb2 import RefreshAccessReply, RefreshAccessRequest
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import parse_grant
+from tenfold.cluster.errors import TenfoldError
+from tenfold.node.access.table import CredentialTable
+from tenfold.node.engines.background import BackgroundTasks
+
+if TYPE_CHECKING:
+    from tenfold.node.engines.host import EngineHost
+
+POLL_S = 2.0
+STALE_AFTER_S = 30.0
+"""Long enough for any failover, so that clients keep their connections through one."""
+
+log = structlog.get_logger("access")
+
+
+class Background(BackgroundTasks):
+    """Connects the node's `CredentialTable` to the store, and offers the `Access` service."""
+
+    def __init__(self) -> None:
+        self.handlers = [("Access", self)]
+        self._table = CredentialTable()
+
+    async def run(self, host: EngineHost) -> None:
+        self._table = host.node.access
+        self._table.read = partial(_read_credentials, host)
+        host.node.native_guard.tables.read = partial(_read_table_ids, host)
+        await keep_current(self._table)
+
+    async def refresh(self, request: RefreshAccessRequest, context: object) -> RefreshAccessReply:
+        """Load the credentials, unless this node has none in memory and will load them on first use."""
+        if self._table.is_loaded:
+            await self._table.refresh()
+        return RefreshAccessReply()
+
+
+async def keep_current(table: CredentialTable) -> None:
+    """Poll while the table has entries, and empty it if they become too old. Runs until it is cancelled."""
+    while True:
+        await table.in_use.wait()
+        try:
+            async with asyncio.timeout(STALE_AFTER_S):
+                await _refresh_until_done(table)
+        except TimeoutError:
+            log.warning("refusing all named credentials until they can be read again")
+            table.replace(())
+
+
+async def _refresh_until_done(table: CredentialTable) -> None:
+    while True:
+        await asyncio.sleep(POLL_S)
+        try:
+            return await table.refresh()
+        except TenfoldError as error:
+            log.info("credentials not refreshed", error=error.message)
+
+
+async def _read_credentials(host: EngineHost) -> list[Credential]:
+    client = await host.client()
+    return [
+        Credential(stored.name, stored.secret, map(parse_grant, stored.grants), stored.session_key)
+        for stored in await client.access.read_stored()
+    ]
+
+
+async def _read_table_ids(host: EngineHost) -> list[tuple[str, str]]:
+    """Return the id and the name of every table of items."""
+    from tenfold.client.items import query  # Imported late, because most nodes never load the client.
+    from tenfold.client.items.schema import TABLES
+
+    items = (await host.client()).items
+    tables = []
+    for shard in items.shards:
+        after = b""
+        while True:
+            page = await items.ask(query(TABLES, after, all=True), shard=shard)
+            tables += [(json.loads(row.document)["TableId"], row.partition.decode()) for row in page.items]
+            if not page.HasField("last"):
+                break
+            after = page.last.partition
+    return tables
