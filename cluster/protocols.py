@@ -43,8 +43,8 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     serves: tuple[str, ...]
     """The service names that `tenfold up --protocols` chooses from."""
     variables: dict[str, str]
-    """The clients' environment variables. A value may contain `{address}`, `{user}`, `{secret}` and `{login}`,
-    which is the `user:secret@` of a URL."""
+    """The clients' environment variables. A value may contain `{address}`, `{user}`, `{secret}`, `{bearer}` for
+    a bearer token, and `{login}`, which is the `user:secret@` of a URL."""
     login_variables: dict[str, str] = {}
     """Further variables for clients that must log in, which the owner of a local cluster need not do everywhere."""
     tls_variables: dict[str, str] = {}
@@ -114,6 +114,7 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
             "user": user,
             "secret": secret or USER,  # some clients require a secret even if authentication is off
             "login": f"{user}:{secret}@" if secret else "",
+            "bearer": (secret or USER) if user == USER else f"{user}:{secret}",
             "sasl": "SASL_" if secret else "",
             "ca_file": ca_file,
             "quoted_ca_file": quote(ca_file),

@@ -19,10 +19,11 @@ def _having(right: Right, operations: str) -> dict[str, Right]:
 EXCEPTIONS: Mapping[str, Mapping[str, Right]] = {
     "kafka": _having(Right.READ, "JoinGroup SyncGroup Heartbeat LeaveGroup ConsumerGroupHeartbeat OffsetCommit")
     | _having(Right.WRITE, "InitProducerId AddPartitionsToTxn AddOffsetsToTxn"),
+    "redis": _having(Right.WRITE, "FLUSHDB FLUSHALL"),  # A script could do the same.
     "elasticsearch": _having(Right.READ, "open_point_in_time close_point_in_time clear_scroll")
     | _having(Right.WRITE, "indices.refresh"),
 }
-"""The operations that change something, but that every reader or every writer has to send."""
+"""The operations that change something, but that need less than `admin`."""
 
 
 def right_for(protocol: str, operation: str) -> Right | None:

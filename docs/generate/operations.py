@@ -117,7 +117,7 @@ def _redis() -> Iterator[str]:
 def _elasticsearch() -> Iterator[str]:
     rows = [
         (code_list(entry.paths.split()), ", ".join(entry.methods.split()), code_list((entry.body_keys or "").split()))
-        for entry in ElasticsearchEndpoint(Mock(), Mock(), Mock(), Mock(), "").routes
+        for entry in ElasticsearchEndpoint(Mock(), Mock(), Mock(), Mock()).routes
     ]
     yield "## Elasticsearch"
     yield table(("Paths", "Methods", "Keys of the JSON body"), rows)

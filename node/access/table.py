@@ -48,9 +48,13 @@ class CredentialTable:
         """Return a credential if this node's copy has it."""
         return self._credentials.get(name)
 
+    def must_load(self, name: str) -> bool:
+        """Return whether there may be a credential `name` that this node's copy lacks."""
+        return name not in self._credentials and is_credential_name(name)
+
     async def find(self, name: str) -> Credential | None:
         """Return the credential `name`, or None if there is none. Raises Unavailable if the cluster does not answer."""
-        if name not in self._credentials and is_credential_name(name):
+        if self.must_load(name):
             await self.refresh()
         return self._credentials.get(name)
 

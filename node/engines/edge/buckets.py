@@ -60,7 +60,10 @@ class BucketPolicy:
         if unsigned_target is None or signs_other_headers(exchange.target):
             return True
         _allow_page(exchange)
-        if code := self._verify(exchange):
+        code = self._verify(exchange)
+        if code == "InvalidAccessKeyId":  # It may be a named credential, whose rights only S3 can check.
+            return True
+        if code:
             return _refuse(exchange, code, SIGNATURE_ERROR_MESSAGES[code])
         exchange.unsigned_target = unsigned_target
         exchange.object_ttl_s = self._ttl_s

@@ -3,8 +3,8 @@
 A request of a JSON protocol names its service in the `X-Amz-Target` header, and a request without that header is for
 S3. Each service is the module `node/protocols/NAME/service.py`, which defines `TARGETS` and `open_service`.
 
-Invariant: if the cluster has a secret, only requests that are signed with it are served. This module verifies JSON
-requests. S3 verifies its own, because it streams their bodies.
+Invariant: if the cluster has a secret, only requests that are signed with it or with a credential are served. This
+module verifies JSON requests. S3 verifies its own, because it streams their bodies.
 """
 
 from __future__ import annotations
@@ -15,13 +15,16 @@ import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from hashlib import sha256
 from importlib import import_module
 
+from tenfold.cluster.errors import Unavailable
 from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
-from tenfold.cluster.protocols import PROTOCOLS, USER
+from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.node.protocols.aws.cross_origin import allows_any_origin
 from tenfold.node.protocols.aws.documents import xml_response
+from tenfold.node.protocols.aws.signing_keys import SigningKeys
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response, serve
 
@@ -37,7 +40,7 @@ Service = Callable[[Request], Awaitable[Response]]
 async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:
     """Serve the enabled AWS services on `sockets`, and return the function that stops serving."""
     client = await endpoints.client()
-    secret = endpoints.settings.secret
+    keys = SigningKeys(endpoints.settings, endpoints.node.access)
     enabled = [name for name in PROTOCOLS["aws"].serves if endpoints.settings.serves(name)]
     services: dict[str, Service] = {}
     for name in enabled:
@@ -46,9 +49,9 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
 
     def allows_cross_origin(request: Request) -> bool:
         # Without a secret no signature is checked, so nothing would limit what a web page can do.
-        return bool(secret) and allows_any_origin(request)
+        return keys.are_required and allows_any_origin(request)
 
-    return await serve(_Router(services, enabled, secret).handle, sockets, allows_cross_origin=allows_cross_origin)
+    return await serve(_Router(services, enabled, keys).handle, sockets, allows_cross_origin=allows_cross_origin)
 
 
 @dataclass(frozen=True)
@@ -58,7 +61,7 @@ class _Router:
     services: Mapping[str, Service]
     """By the prefix of `X-Amz-Target`, which is empty for S3."""
     enabled_names: Sequence[str]
-    secret: str
+    keys: SigningKeys
 
     async def handle(self, request: Request) -> Response:
         """Route a request by its target header or, without one, by the service that it was signed for."""
@@ -84,7 +87,11 @@ class _Router:
             await request.read_body(BODY_BYTES_MAX)
         except ValueError as error:
             return _json_error("RequestEntityTooLarge", str(error), 413)
-        if self.secret and (code := await _verify_json_request(request, self.secret)):
+        try:
+            code = await _verify_json_request(request, self.keys) if self.keys.are_required else ""
+        except Unavailable as error:
+            return _json_error("ServiceUnavailable", error.message, 503)
+        if code:
             return _json_error(code, SIGNATURE_ERROR_MESSAGES.get(code, code))
         return await service(request)
 
@@ -113,11 +120,12 @@ def _is_form_encoded(request: Request) -> bool:
     return "Action" in request.arguments or (request.method == "POST" and has_form_body and not request.query)
 
 
-async def _verify_json_request(request: Request, secret: str) -> str:
+async def _verify_json_request(request: Request, keys: SigningKeys) -> str:
     """Return an error code, or "" if the signature is valid. It must cover the hash of the body that arrived."""
     try:
         headers = request.headers | {"x-amz-content-sha256": sha256(await request.read_body()).hexdigest()}
-        return verify_request(request.method, request.path, request.query, headers, {USER: secret}, time.time())
+        verify = partial(verify_request, request.method, request.path, request.query, headers, now_s=time.time())
+        return await keys.authenticate(request, verify)
     except (KeyError, ValueError):  # The signature is malformed.
         return "AccessDenied"
 

@@ -15,6 +15,8 @@ from typing import Any
 
 import structlog
 
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.errors import PermissionDenied
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.faults.hook import REJECTIONS, RequestHook
 from tenfold.node.faults.table import Request as HookRequest
@@ -50,6 +52,8 @@ class JsonService:
     unsupported_operation_code = ""
     internal_error_code = ""
     """The code that reports a bug in the server."""
+    access_denied_code = "AccessDeniedException"
+    access_denied_status = 400
     shapes: Mapping[str, Structure]
     """The parameters of each supported operation."""
     hook: RequestHook
@@ -89,9 +93,18 @@ class JsonService:
             await asyncio.to_thread(shape.check, parameters, "")
         else:
             shape.check(parameters, "")
+        if request.credential is not None:
+            try:
+                self.authorize(request.credential, operation, parameters)
+            except PermissionDenied as error:
+                raise AwsError(self.access_denied_code, error.message, self.access_denied_status) from None
         if self.hook.has_rules:
             await self._apply_faults(operation, parameters, request)
         return await getattr(self, f"do_{operation}")(parameters | self.request_context(request)) or {}
+
+    def authorize(self, credential: Credential, operation: str, parameters: Json) -> None:
+        """Raise PermissionDenied unless a named credential may send a request. By default only administrators may."""
+        credential.require_admin(operation)
 
     def check_size(self, operation: str, body: bytes) -> None:
         """Raise ShapeError for a body that is too large for the operation, without decoding it."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import zlib
 
 from tenfold.client.client import Client
+from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats.dynamodb_values import ITEM_BYTES_MAX
@@ -16,7 +17,7 @@ from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.operations import VALUES_MAX, Json
 from tenfold.node.protocols.aws.shapes import Problem, ShapeError
-from tenfold.node.protocols.dynamodb import faults
+from tenfold.node.protocols.dynamodb import access, faults
 from tenfold.node.protocols.dynamodb.errors import DynamoDbError, to_dynamodb_error, validation_error
 from tenfold.node.protocols.dynamodb.pages import PageOperations
 from tenfold.node.protocols.dynamodb.reads import ReadOperations
@@ -67,6 +68,9 @@ class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOpe
             alternatives = "GetItem, Query, PutItem, UpdateItem or TransactWriteItems"
             return validation_error(f"{operation}: PartiQL is not supported; use {alternatives}")
         return super().unsupported_operation(operation)
+
+    def authorize(self, credential: Credential, operation: str, parameters: Json) -> None:
+        self.hook.authorize(credential, operation, access.tables_of(parameters))
 
     def describe(self, operation: str, parameters: Json) -> HookRequest:
         return self.hook.describe(operation, faults.tables_of(parameters), faults.describe_item(parameters))

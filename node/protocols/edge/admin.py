@@ -5,7 +5,7 @@ Metrics use Prometheus's text format (https://prometheus.io/docs/instrumenting/e
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from hmac import compare_digest
 from itertools import accumulate
 from time import monotonic
@@ -13,12 +13,15 @@ from typing import Protocol, TypedDict
 
 import msgspec
 
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.errors import Unavailable
 from tenfold.node.engines.edge.access_log import DURATION_BUCKETS_S, AccessLog, RouteStatistics
 from tenfold.node.engines.edge.authentication import read_authorization
 from tenfold.node.engines.edge.balance import CHECKS_TO_FALL, FAILURES_TO_EJECT, Server, ServerRegistry
 from tenfold.node.engines.edge.exchange import Exchange
 from tenfold.node.engines.edge.policies import PolicyCompiler
 from tenfold.node.engines.edge.table import Table
+from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.edge.client_connection import ClientConnection
 
 ADMIN_PREFIX = b"/.tenfold/"
@@ -41,12 +44,16 @@ class ProxyState(Protocol):
     """The parts of the proxy that are reported."""
 
     admin_token: str
+    hook: RequestHook
     access_log: AccessLog
     policies: PolicyCompiler
     servers: ServerRegistry
     table: Table
     clients: set[ClientConnection]
     unavailable_ports: set[int]
+
+    def spawn(self, work: Coroutine[object, object, object]) -> object:
+        """Run `work` in the background."""
 
 
 class Status(TypedDict):
@@ -58,10 +65,36 @@ class Status(TypedDict):
 
 
 def serve_admin_request(proxy: ProxyState, exchange: Exchange) -> None:
-    """Answer a request below `/.tenfold/`. Without the cluster's secret as a bearer token, every path gets 404."""
-    if proxy.admin_token and not compare_digest(read_authorization(exchange, b"bearer"), proxy.admin_token.encode()):
+    """Answer a request below `/.tenfold/`. Its bearer token is the cluster's secret, or NAME:SECRET.
+
+    Without a valid one, every path gets 404.
+    """
+    token = read_authorization(exchange, b"bearer")
+    if not proxy.admin_token or compare_digest(token, proxy.admin_token.encode()):
+        _serve_page(proxy, exchange)
+    elif b":" in token:
+        proxy.spawn(_serve_credential(proxy, exchange, token.decode(errors="replace")))
+    else:
         exchange.reply(404)
-    elif exchange.path == ADMIN_PREFIX + b"metrics":
+
+
+async def _serve_credential(proxy: ProxyState, exchange: Exchange, token: str) -> None:
+    """Answer a request of a named credential, which needs `read` on the edge."""
+    name, _, secret = token.partition(":")
+    try:
+        credential = await proxy.hook.credentials.authenticate(name, secret)
+    except Unavailable:
+        exchange.reply(503)
+    else:
+        if credential is not None and credential.allows(Right.READ, "edge"):
+            _serve_page(proxy, exchange)
+        else:
+            exchange.reply(404 if credential is None else 403)
+    exchange.client.flush()
+
+
+def _serve_page(proxy: ProxyState, exchange: Exchange) -> None:
+    if exchange.path == ADMIN_PREFIX + b"metrics":
         proxy.access_log.flush()
         text = "".join(f"{line}\n" for line in _metrics_lines(proxy))
         exchange.reply(200, [(b"content-type", b"text/plain; version=0.0.4")], text.encode())

@@ -24,12 +24,14 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.client.kv import Kv
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.sorter import WINDOW
 from tenfold.node.engines.search.validation import as_list, check_keys, parse_duration_s, parse_integer
+from tenfold.node.protocols.elasticsearch import access
 from tenfold.node.protocols.elasticsearch.coordinator import Coordinator, Page, ScanState, restrict_query
 from tenfold.node.protocols.elasticsearch.dispatch import EXPRESSION_PARAMETERS, Call, Route
 from tenfold.node.protocols.elasticsearch.errors import retryable_error, unavailable_error, validation_error
@@ -217,6 +219,7 @@ class Cursors:
         """Close the listed scrolls, or all of them."""
         ids = _scroll_ids(call)
         if ids == ["_all"]:
+            access.require_access("", Right.ADMIN)
             keys = [entry.key async for entry in self._kv.scan(prefix=PREFIX + "scroll/")]
             freed_count = 0
             for key in keys:

@@ -7,9 +7,7 @@ server.
 from __future__ import annotations
 
 import gc
-import hmac
 import socket
-from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from time import perf_counter
@@ -23,12 +21,12 @@ from tenfold.client.kv import Kv
 from tenfold.client.search import Search
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.protocols import INTERNAL_HEADER, USER
+from tenfold.cluster.protocols import INTERNAL_HEADER, ProtocolSettings
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.faults.hook import REJECTIONS, RequestHook
 from tenfold.node.placement.local_shards import FEATURE_INDEX_OPTIONS
-from tenfold.node.protocols.elasticsearch import faults
+from tenfold.node.protocols.elasticsearch import access, faults
 from tenfold.node.protocols.elasticsearch.aliases import Aliases
 from tenfold.node.protocols.elasticsearch.bulk import Bulk
 from tenfold.node.protocols.elasticsearch.by_query import ByQuery
@@ -50,7 +48,7 @@ log = structlog.get_logger("elastic")
 
 
 class ElasticsearchEndpoint:
-    """Handles HTTP requests. An empty `secret` turns authentication off.
+    """Handles HTTP requests.
 
     `nodes` returns this node and the others that are up. `all_nodes_upgraded` returns whether no node runs an older
     release.
@@ -62,7 +60,7 @@ class ElasticsearchEndpoint:
         kv: Kv,
         nodes: Callable[[], Sequence[str]],
         all_nodes_upgraded: Callable[[], bool],
-        secret: str,
+        settings: ProtocolSettings | None = None,
         hook: RequestHook | None = None,
     ) -> None:
         self._hook = hook or RequestHook("elasticsearch")
@@ -82,8 +80,7 @@ class ElasticsearchEndpoint:
             *ByQuery(coordinator, indexes, documents).routes,
         ]
         self._dispatcher = Dispatcher(self.routes)
-        credentials = b64encode(f"{USER}:{secret}".encode())
-        self._expected_login = b"Basic " + credentials if secret else b""
+        self._settings = settings or ProtocolSettings()
 
     async def __call__(self, request: Request) -> Response:
         """Authenticate a request, run its handler, and encode the result or the error."""
@@ -91,22 +88,19 @@ class ElasticsearchEndpoint:
         accept = request.headers.get("accept", "")
         content_type = accept if accept.startswith("application/vnd.elasticsearch+json") else "application/json"
         headers = {"X-Elastic-Product": "Elasticsearch", "Content-Type": content_type}
-        authorization = request.headers.get("authorization", "").encode()
         is_from_client = INTERNAL_HEADER not in request.headers
         pretty = False
         try:
-            if self._expected_login and not hmac.compare_digest(authorization, self._expected_login):
-                headers["WWW-Authenticate"] = 'Basic realm="security", charset="UTF-8"'
-                raise request_error(
-                    "authentication failed: `tenfold env` prints the URL with the user and the secret",
-                    "security_exception",
-                    401,
-                )
+            await access.authenticate(self._hook, request, self._settings.secret)
             route, call = await self._parse_request(request)
             if self._hook.has_rules and is_from_client:
                 await self._apply_faults(request, call)
             pretty = call.params.get("pretty", False)
-            body = await route.handler(call)
+            if request.credential is None:
+                body = await route.handler(call)
+            else:
+                with access.authorized(self._hook, request.credential, request.operation, call):
+                    body = await route.handler(call)
             status, body = body if isinstance(body, tuple) else (200, body)
             if isinstance(body, dict) and body.get("took") == 0:  # handlers leave it to be filled in here
                 body["took"] = int((perf_counter() - started_at) * 1000)
@@ -119,6 +113,8 @@ class ElasticsearchEndpoint:
             error = translate_error(failure) or request_error(f"{type(failure).__name__}: {failure}", "exception", 500)
             status = error.status
             body = error_response(error)
+            if status == 401:
+                headers["WWW-Authenticate"] = 'Basic realm="security", charset="UTF-8"'
         if is_from_client:
             failed = status >= 500 or status == 429 or request.loses_reply
             self._hook.count(request.operation, perf_counter() - started_at, failed=failed)
@@ -165,7 +161,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         client.kv,
         lambda: [node_name, *endpoints.responsive_peers()],
         all_nodes_upgraded,
-        endpoints.settings.secret,
+        endpoints.settings,
         endpoints.hook("elasticsearch"),
     )
     # Exempt the modules just loaded from garbage collection: scanning them pauses the node for longer than a search.

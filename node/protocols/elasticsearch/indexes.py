@@ -20,6 +20,7 @@ import msgspec
 
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.search import LEASE_S, Search
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
@@ -27,6 +28,7 @@ from tenfold.node.engines.search.fields import Field, parse_fields
 from tenfold.node.engines.search.leases import CLOCK_DRIFT
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import select_by_wildcard
+from tenfold.node.protocols.elasticsearch import access
 from tenfold.node.protocols.elasticsearch.dispatch import Call
 from tenfold.node.protocols.elasticsearch.errors import not_found_error, retryable_error, summarize_shards
 from tenfold.node.protocols.elasticsearch.mappings import (
@@ -51,6 +53,7 @@ class Index:
     """An index as it was defined when it was looked up. See node/engines/search/definitions.py."""
 
     def __init__(self, name: str, definition: JsonObject, search: Search) -> None:
+        access.require_access(name)
         self.name = name
         self.definition = definition
         self.number: int = definition["number"]
@@ -133,7 +136,9 @@ class Indexes:
         """Return the definitions of all indexes and aliases, sorted by name. This asks every shard."""
         shards = range(1, self._search.shards + 1)
         by_shard = await asyncio.gather(*(self.query_shard(shard, kind=SearchQuery.INDEXES) for shard in shards))
-        return dict(sorted((name, definition) for rows in by_shard for name, definition in rows))
+        return dict(
+            sorted((name, definition) for rows in by_shard for name, definition in rows if access.is_visible(name))
+        )
 
     async def aliases_by_index(self) -> dict[str, JsonObject]:
         """Return the aliases of each index, with their options."""
@@ -168,7 +173,7 @@ class Indexes:
         The cache is used only under a read lease. Leases are granted only if no node runs an older release, which would
         drop an index or change an alias without waiting for the caches to expire.
         """
-        indexes = self._name_cache.peek_or_prefetch(expression)
+        indexes = None if access.is_restricted() else self._name_cache.peek_or_prefetch(expression)
         if not indexes:
             return None
         has_lease = self._search.leased_position(indexes[0].home_shard, indexes[0].number)
@@ -188,6 +193,7 @@ class Indexes:
 
     async def _lookup(self, name: str) -> Definitions:
         """Return the definition of an index, or the definitions of an alias and of its indexes."""
+        access.require_access(name)
         definition = await self._read_definition(name)
         if not definition:
             return {}
@@ -244,6 +250,8 @@ class Indexes:
 
     async def update_alias(self, name: str, members: Mapping[str, JsonObject | None]) -> None:
         """Atomically add indexes to an alias, and remove those that map to None."""
+        for member in members:
+            access.require_access(member)
         outcome = await self._run_on_home_shard(SearchOp.ALIAS, name, members)
         if outcome.kind == SearchOutcome.CONFLICT:
             raise request_error(f"an index has the name [{name}]", "invalid_alias_name_exception")
@@ -279,6 +287,7 @@ class Indexes:
 
         `index` is the number of the index. For MAKE, which creates one, it is the number of the home shard.
         """
+        access.require_access(name, Right.WRITE)
         op = SearchOp(kind=kind, name=name, index=index, source=msgspec.json.encode(argument))
         (outcome,) = await self._search.run(self._search.home(name), [op])
         return outcome

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl
 
 from aiohttp import BodyPartReader, StreamReader, web
 
+from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.formats.http_origin import is_foreign
 from tenfold.node.protocols.endpoints.listeners import listen
 
@@ -52,6 +53,9 @@ class Request:
         """The name under which the request is counted. Its handler sets this."""
         self.loses_reply = False
         """Set by a lose-reply fault: once the handler has returned, the connection is dropped without a response."""
+        self.credential: Credential | None = None
+        """The named credential that has sent the request, once it is authenticated. None for the cluster's owner."""
+        self.log_out: Callable[[], object] = lambda: None
         self._request = request
         self._body: bytes | None = None
 
@@ -59,6 +63,17 @@ class Request:
     def is_disconnected(self) -> bool:
         """Whether the client has disconnected."""
         return self._request.transport is None
+
+    @property
+    def scheme(self) -> str:
+        """Either "http" or "https"."""
+        return self._request.scheme
+
+    def log_in(self, credential: Credential) -> None:
+        """Record the request's credential. Revoking it drops the connection, which ends a long poll or a download."""
+        self.credential = credential
+        if (transport := self._request.transport) is not None:
+            self.log_out = credential.add_listener(transport.abort)
 
     async def open_body(self) -> StreamReader:
         """Return the stream of the body. A client that waits for 100 Continue gets it only now."""
@@ -113,6 +128,12 @@ async def serve(
 
     async def handle(raw_request: web.BaseRequest) -> web.StreamResponse:
         request = Request(raw_request)
+        try:
+            return await respond(request, raw_request)
+        finally:
+            request.log_out()
+
+    async def respond(request: Request, raw_request: web.BaseRequest) -> web.StreamResponse:
         # If a page of any origin may send the request, only its Host header is checked.
         checked_headers = {"host": request.headers.get("host")} if allows_cross_origin(request) else request.headers
         if is_foreign(checked_headers.get, (host,)):

@@ -13,6 +13,8 @@ import structlog
 from kio.schema.errors import ErrorCode
 from kio.static.protocol import Entity
 
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
 from tenfold.node.protocols.kafka import fields
 from tenfold.node.protocols.kafka.errors import KafkaError, result_or_error
 
@@ -30,8 +32,14 @@ class Caller:
     """The address at which the client has reached this node."""
     peer_host: str
     client_id: str = ""
+    credential: Credential | None = None
+    """The named credential that the client has logged in with. None for the cluster's owner."""
     lookup_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Keeps pipelined writes in order while they look something up."""
+
+    def may(self, right: Right, name: str) -> bool:
+        """Return whether the client has a right on a topic or a group."""
+        return self.credential is None or self.credential.allows(right, "stream", name)
 
 
 class Effect(Enum):

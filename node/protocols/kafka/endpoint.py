@@ -52,7 +52,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     apis = build_apis(broker, coordinator)
     # Most clients choose the newest version.
     await asyncio.to_thread(preload_schemas, {key: api.newest for key, api in apis.items()})
-    stop_server = await KafkaServer(apis, endpoints.hook("kafka")).listen(sockets)
+    stop_server = await KafkaServer(apis, endpoints.hook("kafka"), endpoints.settings).listen(sockets)
 
     async def stop() -> None:
         coordinator.close()

@@ -15,6 +15,7 @@ from kio.schema.metadata.v8.response import (
 from kio.schema.types import BrokerId, TopicName
 from kio.static.primitive import i32
 
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.formats.record_batches import TOPIC_NAME, partition_name
 from tenfold.node.protocols.kafka.acls import CLUSTER_OPERATIONS, TOPIC_OPERATIONS, authorized_operations
 from tenfold.node.protocols.kafka.api import Caller
@@ -22,6 +23,8 @@ from tenfold.node.protocols.kafka.broker import NO_BROKER, Broker, broker_id
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
 from tenfold.node.protocols.kafka.topics import find_colliding_topic
+
+TOPIC_REFUSED = ErrorCode.topic_authorization_failed
 
 
 class MetadataHandler:
@@ -37,7 +40,15 @@ class MetadataHandler:
         wants_all = request.topics is None or (request.__version__ == 0 and not request.topics)
         names: list[str] = list(partition_counts) if wants_all else [topic.name for topic in request.topics or ()]
         may_create = getattr(request, "allow_auto_topic_creation", True)
-        errors = await self._create_missing_topics(names, partition_counts, may_create=may_create)
+        errors = dict.fromkeys((name for name in names if not caller.may(Right.READ, name)), TOPIC_REFUSED)
+        partition_counts = {name: count for name, count in partition_counts.items() if name not in errors}
+        if wants_all:
+            names = list(partition_counts)
+        for name in dict.fromkeys(names).keys() - errors.keys() - partition_counts.keys():
+            if not caller.may(Right.ADMIN, name):  # It must not be created.
+                errors[name] = ErrorCode.unknown_topic_or_partition
+        allowed = [name for name in names if name not in errors]
+        errors |= await self._create_missing_topics(allowed, partition_counts, may_create=may_create)
         keys = {name: [partition_name(name, index) for index in range(partition_counts.get(name, 0))] for name in names}
         leaders = await self._broker.leaders(key for topic_keys in keys.values() for key in topic_keys)
         brokers = self._broker.live_brokers(caller.local_host)

@@ -2,6 +2,9 @@
 
 Every request gets a response, if only an error, and responses are sent in the order of the requests. A connection is
 closed only for a frame that cannot be parsed, for a failed request that expects no response, or by a fault.
+
+If the cluster has a secret, a client must log in with SASL, unless it runs on this host as the cluster's own user.
+As in Kafka, any other request but ApiVersions closes the connection until then.
 """
 
 from __future__ import annotations
@@ -21,9 +24,10 @@ from kio.schema.errors import ErrorCode
 from kio.static.primitive import i16
 
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.faults.hook import INJECTED, RequestHook
 from tenfold.node.protocols.endpoints.listeners import listen
-from tenfold.node.protocols.kafka import faults
+from tenfold.node.protocols.kafka import access, faults, sasl
 from tenfold.node.protocols.kafka.api import Api, Caller, Effect
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import (
@@ -38,6 +42,7 @@ FRAME_BYTES_MAX = 64 * 1024 * 1024
 """Far more than the largest valid batch, so that a client that sends a larger one still gets an error response."""
 OTHER_FRAME_BYTES_MAX = 4 * 1024 * 1024
 """The limit for every API but Produce. Their requests consist of small fields, which are slow to parse."""
+LOGIN_FRAME_BYTES_MAX = 64 * 1024
 REQUESTS_IN_FLIGHT_MAX = 100
 """A connection with this many unanswered requests is not read until one is answered."""
 READ_BUFFER_BYTES = 1024 * 1024
@@ -47,14 +52,17 @@ ALL_REPLICAS = -1
 
 log = structlog.get_logger("kafka")
 
-ResponseTask = asyncio.Task[bytes | None]
+ResponseTask = asyncio.Future[bytes | None]
 """A running `KafkaServer.respond`."""
 
 
 class KafkaServer:
     """Serves `apis`, which maps API keys to their handlers, and ApiVersions."""
 
-    def __init__(self, apis: Mapping[int, Api[Any]], hook: RequestHook | None = None) -> None:
+    def __init__(
+        self, apis: Mapping[int, Api[Any]], hook: RequestHook | None = None, settings: ProtocolSettings | None = None
+    ) -> None:
+        self.settings = settings or ProtocolSettings()
         self.hook = hook or RequestHook("kafka")
         api_versions = Api(0, 4, self._api_versions, _api_versions_error, ErrorCode.unknown_server_error)
         self.apis: dict[int, Api[Any]] = {**apis, ApiKey.API_VERSIONS: api_versions}
@@ -119,7 +127,7 @@ class KafkaServer:
         started_at = perf_counter()
         failed = True
         try:
-            response = _reject(api, request) if fault is Kind.ERROR else await api.handle(request, caller)
+            response = self._refuse(key, request, caller, fault) or await api.handle(request, caller)
             if fault is Kind.LOSE_REPLY:
                 return None
             failed = fault is not None or (isinstance(response, KafkaError) and response.code == api.retriable_code)
@@ -138,6 +146,14 @@ class KafkaServer:
             if key != ApiKey.API_VERSIONS:
                 self.hook.count(faults.OPERATION_NAMES[key], perf_counter() - started_at, failed=failed)
 
+    def _refuse(self, key: int, request: object, caller: Caller, fault: Kind | None) -> KafkaError | None:
+        """Return the error for a request that lacks a right or that a fault rejects. Raises Disconnect."""
+        if caller.credential is not None and (error := access.refusal_of(self.hook, caller.credential, key, request)):
+            if getattr(request, "acks", None) == 0:
+                raise Disconnect
+            return error
+        return _reject(self.apis[key], request) if fault is Kind.ERROR else None
+
     def _unsupported_version(self, key: int, correlation_id: int) -> bytes:
         """Return the response to an unknown API or version. Except for ApiVersions, it is only the error code."""
         if key == ApiKey.API_VERSIONS:  # every client can read version 0, and picks a supported version from it
@@ -150,9 +166,11 @@ class KafkaServer:
 
     def _build_versions_response(self, error_code: ErrorCode) -> ApiVersionsResponse:
         """List every served API with its range of versions."""
+        ranges = {key: (api.oldest, api.newest) for key, api in self.apis.items()}
+        ranges |= {key: (0, newest) for key, newest in sasl.NEWEST_VERSIONS.items()}
         versions = tuple(
-            ApiVersion(api_key=i16(key), min_version=i16(api.oldest), max_version=i16(api.newest))
-            for key, api in self.apis.items()
+            ApiVersion(api_key=i16(key), min_version=i16(oldest), max_version=i16(newest))
+            for key, (oldest, newest) in ranges.items()
         )
         return ApiVersionsResponse(error_code=error_code, api_keys=versions, throttle_time=NO_THROTTLE)
 
@@ -179,14 +197,18 @@ class Connection:
         peer = writer.get_extra_info("peername")
         self._caller = Caller(local_host=writer.get_extra_info("sockname")[0], peer_host=peer[0] if peer else "")
         self._responses: asyncio.Queue[ResponseTask | None] = asyncio.Queue(REQUESTS_IN_FLIGHT_MAX)
+        self._sasl = sasl.SaslExchange(server.settings, server.hook.credentials)
+        self._is_authenticated = True
+        self._log_out: Callable[[], object] = lambda: None
 
     async def serve(self) -> None:
         """Serve the connection until its input ends and all responses are sent."""
         sender = asyncio.ensure_future(self._send_responses())
-        with suppress(OSError, asyncio.IncompleteReadError):
+        with suppress(OSError, asyncio.IncompleteReadError, Disconnect):
             await self._start_requests()
         await self._responses.put(None)
         await sender
+        self._log_out()
 
     async def _start_requests(self) -> None:
         """Start requests in the order of their arrival. As in Kafka, a request sees the connection's earlier writes."""
@@ -194,6 +216,12 @@ class Connection:
         pipelined_key = None  # the API whose requests need not wait for the running writes
         while (frame := await self._read_frame()) is not None:
             key = int.from_bytes(frame[:2], "big")
+            if self._sasl.expects_bare_frames or key in sasl.NEWEST_VERSIONS:
+                await self._continue_login(frame)
+                continue
+            if not self._is_authenticated and key != ApiKey.API_VERSIONS:
+                log.warning("closed a connection that has not logged in with SASL", client=self._caller.peer_host)
+                return
             if running_writes and key != pipelined_key:
                 await asyncio.wait(running_writes)
             # A delay holds up the requests behind this one too, so that they keep their order.
@@ -206,10 +234,24 @@ class Connection:
                 task.add_done_callback(running_writes.discard)
             await self._responses.put(task)
 
+    async def _continue_login(self, frame: bytes) -> None:
+        """Handle a SASL message. Raises Disconnect if the login fails. Revoking its credential ends the connection."""
+        self._is_authenticated = False  # A client that begins to log in gets only the rights of that login.
+        response = asyncio.get_running_loop().create_future()
+        response.set_result(await self._sasl.respond(frame))
+        await self._responses.put(response)
+        if self._sasl.has_failed:
+            raise Disconnect
+        self._is_authenticated = self._sasl.is_complete
+        self._caller.credential = self._sasl.credential
+        if self._sasl.credential is not None:
+            self._log_out = self._sasl.credential.add_listener(self._writer.transport.abort)
+
     async def _read_frame(self) -> bytes | None:
         """Return the next request without its length prefix, or None if that length is impossible."""
         size = int.from_bytes(await self._reader.readexactly(4), "big")
-        if not CLIENT_ID_START <= size <= FRAME_BYTES_MAX:
+        size_min = 1 if self._sasl.expects_bare_frames else CLIENT_ID_START
+        if not size_min <= size <= (FRAME_BYTES_MAX if self._is_authenticated else LOGIN_FRAME_BYTES_MAX):
             return None
         if size <= OTHER_FRAME_BYTES_MAX:
             return await self._reader.readexactly(size)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import hmac
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import ClassVar
 
+from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.limits import DEFAULT, MIB
-from tenfold.cluster.protocols import USER
+from tenfold.node.access.table import OWNER_NAMES, secrets_match
 from tenfold.node.engines.cache.commands.spec import Command
 from tenfold.node.engines.cache.durable.forwarding import Session
 from tenfold.node.engines.cache.engine import CacheEngine
@@ -61,6 +61,9 @@ class Connection(RespStream):
         self.session = Session(engine.forwarder)
         self.context = Context()
         self.authenticated = not engine.secret
+        self.credential: Credential | None = None
+        """The named credential that the client has logged in with. None for the cluster's owner."""
+        self._log_out: Callable[[], object] = lambda: None
         self.id = clients.new_id()
         self.name = b""
         self.library: dict[bytes, bytes] = {}
@@ -98,6 +101,7 @@ class Connection(RespStream):
     def connection_lost(self, error: Exception | None) -> None:
         self.ended = True
         self.clients.connections.pop(self, None)
+        self._log_out()
         self.end_sample()
         self.channels.unsubscribe_all(self)
         self.session.disconnected()
@@ -119,10 +123,22 @@ class Connection(RespStream):
             asyncio.get_running_loop().call_soon(self.close)
 
     def authenticate(self, user: bytes, secret: bytes) -> None:
-        """Accept the cluster's secret for its user or for `default`. Raises WRONGPASS."""
-        valid = hmac.compare_digest(secret, self.engine.secret) and user in (USER.encode(), b"default")
-        if self.engine.secret and not valid:
+        """Accept the cluster's secret for its user or for `default`, or that of a credential. Raises WRONGPASS.
+
+        Revoking the credential closes the connection.
+        """
+        owner_secret = self.engine.host.settings.secret
+        if not owner_secret:
+            return
+        name = user.decode(errors="replace")
+        credential = self.hook.credentials.cached(name)
+        expected = owner_secret if credential is None else credential.secret
+        if (credential is None and name not in OWNER_NAMES) or not secrets_match(expected, secret.decode("latin-1")):
             raise wrong_password()
+        self._log_out()
+        self.credential = credential
+        if credential is not None:
+            self._log_out = credential.add_listener(self.close)
         self.authenticated = True
 
     async def query(self, *args: bytes) -> Result:

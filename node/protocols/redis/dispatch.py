@@ -15,6 +15,7 @@ from types import MappingProxyType
 
 from hiredis import HiredisError
 
+from tenfold.cluster.errors import Unavailable
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.commands.spec import NO_KEYS, Command, command
@@ -28,6 +29,7 @@ from tenfold.node.engines.cache.wire import ONLY_BYTES, ParsedRequest
 from tenfold.node.faults.hook import REJECTIONS
 from tenfold.node.faults.table import Request
 from tenfold.node.protocols.redis import (
+    access,
     blocking,
     client_commands,
     faults,
@@ -77,10 +79,12 @@ class DispatchingConnection(Connection):
     commands = CONNECTION_COMMANDS
     _decision: asyncio.Future[Kind | None] | None = None
     """The request hook's decision about the command that is being held."""
+    _credential_lookup: asyncio.Future[None] | None = None
+    """Loads the credential that the held command logs in with."""
 
     def fast_path_context(self) -> Context | None:
-        """Allow the fast path for an authenticated client of a distributed database, outside MULTI and Pub/Sub."""
-        if self.hook.has_rules or self._decision is not None:
+        """Allow the fast path for the cluster's owner in a distributed database, outside MULTI and Pub/Sub."""
+        if self.hook.has_rules or self._decision is not None or self.credential is not None:
             return None
         is_ordinary = self.authenticated and self.queued is None and self not in self.channels.subscriptions
         return self.context if is_ordinary and not self._quitting and not self.durable else None
@@ -91,12 +95,30 @@ class DispatchingConnection(Connection):
         name = args[0].upper()
         if name == b"PEER" and len(args) == 2:
             return self._become_peer(args[1])
+        if name in BEFORE_AUTH and self._waits_for_credential(name, args):
+            return None
         try:
             if self.hook.has_rules or self._decision is not None:
                 return self._dispatch_under_faults(name, args)
             return self._dispatch(name, args)
         except RedisError as failure:
             return encode(failure, 2)
+
+    def _waits_for_credential(self, name: bytes, args: list[bytes]) -> bool:
+        """Hold a login until the node has looked for its credential. Return False when it may be handled."""
+        user = access.user_logging_in(name, args)
+        if self._credential_lookup is not None or not self.hook.credentials.must_load(user):
+            self._credential_lookup = None
+            return False
+        self._credential_lookup = asyncio.ensure_future(self._load_credential(user))
+        self.hold(args, self._credential_lookup)
+        return True
+
+    async def _load_credential(self, user: str) -> None:
+        try:
+            await self.hook.credentials.find(user)
+        except Unavailable:
+            self.close()  # Clients connect again, whereas they would not repeat a login after WRONGPASS.
 
     def _dispatch_under_faults(self, name: bytes, args: list[bytes]) -> Reply | None:
         """Hold a command that a rule aims at until the hook has decided, then handle it again. Raises RedisError."""
@@ -162,6 +184,8 @@ class DispatchingConnection(Connection):
             if spec is None:
                 raise unknown_command(args)
             spec.check_arity(args)
+            if self.credential is not None:
+                access.authorize(self.hook, self.credential, name, args)
             if self.queued is not None and name not in NEVER_QUEUED:
                 self._check_queueable(name)
         except RedisError:
@@ -182,6 +206,8 @@ class DispatchingConnection(Connection):
             return None
         name = args[0].upper()
         if name not in PIPELINED or not atomic.has_valid_arity(name, args):
+            return None
+        if self.credential is not None and not access.is_allowed(self.hook, self.credential, name, args):
             return None
         return self.scripts.resolve(args) if name in atomic.SCRIPTS else args
 

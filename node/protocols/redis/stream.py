@@ -135,7 +135,7 @@ class RespStream(asyncio.Protocol):
         """Return the next parsed request, or False if none is complete. Raises HiredisError."""
         return self.backlog.popleft() if self.backlog else self.reader.gets()
 
-    def hold(self, args: list[bytes], until: asyncio.Future[Kind | None]) -> None:
+    def hold(self, args: list[bytes], until: asyncio.Future[Kind | None] | asyncio.Future[None]) -> None:
         """Put a command back, and execute nothing until `until` is done."""
         self.backlog.appendleft(args)
         pause = self._paused_for = PendingReply()

@@ -7,8 +7,9 @@ from urllib.parse import quote
 from xml.etree.ElementTree import Element
 
 from tenfold.client.client import Client
-from tenfold.cluster.protocols import USER
+from tenfold.cluster.access.grants import Right
 from tenfold.node.protocols.aws.operations import INVOCATION_HEADER, idempotency_token
+from tenfold.node.protocols.aws.signing_keys import SigningKeys, Verify
 from tenfold.node.protocols.http.server import Request
 from tenfold.node.protocols.s3 import checksums
 from tenfold.node.protocols.s3.errors import S3Error
@@ -24,14 +25,15 @@ INTEGER_MAX = 2**31 - 1
 
 
 class Call:
-    """An S3 request. `secret` is what requests must be signed with, or "" if authentication is off."""
+    """An S3 request."""
 
-    def __init__(self, request: Request, request_id: str, bucket: str, key: str, client: Client, secret: str) -> None:
+    def __init__(
+        self, request: Request, request_id: str, bucket: str, key: str, client: Client, keys: SigningKeys
+    ) -> None:
         self.request = request
         self.bucket = bucket
         self.key = key
-        self.secret = secret
-        self.secrets = {USER: secret} if secret else {}
+        self.signing_keys = keys
         self.client = client
         self.blob = client.blob
         self.headers = request.headers
@@ -43,10 +45,25 @@ class Call:
         self.query = partial(self.blob.run_query, bucket=bucket)
         """Runs a BlobQuery of the given kind on the request's bucket."""
 
+    async def authenticate(self, verify: Verify) -> None:
+        """Find out who has signed the request. Raises S3Error."""
+        if code := await self.signing_keys.authenticate(self.request, verify):
+            raise S3Error(code)
+
+    def require(self, right: Right, service: str, name: str) -> None:
+        """Raise PermissionDenied unless the sender has a right on a resource that the URL does not name."""
+        if self.request.credential is not None:
+            self.request.credential.require(right, service, name)
+
+    @property
+    def secret(self) -> str:
+        """What the request is signed with, or "" if authentication is off."""
+        return self.signing_keys.secret_of(self.request)
+
     @property
     def url(self) -> str:
         """The request's absolute URL without its query."""
-        scheme = "https" if self.request.headers.get("x-forwarded-proto") == "https" else "http"
+        scheme = "https" if self.request.headers.get("x-forwarded-proto") == "https" else self.request.scheme
         return f"{scheme}://{self.request.headers.get('host', 'localhost')}{self.request.path}"
 
     @property

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from urllib.parse import unquote, unquote_to_bytes
 
 from tenfold.client.blob.state import from_pairs, s3_error_name, to_pairs
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.http_conditions import evaluate_preconditions
 from tenfold.node.protocols.aws.documents import format_timestamp
@@ -44,6 +45,7 @@ async def read_source(call: Call) -> Source:
     parameter, _, version = map(unquote, query.partition("="))
     if not (bucket and key) or (query and (parameter != "versionId" or not version)):
         raise S3Error("InvalidArgument", "x-amz-copy-source must be BUCKET/KEY or BUCKET/KEY?versionId=ID.")
+    call.require(Right.READ, "blob", f"{bucket}/{key}")
     stored = await call.blob.find(bucket, key, version=version, markers=bool(version))
     if stored.marker:
         raise S3Error("InvalidRequest", "x-amz-copy-source must not name a delete marker.")

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from xml.etree.ElementTree import Element
 
 from tenfold.client.blob.state import s3_error_name
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.protocols.aws.documents import XmlElements
 from tenfold.node.protocols.http.server import Response
@@ -47,6 +48,7 @@ async def delete_objects(call: Call) -> Response:
     targets = []
     for element in elements:
         target = _parse_target(element)
+        call.require(Right.WRITE, "blob", f"{call.bucket}/{target.key}")
         if element.findtext("VersionId") == "":  # treating it as absent would delete the current version
             rows.append(_error_row(target, S3Error("NoSuchVersion", "VersionId is empty.")))
         else:

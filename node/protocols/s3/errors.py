@@ -58,6 +58,8 @@ def to_s3_error(failure: Exception, request: Request) -> S3Error:
     match failure:
         case S3Error():
             return failure
+        case TenfoldError(code=Code.PERMISSION_DENIED):
+            return S3Error("AccessDenied", failure.message)
         case TenfoldError() if s3_error_name(failure) in ERRORS:
             return S3Error(s3_error_name(failure), failure.message.partition(": ")[2])
         case TenfoldError():

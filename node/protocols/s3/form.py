@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import AsyncIterator, Mapping
+from functools import partial
 from urllib.parse import quote, urlencode
 
 from aiohttp import BodyPartReader
 
 from tenfold.client.blob.state import from_pairs
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.formats.aws_signatures import verify_form
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.node.protocols.s3 import checksums, parameters, policy, tags
@@ -49,8 +51,8 @@ async def post_object(call: Call) -> Response:
     fields, file = await _read_fields(parts)
     if not fields.get("key"):
         raise S3Error("InvalidArgument", "The form needs a field named key, before the file.")
-    if call.secret and (code := verify_form(fields, call.secrets)):
-        raise S3Error(code)
+    if call.signing_keys.are_required:
+        await call.authenticate(partial(verify_form, fields))
     filename = re.split(r"[/\\]", file.filename or "")[-1]
     fields = {name: value.replace("${filename}", filename) for name, value in fields.items()}
     allowed_size = policy.SizeRange(0, BYTES_MAX)
@@ -62,6 +64,7 @@ async def post_object(call: Call) -> Response:
         raise S3Error("InvalidArgument", "The field key is empty, since the file has no name.")
     check_key(fields["key"])
     call.key = fields["key"]
+    call.require(Right.WRITE, "blob", f"{call.bucket}/{call.key}")
     call.headers = _as_headers(fields)
     algorithm = call.headers.get(checksums.ALGORITHM_HEADER, "").lower()
     payload = Payload(call.headers, _read_file(file, parts, allowed_size), algorithm=algorithm)

@@ -10,6 +10,7 @@ import uuid
 from itertools import combinations, product
 from xml.etree.ElementTree import Element
 
+from tenfold.cluster.access.grants import Right
 from tenfold.node.engines.blob.events import event_type_includes
 from tenfold.node.protocols.aws.documents import XmlElements
 from tenfold.node.protocols.s3.call import Call
@@ -101,6 +102,7 @@ def _overlap(first: BlobNotice, second: BlobNotice) -> bool:
 
 async def _resolve_destination(call: Call, rule: BlobNotice) -> None:
     """Check that the destination can take events. A topic must always exist, since its partitions are recorded."""
+    call.require(Right.WRITE, "stream" if rule.topic else "queue", rule.topic or rule.queue)
     if rule.topic:
         rule.partitions = (await call.client.stream.get_catalog_entry(rule.topic)).partition
         return

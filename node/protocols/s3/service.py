@@ -10,16 +10,19 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from tenfold.client.client import Client
 from tenfold.cluster.formats.aws_signatures import verify_request
+from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.cross_origin import allows_any_origin
+from tenfold.node.protocols.aws.signing_keys import SigningKeys
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response
-from tenfold.node.protocols.s3 import form, operations, parameters
+from tenfold.node.protocols.s3 import access, form, operations, parameters
 from tenfold.node.protocols.s3.call import Call, check_key
 from tenfold.node.protocols.s3.errors import S3Error, error_response, to_s3_error
 from tenfold.node.protocols.s3.faults import run_under_faults
@@ -32,16 +35,16 @@ EMPTY_CRC32 = ("x-amz-checksum-crc32", "AAAAAA==")
 
 def open_service(endpoints: Endpoints, client: Client) -> S3Service:
     """Return the handler that aws/endpoint.py passes S3 requests to."""
-    return S3Service(client, endpoints.settings.secret, endpoints.hook("s3"))
+    return S3Service(client, endpoints.settings, endpoints.hook("s3"))
 
 
 class S3Service:
-    """Handles S3 requests. `secret` is what they must be signed with, or "" if authentication is off."""
+    """Handles S3 requests."""
 
-    def __init__(self, client: Client, secret: str, hook: RequestHook) -> None:
+    def __init__(self, client: Client, settings: ProtocolSettings, hook: RequestHook) -> None:
         self._hook = hook
         self._client = client
-        self._secret = secret
+        self._keys = SigningKeys(settings, hook.credentials)
         self._request_ids = count(secrets.randbits(63))
 
     async def __call__(self, request: Request) -> Response:
@@ -71,15 +74,15 @@ class S3Service:
             bucket, _, key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
         except UnicodeDecodeError:
             raise S3Error("InvalidURI") from None
-        call = Call(request, request_id, bucket, key, self._client, self._secret)
+        call = Call(request, request_id, bucket, key, self._client, self._keys)
         if bucket and not key and form.is_upload(request):
             return await self._run("PostObject", form.post_object, call)
         # Signature Version 2 signs the path with the bucket in front, and Version 4 the path as it was sent.
         is_v2 = "Signature" in request.arguments or request.headers.get("authorization", "").startswith("AWS ")
         signed_path = path if is_v2 else request.path
-        code = verify_request(request.method, signed_path, request.query, request.headers, call.secrets, time.time())
-        if code:
-            raise S3Error(code)
+        await call.authenticate(
+            partial(verify_request, request.method, signed_path, request.query, request.headers, now_s=time.time())
+        )
         _check_query_syntax(request.query)
         _move_query_to_headers(request)
         check_key(key)
@@ -89,6 +92,8 @@ class S3Service:
 
     def _run(self, operation: str, handler: Callable[[Call], Awaitable[Response]], call: Call) -> Awaitable[Response]:
         call.request.operation = operation
+        if call.request.credential is not None:  # A form is not authenticated yet, and checks its key itself.
+            access.authorize(self._hook, call.request.credential, call)
         return run_under_faults(self._hook, call, handler) if self._hook.has_rules else handler(call)
 
 

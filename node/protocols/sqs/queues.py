@@ -200,4 +200,4 @@ def _page_of_urls(request: Json, field: str, names: Iterable[str]) -> Json:
 
 
 def _queue_url(request: Json, name: str) -> str:
-    return f"http://{request['Host']}/{ACCOUNT}/{name}"
+    return f"{request.get('Scheme', 'http')}://{request['Host']}/{ACCOUNT}/{name}"

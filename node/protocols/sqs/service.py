@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from tenfold.client import queue as queues
 from tenfold.client.client import Client
+from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.faults.table import Request as HookRequest
@@ -24,7 +25,7 @@ from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request
-from tenfold.node.protocols.sqs import faults
+from tenfold.node.protocols.sqs import access, faults
 from tenfold.node.protocols.sqs.errors import (
     SqsError,
     invalid_parameter,
@@ -92,16 +93,22 @@ class SqsService(QueueOperations):
     namespace = "com.amazonaws.sqs"
     unsupported_operation_code = "UnsupportedOperation"
     internal_error_code = "InternalError"
+    access_denied_code = "AccessDenied"
+    access_denied_status = 403
     shapes = SHAPES
 
     def request_context(self, request: Request) -> Json:
-        """Add the HTTP request, the host for queue URLs, and the X-Ray trace header that messages inherit."""
+        """Add the HTTP request, the start of queue URLs, and the X-Ray trace header that messages inherit."""
         trace = request.headers.get("x-amzn-trace-id", "")
         return super().request_context(request) | {
             "Request": request,
+            "Scheme": request.scheme,
             "Host": request.headers.get("host", ""),
             "TraceHeader": trace if trace.isascii() and len(trace) <= TRACE_HEADER_MAX else "",
         }
+
+    def authorize(self, credential: Credential, operation: str, parameters: Json) -> None:
+        access.authorize(self.hook, credential, operation, parameters)
 
     def describe(self, operation: str, parameters: Json) -> HookRequest:
         return self.hook.describe(operation, faults.queues_of(parameters), parameters.get("MessageBody", ""))

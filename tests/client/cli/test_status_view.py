@@ -167,7 +167,7 @@ def test_endpoints_are_listed_by_their_protocol_names():
         "  elasticsearch is unavailable: no tantivy",
         "  sql is unavailable: no Postgres",
     ]
-    assert view.endpoints_text(None, {"kafka": "h:2"}, {})[1] == "  h:2  kafka (no authentication)"
+    assert view.endpoints_text(None, {"kafka": "h:2"}, {})[1] == "  h:2  kafka"
 
 
 @pytest.mark.parametrize(

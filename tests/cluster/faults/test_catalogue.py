@@ -69,7 +69,7 @@ def test_redis_has_every_command_that_does_not_manage_a_connection():
 
 
 def test_each_elasticsearch_route_is_named_like_a_method_of_the_official_client():
-    routes = ElasticsearchEndpoint(Mock(), Mock(), list, bool, "").routes
+    routes = ElasticsearchEndpoint(Mock(), Mock(), list, bool).routes
     names = {operation_name(route, method) for route in routes for method in route.methods.split()}
     assert operations.ELASTICSEARCH.keys() == names
     client = Elasticsearch("http://127.0.0.1:1")  # It never connects.

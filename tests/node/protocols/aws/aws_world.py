@@ -37,7 +37,14 @@ class Endpoint:
         headers = {"x-amz-target": f"Service.{operation}", "host": "here"} | (headers or {})
         service = self.sqs if operation in self.sqs.shapes else self.dynamodb
         response = await service(
-            SimpleNamespace(headers=headers, read_body=body, is_disconnected=False, loses_reply=False)
+            SimpleNamespace(
+                headers=headers,
+                read_body=body,
+                is_disconnected=False,
+                loses_reply=False,
+                credential=None,
+                scheme="http",
+            )
         )
         await self.deliver()
         return response.status, json.loads(response.body)

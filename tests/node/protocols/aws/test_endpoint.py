@@ -18,6 +18,7 @@ from botocore.credentials import Credentials
 from tenfold.cluster.formats.aws_signatures import verify_request
 from tenfold.cluster.formats.sigv4 import presign_url
 from tenfold.cluster.protocols import USER, ProtocolSettings
+from tenfold.node.access.table import CredentialTable
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.endpoint import open_endpoint
 
@@ -28,7 +29,10 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 async def running_endpoint(secret):
     listener = socket.create_server(("127.0.0.1", 0))
     endpoints = SimpleNamespace(
-        client=AsyncMock(), settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret), hook=RequestHook
+        node=SimpleNamespace(access=CredentialTable()),
+        client=AsyncMock(),
+        settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret),
+        hook=RequestHook,
     )
     close = await open_endpoint(endpoints, [listener])
     yield f"http://127.0.0.1:{listener.getsockname()[1]}"

@@ -63,7 +63,7 @@ class ElasticWorld:
         self.try_search_inline = lambda shard, index, body: None
         self.kv = FakeKv()
         self.upgraded = True
-        self.endpoint = ElasticsearchEndpoint(self, self.kv, lambda: ["n1"], lambda: self.upgraded, "")
+        self.endpoint = ElasticsearchEndpoint(self, self.kv, lambda: ["n1"], lambda: self.upgraded)
 
     def home(self, name):
         return 1 + len(name) % self.shards
@@ -119,6 +119,8 @@ async def search(world, index="lines", **body):
 
 class FakeRequest:
     """Replaces the Request of the HTTP server."""
+
+    credential = None
 
     def __init__(self, method, path, arguments, body):
         self.method = method

@@ -22,6 +22,7 @@ from botocore.exceptions import ClientError
 
 from tenfold.client.queue import Queue
 from tenfold.cluster.protocols import USER, ProtocolSettings
+from tenfold.node.access.table import CredentialTable
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.endpoint import open_endpoint
 from tenfold.proto.gen.queue_pb2 import QueueOp
@@ -82,7 +83,10 @@ class S3World:
         urls = []
         for secret in (SECRET, ""):
             listener = socket.create_server(("127.0.0.1", 0))
-            endpoints = SimpleNamespace(client=client, settings=ProtocolSettings(["s3"], secret), hook=RequestHook)
+            node = SimpleNamespace(access=CredentialTable())
+            endpoints = SimpleNamespace(
+                client=client, settings=ProtocolSettings(["s3"], secret), hook=RequestHook, node=node
+            )
             stack.push_async_callback(await open_endpoint(endpoints, [listener]))
             urls.append(f"http://127.0.0.1:{listener.getsockname()[1]}")
         self.url, self.open_url = urls

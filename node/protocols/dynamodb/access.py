@@ -1,0 +1,34 @@
+"""The tables on which a DynamoDB request needs the right of its operation."""
+
+from __future__ import annotations
+
+import re
+
+from tenfold.node.protocols.aws.operations import Json
+
+TABLE_ARN = re.compile(r"arn:[^:/]*:dynamodb:[^:/]*:[^:/]*:table/([\w.-]+)(/.*)?")
+NAMING_SUFFIXES = ("TableName", "Arn")
+ALL_TABLES = ""
+
+
+def tables_of(parameters: Json) -> list[str]:
+    """Return every table that a request names. A request that names none, such as a listing, concerns all tables."""
+    names = [
+        value
+        for name, value in parameters.items()
+        if name.endswith(NAMING_SUFFIXES) and not name.startswith("ExclusiveStart") and isinstance(value, str)
+    ]
+    names += parameters.get("RequestItems") or ()
+    for action in parameters.get("TransactItems") or ():
+        names += [details.get("TableName", ALL_TABLES) for details in action.values() if details]
+    if iterator := parameters.get("ShardIterator"):
+        names.append(iterator)  # It starts with the ARN of its stream.
+    return [_table_in(name) for name in names]
+
+
+def _table_in(name_or_arn: str) -> str:
+    """Return the table in a name or an ARN. Text that could be read in two ways stands for all tables."""
+    if ":" not in name_or_arn:
+        return name_or_arn
+    arn = TABLE_ARN.fullmatch(name_or_arn)
+    return arn[1] if arn is not None and name_or_arn.count(":table/") == 1 else ALL_TABLES

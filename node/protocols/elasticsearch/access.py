@@ -1,0 +1,97 @@
+"""The rights that Elasticsearch requests need.
+
+A request can reach an index through its path, its body, a pattern, an alias or a cursor. So the check is not made on
+the request, but wherever `indexes.py` resolves a name. A context variable carries the request's credential there.
+Patterns match only what the credential may read.
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import NamedTuple
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.errors import PermissionDenied, Unauthenticated
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.elasticsearch.dispatch import Call
+from tenfold.node.protocols.http.server import Request
+
+OPERATIONS_ON_INDEXES = frozenset(
+    """info ping cluster.health cat.indices bulk mget search count msearch scroll clear_scroll close_point_in_time
+    reindex indices.get_mapping indices.get_field_mapping indices.get_settings indices.get_alias indices.exists_alias
+    indices.update_aliases indices.refresh indices.analyze""".split()  # noqa: SIM905 - easier to read
+)
+"""The operations that concern only indexes even if their path names none. Any other then needs the whole service."""
+
+
+class Permit(NamedTuple):
+    """The credential of a request, and the right that its operation needs on each index."""
+
+    credential: Credential
+    right: Right
+
+
+_PERMIT = ContextVar[Permit | None]("permit", default=None)
+
+
+async def authenticate(hook: RequestHook, request: Request, owner_secret: str) -> None:
+    """Log a request in by its Basic credentials. Raises ElasticsearchError with the status 401, or Unavailable."""
+    scheme, _, encoded = request.headers.get("authorization", "").partition(" ")
+    try:
+        user, _, secret = b64decode(encoded if scheme.lower() == "basic" else "").decode().partition(":")
+    except ValueError:
+        user = secret = ""
+    try:
+        if credential := await hook.credentials.log_in(user, secret, owner_secret):
+            request.log_in(credential)
+    except Unauthenticated:
+        reason = "authentication failed: `tenfold env` prints the URL with the user and the secret"
+        raise request_error(reason, "security_exception", 401) from None
+
+
+@contextmanager
+def authorized(hook: RequestHook, credential: Credential, operation: str, call: Call) -> Iterator[None]:
+    """Restrict the block to the indexes of a credential. Raises ElasticsearchError with the status 403."""
+    with _as_security_exception():
+        right = hook.right_for(credential, operation)
+        if call.index_expression or operation in OPERATIONS_ON_INDEXES:
+            credential.require_some(right, "search")
+        else:
+            credential.require(right, "search")
+    token = _PERMIT.set(Permit(credential, right))
+    try:
+        yield
+    finally:
+        _PERMIT.reset(token)
+
+
+def is_restricted() -> bool:
+    """Return whether the current request is that of a named credential."""
+    return _PERMIT.get() is not None
+
+
+def is_visible(name: str) -> bool:
+    """Return whether the current request may know of an index or an alias."""
+    permit = _PERMIT.get()
+    return permit is None or permit.credential.allows(Right.READ, "search", name)
+
+
+def require_access(name: str, at_least: Right = Right.READ) -> None:
+    """Raise ElasticsearchError unless the current request may use an index or an alias."""
+    permit = _PERMIT.get()
+    if permit is not None:
+        with _as_security_exception():
+            permit.credential.require(max(permit.right, at_least), "search", name)
+
+
+@contextmanager
+def _as_security_exception() -> Iterator[None]:
+    try:
+        yield
+    except PermissionDenied as error:
+        raise request_error(error.message, "security_exception", 403) from None

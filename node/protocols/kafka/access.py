@@ -1,0 +1,63 @@
+"""The rights that Kafka requests need. A grant on `stream` applies to topics, groups and transactional ids alike."""
+
+from __future__ import annotations
+
+from kio.schema.errors import ErrorCode
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.errors import PermissionDenied
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.kafka.errors import KafkaError
+from tenfold.node.protocols.kafka.faults import LISTING_FIELDS, OPERATION_NAMES, resources_of
+from tenfold.node.protocols.kafka.messages import ApiKey
+
+SERVICE = "stream"
+OPEN_APIS = frozenset((ApiKey.API_VERSIONS, ApiKey.METADATA))
+"""The handler of Metadata checks each topic itself."""
+APIS_THAT_MAY_NAME_NOTHING = frozenset((ApiKey.FETCH, ApiKey.INIT_PRODUCER_ID))
+OFFSETS_IN_TRANSACTIONS = frozenset((ApiKey.TXN_OFFSET_COMMIT, ApiKey.ADD_OFFSETS_TO_TXN))
+"""These write a transaction, but only read their group and its topics."""
+GROUP_APIS = frozenset((ApiKey.FIND_COORDINATOR, ApiKey.DESCRIBE_GROUPS, ApiKey.LIST_GROUPS, ApiKey.DELETE_GROUPS))
+TRANSACTION_KEY_TYPE = 1
+
+
+def refusal_of(hook: RequestHook, credential: Credential, key: int, request: object) -> KafkaError | None:
+    """Return the error for a request that a credential must not send, or None. It fails as a whole."""
+    if key in OPEN_APIS:
+        return None
+    code = ErrorCode.cluster_authorization_failed
+    try:
+        right = hook.right_for(credential, OPERATION_NAMES[key])
+        if transactional_id := getattr(request, "transactional_id", None):
+            code = ErrorCode.transactional_id_authorization_failed
+            credential.require(max(right, Right.WRITE), SERVICE, transactional_id)
+        if key in OFFSETS_IN_TRANSACTIONS:
+            right = Right.READ
+        if group := getattr(request, "group_id", None):
+            code = ErrorCode.group_authorization_failed
+            credential.require(right, SERVICE, group)
+        code = _code_for_other_names(key, request)
+        names = resources_of(request)
+        if _has_unnamed_rows(request) or not (names or key in APIS_THAT_MAY_NAME_NOTHING):
+            names.append("")
+        credential.require_some(right, SERVICE)
+        for name in names:
+            credential.require(right, SERVICE, name)
+    except PermissionDenied as error:
+        return KafkaError(code, error.message)
+    return None
+
+
+def _code_for_other_names(key: int, request: object) -> ErrorCode:
+    if key == ApiKey.INIT_PRODUCER_ID:
+        return ErrorCode.cluster_authorization_failed
+    if getattr(request, "key_type", None) == TRANSACTION_KEY_TYPE:
+        return ErrorCode.transactional_id_authorization_failed
+    return ErrorCode.group_authorization_failed if key in GROUP_APIS else ErrorCode.topic_authorization_failed
+
+
+def _has_unnamed_rows(request: object) -> bool:
+    """Return whether a request lists a resource in some other way than by its name, such as by a topic id."""
+    rows = [row for field in LISTING_FIELDS for row in getattr(request, field, None) or ()]
+    return any(not resources_of(row) or _has_unnamed_rows(row) for row in rows)

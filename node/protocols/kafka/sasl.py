@@ -1,0 +1,178 @@
+"""SASL authentication of a Kafka connection, with PLAIN (RFC 4616) or SCRAM (RFC 5802, RFC 7677).
+
+A client names its mechanism in SaslHandshake. After version 0 of that request it sends the mechanism's messages as bare
+frames, and after version 1 inside SaslAuthenticate requests (KIP-152).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import re
+import secrets
+import struct
+from base64 import b64encode
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from kio.schema.errors import ErrorCode
+from kio.schema.sasl_authenticate.v2.response import SaslAuthenticateResponse
+from kio.schema.sasl_handshake.v1.response import SaslHandshakeResponse
+from kio.static.primitive import i64Timedelta
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.errors import Code, TenfoldError, Unauthenticated
+from tenfold.cluster.protocols import USER, ProtocolSettings
+from tenfold.node.access.table import CredentialTable
+from tenfold.node.protocols.kafka.errors import Disconnect
+from tenfold.node.protocols.kafka.messages import NO_THROTTLE, decode_request, encode_response
+
+HANDSHAKE = 17
+AUTHENTICATE = 36
+NEWEST_VERSIONS = {HANDSHAKE: 1, AUTHENTICATE: 2}
+"""By API key. The connection handles these two APIs itself, because they change its state."""
+SCRAM_HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
+MECHANISMS = ("PLAIN", *SCRAM_HASHES)
+SCRAM_ITERATIONS = 4096
+NONCE_BYTES = 16
+CLIENT_FIRST = re.compile(rb"(?P<header>[ny],(a=[^,]*)?,)(?P<bare>n=(?P<user>[^,]*),r=(?P<nonce>[^,]+)(,.*)?)")
+CLIENT_FINAL = re.compile(rb"(?P<signed>c=(?P<header>[^,]*),r=(?P<nonce>[^,]+)(,.*)?),p=(?P<proof>[^,]*)")
+FAILURE_MESSAGE = "Authentication failed: invalid user name or secret. `tenfold access env NAME` prints them."
+
+Step = Callable[[bytes], Awaitable[bytes]]
+"""Returns the answer to the client's next message. Raises Unauthenticated."""
+
+
+@dataclass(frozen=True)
+class _ScramChallenge:
+    """What the server has to remember between the two steps of SCRAM."""
+
+    client_first: re.Match[bytes]
+    server_first: bytes
+    nonce: bytes
+    salt: bytes
+
+
+class SaslExchange:
+    """The authentication of one connection. Once `is_complete`, `credential` says who the client is."""
+
+    def __init__(self, settings: ProtocolSettings, credentials: CredentialTable) -> None:
+        self._settings = settings
+        self._credentials = credentials
+        self._step: Step | None = None
+        self._hash_name = ""
+        self._challenge: _ScramChallenge | None = None
+        self.expects_bare_frames = False
+        self.is_complete = False
+        self.has_failed = False
+        self.credential: Credential | None = None
+
+    @property
+    def has_begun(self) -> bool:
+        return self._step is not None
+
+    async def respond(self, frame: bytes) -> bytes:
+        """Return the response to a SASL request or a bare frame. Raises Disconnect if it can have none."""
+        try:
+            if self.expects_bare_frames:
+                assert self._step is not None
+                answer = await self._step(frame)
+                self.expects_bare_frames = not self.is_complete
+                return len(answer).to_bytes(4, "big") + answer
+            return await self._respond_to_request(frame)
+        except TenfoldError:  # If the credentials cannot be read, the client tries again, unlike after a refusal.
+            raise Disconnect from None
+
+    async def _respond_to_request(self, frame: bytes) -> bytes:
+        key, version, correlation_id = struct.unpack_from(">hhi", frame)
+        if not 0 <= version <= NEWEST_VERSIONS[key]:
+            raise Disconnect
+        try:
+            _, request = decode_request(key, version, frame)
+        except Exception:  # kio does not limit what it raises for malformed input
+            raise Disconnect from None
+        if key == HANDSHAKE:
+            code = self._begin(getattr(request, "mechanism", ""), version)
+            self.has_failed = code != ErrorCode.none
+            handshake = SaslHandshakeResponse(error_code=code, mechanisms=MECHANISMS)
+            return encode_response(key, version, correlation_id, handshake)
+        return encode_response(key, version, correlation_id, await self._continue(getattr(request, "auth_bytes", b"")))
+
+    def _begin(self, mechanism: str, version: int) -> ErrorCode:
+        if self.has_begun:
+            return ErrorCode.illegal_sasl_state
+        if mechanism not in MECHANISMS:
+            return ErrorCode.unsupported_sasl_mechanism
+        self._hash_name = SCRAM_HASHES.get(mechanism, "")
+        self._step = self._scram_first if self._hash_name else self._plain
+        self.expects_bare_frames = version == 0
+        return ErrorCode.none
+
+    async def _continue(self, message: bytes) -> SaslAuthenticateResponse:
+        code, reason, answer = ErrorCode.none, None, b""
+        if self._step is None or self.is_complete:
+            code, reason = ErrorCode.illegal_sasl_state, "SaslAuthenticate must follow SaslHandshake."
+        else:
+            try:
+                answer = await self._step(message)
+            except Unauthenticated:
+                code, reason = ErrorCode.sasl_authentication_failed, FAILURE_MESSAGE
+        self.has_failed = code != ErrorCode.none
+        unlimited = i64Timedelta.parse(NO_THROTTLE)
+        return SaslAuthenticateResponse(
+            error_code=code, error_message=reason, auth_bytes=answer, session_lifetime=unlimited
+        )
+
+    # -- mechanisms ----------------------------------------------------------------------------------------------------
+
+    async def _plain(self, message: bytes) -> bytes:
+        fields = message.decode(errors="replace").split("\0")
+        if len(fields) != 3 or fields[0] not in ("", fields[1]):  # The first asks to act as another user.
+            raise TenfoldError(Code.UNAUTHENTICATED)
+        _, user, secret = fields
+        self.credential = await self._credentials.log_in(user, secret, self._settings.secret)
+        self.is_complete = True
+        return b""
+
+    async def _scram_first(self, message: bytes) -> bytes:
+        """Send a challenge, also for an unknown user. The salt is new each time, because the secret itself is known."""
+        client_first = CLIENT_FIRST.fullmatch(message)
+        if client_first is None:
+            raise TenfoldError(Code.UNAUTHENTICATED)
+        nonce = client_first["nonce"] + secrets.token_hex(NONCE_BYTES).encode()
+        salt = secrets.token_bytes(NONCE_BYTES)
+        server_first = b"r=%b,s=%b,i=%d" % (nonce, b64encode(salt), SCRAM_ITERATIONS)
+        self._challenge = _ScramChallenge(client_first, server_first, nonce, salt)
+        self._step = self._scram_final
+        return server_first
+
+    async def _scram_final(self, message: bytes) -> bytes:
+        """Verify the client's proof, and return that of the server."""
+        challenge = self._challenge
+        assert challenge is not None
+        final = CLIENT_FINAL.fullmatch(message)
+        # librdkafka before 2.6.1 repeats its own nonce in front.
+        if final is None or not final["nonce"].endswith(challenge.nonce):
+            raise TenfoldError(Code.UNAUTHENTICATED)
+        user = challenge.client_first["user"].decode(errors="replace")
+        credential = await self._credentials.find(user)
+        if (credential is None and user != USER) or final["header"] != b64encode(challenge.client_first["header"]):
+            raise TenfoldError(Code.UNAUTHENTICATED)
+        secret = (self._settings.secret or USER) if credential is None else credential.secret
+        transcript = b",".join((challenge.client_first["bare"], challenge.server_first, final["signed"]))
+        client_proof, server_proof = scram_proofs(self._hash_name, secret, challenge.salt, transcript)
+        if not hmac.compare_digest(b64encode(client_proof), final["proof"]):
+            raise TenfoldError(Code.UNAUTHENTICATED)
+        self.credential = credential
+        self.is_complete = True
+        return b"v=" + b64encode(server_proof)
+
+
+def scram_proofs(hash_name: str, secret: str, salt: bytes, transcript: bytes) -> tuple[bytes, bytes]:
+    """Return ClientProof and ServerSignature, as section 3 of RFC 5802 defines them."""
+    salted_secret = hashlib.pbkdf2_hmac(hash_name, secret.encode(), salt, SCRAM_ITERATIONS)
+    client_key = hmac.digest(salted_secret, b"Client Key", hash_name)
+    client_signature = hmac.digest(hashlib.new(hash_name, client_key).digest(), transcript, hash_name)
+    client_proof = bytes(left ^ right for left, right in zip(client_key, client_signature, strict=True))
+    server_key = hmac.digest(salted_secret, b"Server Key", hash_name)
+    return client_proof, hmac.digest(server_key, transcript, hash_name)

@@ -1,0 +1,93 @@
+"""The rights that Redis commands need. A grant on `cache` applies to the keys and channels of all databases.
+
+A script can use keys that it has not declared, so it needs its right on the whole service. So does any other command
+that names no key, unless it is listed here.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.errors import PermissionDenied
+from tenfold.node.engines.cache.commands.table import PUBLIC
+from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.faults.hook import RequestHook
+
+SERVICE = "cache"
+SESSION_COMMANDS = frozenset(
+    b"""AUTH HELLO QUIT RESET SELECT PING ECHO TIME WAIT INFO COMMAND MULTI EXEC DISCARD UNWATCH UNSUBSCRIBE
+    PUNSUBSCRIBE SUNSUBSCRIBE""".split()
+)
+"""These touch no data. The commands of a transaction are checked as they are queued."""
+OWN_CLIENT_SUBCOMMANDS = frozenset((b"ID", b"GETNAME", b"SETNAME", b"SETINFO", b"INFO", b"NO-EVICT", b"NO-TOUCH"))
+SERVER_COMMANDS = frozenset((b"CLIENT", b"CONFIG", b"CACHE", b"PUBSUB", b"SCRIPT"))
+"""These show or change what all clients share."""
+LITERAL_PREFIX = re.compile(rb"[^*?\[\\]*")
+
+
+def authorize(hook: RequestHook, credential: Credential, name: bytes, args: list[bytes]) -> None:
+    """Raise NOPERM unless a credential may send a command, which has a valid number of arguments."""
+    try:
+        _check(hook, credential, name, args)
+    except PermissionDenied as error:
+        raise RedisError(f"NOPERM {error.message}") from None
+
+
+def is_allowed(hook: RequestHook, credential: Credential, name: bytes, args: list[bytes]) -> bool:
+    """Return whether `authorize` accepts a command."""
+    try:
+        _check(hook, credential, name, args)
+    except PermissionDenied:
+        return False
+    return True
+
+
+def user_logging_in(name: bytes, args: list[bytes]) -> str:
+    """Return the user that AUTH or HELLO names, or ""."""
+    if name == b"AUTH" and len(args) == 3:
+        return args[1].decode(errors="replace")
+    if name == b"HELLO":
+        users = [args[position + 1] for position in range(2, len(args) - 2) if args[position].upper() == b"AUTH"]
+        return users[-1].decode(errors="replace") if users else ""
+    return ""
+
+
+def _check(hook: RequestHook, credential: Credential, name: bytes, args: list[bytes]) -> None:
+    subcommand = args[1].upper() if len(args) > 1 else b""
+    if name in SESSION_COMMANDS or (name == b"CLIENT" and subcommand in OWN_CLIENT_SUBCOMMANDS):
+        return
+    if name == b"SCRIPT" and subcommand in (b"LOAD", b"EXISTS"):
+        credential.require(Right.READ, SERVICE)
+    elif name in SERVER_COMMANDS:
+        credential.require(Right.ADMIN, SERVICE)
+    elif name in (b"SUBSCRIBE", b"SSUBSCRIBE", b"PSUBSCRIBE"):
+        for channel in args[1:]:
+            credential.require(Right.READ, SERVICE, _prefix_of(channel) if name == b"PSUBSCRIBE" else channel)
+    else:
+        hook.authorize(credential, name.decode(), _names_in(name, args))
+
+
+def _names_in(name: bytes, args: list[bytes]) -> Sequence[bytes]:
+    """Return the keys or the channel of a command, and the prefix of each of its patterns."""
+    match name:
+        case b"WATCH":
+            return args[1:]
+        case b"PUBLISH" | b"SPUBLISH":
+            return args[1:2]
+        case b"KEYS":
+            return [_prefix_of(args[1])]
+        case b"SCAN":
+            options = zip(args[2::2], args[3::2], strict=False)
+            return [_prefix_of(value) for option, value in options if option.upper() == b"MATCH"]
+        case b"SORT" | b"SORT_RO":  # BY and GET read the keys that match a pattern.
+            return [*PUBLIC[name].keys(args), *(word.partition(b"*")[0] for word in args[2:] if b"*" in word)]
+    return PUBLIC[name].keys(args) if name in PUBLIC else ()
+
+
+def _prefix_of(pattern: bytes) -> bytes:
+    """Return what all names that match a glob pattern start with."""
+    literal = LITERAL_PREFIX.match(pattern)
+    return literal[0] if literal else b""
