@@ -9,8 +9,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from tenfold.proto.gen.access_pb2 import AccessOp, RefreshAccessRequest, StoredCredential, StoredCredentials
-
 from tenfold.client.core.arguments import as_text
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
@@ -18,6 +16,7 @@ from tenfold.client.txn import Transactions
 from tenfold.cluster.access.grants import check_credential_name, parse_grant
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import ChannelBroken
+from tenfold.proto.gen.access_pb2 import AccessOp, RefreshAccessRequest, StoredCredential, StoredCredentials
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 STORE = "access"

@@ -12,13 +12,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
-from tenfold.proto.gen.access_pb2 import RefreshAccessReply, RefreshAccessRequest
 
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import parse_grant
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.access.table import CredentialTable
 from tenfold.node.engines.background import BackgroundTasks
+from tenfold.proto.gen.access_pb2 import RefreshAccessReply, RefreshAccessRequest
 
 if TYPE_CHECKING:
     from tenfold.node.engines.host import EngineHost

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from tenfold.proto.gen.access_pb2 import AccessOp, AccessQuery, StoredCredential, StoredCredentials
-
 from tenfold.cluster.access.grants import check_credential_name, parse_grant
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.node.engines.database.base import BaseStore, CallContext
+from tenfold.proto.gen.access_pb2 import AccessOp, AccessQuery, StoredCredential, StoredCredentials
 
 CREDENTIALS_MAX = 1000
 STORED_BYTES_MAX = 1 << 20
