@@ -11,6 +11,7 @@ from tenfold.client.core.arguments import as_text
 from tenfold.client.items.schema import (
     GLOBAL_INDEXES,
     INDEX_LIMIT_BY_KIND,
+    KEY_ATTRIBUTES_MAX,
     LOCAL_INDEXES,
     Json,
     key_names,
@@ -110,9 +111,10 @@ def _check_keys_and_indexes(request: Json) -> None:
         for index in indexes:
             _check_index_name(index["IndexName"], index_names)
             index_names.add(index["IndexName"])
-            index_keys = _check_key_schema(index["KeySchema"], defined_attributes)
+            attributes_max = KEY_ATTRIBUTES_MAX if kind == GLOBAL_INDEXES else 1
+            index_keys = _check_key_schema(index["KeySchema"], defined_attributes, attributes_max)
             if kind == LOCAL_INDEXES and (len(index_keys) < 2 or index_keys[0] != table_keys[0]):
-                raise schema_error("A local index must have the table's partition key and its own sort key")
+                raise schema_error("A local index must have the table's partition key (hash key) and its own sort key")
             used_attributes.update(index_keys)
             _check_projection(index["Projection"])
     if unused := defined_attributes - used_attributes:
@@ -134,12 +136,17 @@ def _check_projection(projection: Json) -> None:
         raise schema_error("Projection: NonKeyAttributes is required with INCLUDE and not allowed otherwise")
 
 
-def _check_key_schema(key_schema: list[Json], defined_attributes: set[str]) -> list[str]:
-    """Check the KeySchema of a table or an index, and return its attribute names."""
+def _check_key_schema(key_schema: list[Json], defined_attributes: set[str], attributes_max: int = 1) -> list[str]:
+    """Check the KeySchema of a table or an index, and return its attribute names. `attributes_max` is per key."""
     roles = [element["KeyType"] for element in key_schema]
     names = key_names(key_schema)
-    if roles not in (["HASH"], ["HASH", "RANGE"]) or len(set(names)) < len(names):
-        raise schema_error("KeySchema: must be one HASH key, optionally followed by one RANGE key")
+    if roles[0] != "HASH" or roles != sorted(roles):
+        raise schema_error("Invalid KeySchema: it needs a HASH key, and HASH keys must precede RANGE keys")
+    for role in ("HASH", "RANGE"):
+        if roles.count(role) > attributes_max:
+            raise schema_error(f"Invalid KeySchema: {roles.count(role)} {role} keys, at most {attributes_max}")
+    if len(set(names)) < len(names):
+        raise schema_error("Invalid KeySchema: two key attributes have the same name")
     if undefined := [name for name in names if name not in defined_attributes]:
         raise schema_error(
             "One or more parameter values were invalid: Some index key attributes are not defined in "

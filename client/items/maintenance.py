@@ -22,13 +22,13 @@ from tenfold.client.items.schema import LOCAL_INDEXES, TABLES, Json, Schema, key
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.items_pb2 import Item, ItemAnswer, ItemIndex, ItemOp, ItemTable
 
-INTERNAL_FIELDS = frozenset(["Pending", "Revision", "Ends", "Tags", "LatestView", "Caller", "Past"])
+INTERNAL_FIELDS = frozenset(["Pending", "Revision", "Ends", "Tags", "LatestView", "Caller", "Past", "Recovery"])
 """The fields of a description that DynamoDB does not have.
 
 `Pending` is the unfinished change: "fill" if the items must be backfilled, and otherwise "set". `Revision` counts the
 changes, and `Ends` names the TTL attribute. `Tags` are the table's tags, and `Caller` identifies the request that made
-the last change. `LatestView` and `Past` are explained in `stream_settings`. An index has one such field, `Since`, which
-distinguishes it from deleted indexes with the same name.
+the last change. `LatestView` and `Past` are explained in `stream_settings`. `Recovery` is the setting of point-in-time
+recovery. An index has one such field, `Since`, which distinguishes it from deleted indexes with the same name.
 """
 
 

@@ -10,6 +10,7 @@ is in its canonical form; see cluster/formats/dynamodb_values.py.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ from tenfold.cluster.formats.dynamodb_values import (
     Value,
     encode_key,
     encode_key_attribute,
+    encode_key_attributes,
     normalize_value,
 )
 from tenfold.proto.gen.items_pb2 import ItemIndex
@@ -32,6 +34,8 @@ GLOBAL_INDEXES = "GlobalSecondaryIndexes"
 LOCAL_INDEXES = "LocalSecondaryIndexes"
 INDEX_LIMIT_BY_KIND = {GLOBAL_INDEXES: 20, LOCAL_INDEXES: 5}
 """DynamoDB's limits on the number of indexes of one table."""
+KEY_ATTRIBUTES_MAX = 4
+"""The most attributes in the partition key of a global index, and in its sort key."""
 PARTITION_KEY_POSITION = 0
 SORT_KEY_POSITION = 1
 KEY_TERMINATOR_BYTES = 2
@@ -46,6 +50,11 @@ def schema_error(message: str) -> TenfoldError:
 def key_names(key_schema: Iterable[Json]) -> list[str]:
     """Return the attribute names in a KeySchema of DynamoDB."""
     return [element["AttributeName"] for element in key_schema]
+
+
+def has_multi_attribute_key(index: Json) -> bool:
+    """Return whether the partition key or the sort key in the description of an index has several attributes."""
+    return [element["KeyType"] for element in index["KeySchema"]] not in (["HASH"], ["HASH", "RANGE"])
 
 
 class Description(NamedTuple):
@@ -92,11 +101,13 @@ class Schema:
         if projection["ProjectionType"] != "ALL":
             self.projected_attributes[name] = sorted({*attributes, *self.keys, *projection.get("NonKeyAttributes", ())})
         projected = self.projected_attributes.get(name, ())
+        partition_size = sum(element["KeyType"] == "HASH" for element in index["KeySchema"])
         self.indexes[name] = ItemIndex(
             # `Since` distinguishes the index from a deleted one with the same name.
             table=f"{self.stored_name}/{name}{index.get('Since', '')}",
             attributes=attributes,
             types=[self.types[attribute] for attribute in attributes],
+            partition_size=partition_size if partition_size > 1 else 0,
             keys=self.keys,
             only=projected if self.is_global(name) else (),  # The attributes to store. Empty means all.
             charged=() if self.is_global(name) else projected,  # Those that count towards write units.
@@ -116,9 +127,13 @@ class Schema:
     @property
     def description(self) -> Description:
         """The table in the form that `Items.create` accepts."""
-        indexes = {name: ",".join(map(self._format_key, index.attributes)) for name, index in self.indexes.items()}
+        indexes = {name: self._format_index_keys(name) for name in self.indexes}
         sort = self._format_key(self.keys[1]) if len(self.keys) > 1 else ""
         return Description(self.table_description["TableName"], self._format_key(self.keys[0]), sort, indexes)
+
+    def _format_index_keys(self, index: str) -> str:
+        """Return PARTITION or PARTITION,SORT. The attributes of a multi-attribute key are joined with "+"."""
+        return ",".join("+".join(map(self._format_key, names)) for names in self.key_parts(index) if names)
 
     def _format_key(self, name: str) -> str:
         """Return NAME for a string attribute, and NAME:TYPE for any other."""
@@ -136,19 +151,33 @@ class Schema:
             raise schema_error(f"The table does not have the specified index: {index}")
         return list(self.indexes[index].attributes)
 
+    def key_parts(self, index: str = "") -> tuple[list[str], list[str]]:
+        """Return the attributes of the partition key and those of the sort key. A global index may have several."""
+        names = self.names(index)
+        split = (self.indexes[index].partition_size or 1) if index else 1
+        return names[:split], names[split:]
+
     def encode_keys(self, item: Document, index: str = "") -> tuple[bytes, bytes]:
         """Return the encoded partition key and sort key of a normalised item or key."""
         names = self.names(index) if index else self.keys
         for name in names:
             if name not in item:
                 raise schema_error(f"One or more parameter values were invalid: Missing the key {name} in the item")
+        if index:
+            return self._encode_index_keys(item, index)
         partition = encode_key_attribute(item, names[0], self.types[names[0]], PARTITION_KEY_POSITION)
         sort = b""
         if len(names) > 1:
             sort = encode_key_attribute(item, names[1], self.types[names[1]], SORT_KEY_POSITION)
-        if index:  # The keys of an index need not be unique, so the item's own keys are appended.
-            sort += b"".join(encode_key(item[name]) for name in self.keys)
         return partition, sort
+
+    def _encode_index_keys(self, item: Document, index: str) -> tuple[bytes, bytes]:
+        """Return an item's keys in an index. They need not be unique, so the item's own keys end the sort key."""
+        partition, sort = (
+            encode_key_attributes(item, names, [self.types[name] for name in names], position)
+            for position, names in enumerate(self.key_parts(index))
+        )
+        return partition, sort + b"".join(encode_key(item[name]) for name in self.keys)
 
     def key(self, given: Json, index: str = "") -> Document:
         """Normalise `given`, the key in a request. Raises InvalidArgument unless it has exactly the key attributes."""
@@ -167,21 +196,24 @@ class Schema:
     def range(self, found: Mapping[str, tuple[str, list[Value]]], index: str = "") -> tuple[bytes, bytes, bytes | None]:
         """Return the encoded partition key of a query, and the start and the exclusive end of its sort keys.
 
-        `found` maps attribute names to conditions. It has a `KeyCondition` for the partition key, and may have one for
-        the sort key. An end of None means that there is no upper bound.
+        `found` maps attribute names to conditions. It has an equality for each attribute of the partition key. It may
+        have conditions for the leading attributes of the sort key, of which all but the last are equalities. An end of
+        None means that there is no upper bound.
         """
-        names = self.names(index)
+        partition_names, sort_names = self.key_parts(index)
         conditions = {name: KeyCondition(*condition) for name, condition in found.items()}
-        self._check_key_conditions(conditions, names)
-        partition = encode_key(conditions[names[0]].values[0])
-        if len(conditions) == 1:
+        _check_partition_conditions(conditions, partition_names)
+        self._check_key_conditions(conditions, self.names(index))
+        partition = b"".join(encode_key(conditions[name].values[0]) for name in partition_names)
+        sort_conditions = _leading_sort_conditions(conditions, sort_names)
+        if not sort_conditions:
             return partition, b"", None
-        return partition, *_sort_key_range(conditions[names[1]])
+        prefix = b"".join(encode_key(condition.values[0]) for condition in sort_conditions[:-1])
+        low, high = _sort_key_range(sort_conditions[-1])
+        return partition, prefix + low, _end_of_prefix(prefix) if high is None else prefix + high
 
     def _check_key_conditions(self, conditions: Mapping[str, KeyCondition], names: list[str]) -> None:
-        """Check that the conditions fix the partition key, name only keys, and use values of the right types."""
-        if names[0] not in conditions or conditions[names[0]].operator != "=":
-            raise schema_error(f"Query condition missed key schema element: {names[0]}")
+        """Check that the conditions name only keys, and use values of the right types."""
         for name, (operator, values) in conditions.items():
             if name not in names:
                 raise schema_error(f"Query key condition not supported: {name} is not a key of the table or index")
@@ -196,6 +228,27 @@ class Schema:
     about = property(attrgetter("table_description"))
     inner = property(attrgetter("stored_name"))
     kept = property(attrgetter("projected_attributes"))
+
+
+def _check_partition_conditions(conditions: Mapping[str, KeyCondition], names: list[str]) -> None:
+    """Check that the conditions fix every attribute of the partition key."""
+    for name in names:
+        rule = f"{name}; every HASH key attribute needs an equality condition"
+        if name not in conditions:
+            raise schema_error(f"Query condition missed key schema element: {rule}")
+        if conditions[name].operator != "=":
+            raise schema_error(f"Query key condition not supported: {rule}")
+
+
+def _leading_sort_conditions(conditions: Mapping[str, KeyCondition], names: list[str]) -> list[KeyCondition]:
+    """Return the conditions on the sort key in the order of its attributes. They must select one range of keys."""
+    for earlier, later in pairwise(names):
+        if later in conditions and (earlier not in conditions or conditions[earlier].operator != "="):
+            raise schema_error(
+                f"Query key condition not supported: RANGE key attribute {earlier} needs an equality condition, "
+                f"because {later} has a condition"
+            )
+    return [conditions[name] for name in names if name in conditions]
 
 
 def _sort_key_range(condition: KeyCondition) -> tuple[bytes, bytes | None]:

@@ -265,9 +265,11 @@ class Table:
 
         Restrict the sort key either to the inclusive range from `low` to `high`, or to the prefix `begins`. `index`
         queries a secondary index instead of the table. `when` filters the items, and `limit` caps the number returned.
+
+        For an index with multi-attribute keys, `partition` is a tuple, and bounds apply to the first sort attribute.
         """
         schema = await self._schema_for_range_read(index)
-        conditions = _key_conditions(schema.names(index), partition, low, high, begins)
+        conditions = _key_conditions(*schema.key_parts(index), partition, low, high, begins)
         partition_key, start, end = schema.range(conditions, index)
         rows = _row_range(schema, index, when, values)
         rows = replace(rows, partition=partition_key, low=start, high=end, reverse=reverse)
@@ -346,15 +348,25 @@ class Table:
 
 
 def _key_conditions(
-    key_names: list[str], partition: object, low: object, high: object, begins: str | bytes | None
+    partition_names: list[str],
+    sort_names: list[str],
+    partition: object,
+    low: object,
+    high: object,
+    begins: str | bytes | None,
 ) -> dict[str, KeyCondition]:
     """Turn the arguments of `Table.query` into a condition for each key attribute."""
-    conditions = {key_names[0]: KeyCondition("=", [encode_value(partition)])}
+    values = partition if isinstance(partition, tuple) and len(partition_names) > 1 else (partition,)
+    if len(values) != len(partition_names):
+        raise invalid("partition", f"must be a tuple with the values of {', '.join(partition_names)}")
+    conditions = {
+        name: KeyCondition("=", [encode_value(value)]) for name, value in zip(partition_names, values, strict=True)
+    }
     bounds = [encode_value(bound) for bound in (low, high) if bound is not None]
     if begins is None and not bounds:
         return conditions
     has_prefix_and_bounds = begins is not None and bool(bounds)
-    if len(key_names) < 2 or has_prefix_and_bounds:
+    if not sort_names or has_prefix_and_bounds:
         raise invalid(
             "begins" if has_prefix_and_bounds else "low",
             "needs a table or index with a sort key; pass either `begins` or `low` and `high`, not both",
@@ -365,7 +377,7 @@ def _key_conditions(
         sort_condition = KeyCondition("between", bounds)
     else:
         sort_condition = KeyCondition(">=" if high is None else "<=", bounds)
-    conditions[key_names[1]] = sort_condition
+    conditions[sort_names[0]] = sort_condition
     return conditions
 
 

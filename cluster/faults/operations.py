@@ -46,11 +46,15 @@ SQS = _operations(
 )
 
 DYNAMODB = _operations(
-    writes="PutItem UpdateItem DeleteItem BatchWriteItem TransactWriteItems",
+    # The endpoint reports a PartiQL request as a read if all its statements are SELECT.
+    writes="""PutItem UpdateItem DeleteItem BatchWriteItem TransactWriteItems ExecuteStatement BatchExecuteStatement
+        ExecuteTransaction""",
     reads="GetItem BatchGetItem TransactGetItems Query Scan GetRecords",
-    other_writes="CreateTable UpdateTable DeleteTable UpdateTimeToLive TagResource UntagResource",
+    other_writes="""CreateTable UpdateTable DeleteTable UpdateTimeToLive TagResource UntagResource
+        UpdateContinuousBackups""",
     other_reads="""DescribeTable DescribeContinuousBackups ListTables DescribeTimeToLive ListTagsOfResource ListStreams
-        DescribeStream GetShardIterator""",
+        DescribeStream GetShardIterator DescribeKinesisStreamingDestination DescribeContributorInsights DescribeLimits
+        DescribeEndpoints""",
 )
 
 S3 = _operations(

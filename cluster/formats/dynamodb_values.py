@@ -10,7 +10,7 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Mapping, Set
+from collections.abc import Mapping, Sequence, Set
 from decimal import Context, Decimal, DecimalException, Inexact, InvalidOperation, Overflow, Subnormal
 from typing import Any
 
@@ -123,7 +123,7 @@ def normalize_value(value: Value, depth: int = 0) -> Value:
     if not isinstance(value, dict) or len(value) != 1:
         raise invalid("value", "Supplied AttributeValue must contain exactly one of the supported datatypes")
     if depth > DEPTH_MAX:
-        raise invalid("value", f"Nesting Levels have exceeded supported limits of {DEPTH_MAX}")
+        raise invalid("value", f"Nesting Levels have exceeded supported limits of {DEPTH_MAX} nested levels")
     ((value_type, content),) = value.items()
     if isinstance(content, str):
         if value_type == "S":
@@ -328,3 +328,20 @@ def encode_key_attribute(
             problem = f"Size of {label} {name} has exceeded the maximum size limit of {bytes_max} bytes"
             raise invalid("key", f"{_INVALID_PARAMETER}: {problem}")
     return key
+
+
+def encode_key_attributes(
+    item: Mapping[str, Value], names: Sequence[str], key_types: Sequence[str], position: int, label: str = "key"
+) -> bytes:
+    """Encode a key that has any number of attributes. It sorts by the first, then by the second, and so on.
+
+    The limit on the size of a key applies to the attributes together.
+    """
+    parts = [
+        encode_key_attribute(item, name, key_type, position, label)
+        for name, key_type in zip(names, key_types, strict=True)
+    ]
+    if len(parts) > 1 and sum(value_size(item[name]) for name in names) > KEY_BYTES_MAX[position]:
+        problem = f"has exceeded the maximum size limit of {KEY_BYTES_MAX[position]} bytes"
+        raise invalid("key", f"{_INVALID_PARAMETER}: Size of {label} {', '.join(names)} {problem}")
+    return b"".join(parts)

@@ -33,6 +33,8 @@ from tenfold.proto.gen import meta_pb2, node_pb2
 LOG_MISSING = "its log is missing"
 FEATURE_INDEX_OPTIONS = "search index options"
 """Feature flag: the node supports changing index settings, all date formats, more analyzers and scrolls by score."""
+FEATURE_MULTI_ATTRIBUTE_KEYS = "multi-attribute index keys"
+"""Feature flag: the node maintains indexes of items whose partition key or sort key has several attributes."""
 FEATURE_READ_LEASES = "leases of readers"
 """Feature flag: as a new leader, the node waits out the read leases that the previous leader may have granted."""
 

@@ -197,10 +197,13 @@ class ItemIndex(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     ONLY_FIELD_NUMBER: _builtins.int
     CHARGED_FIELD_NUMBER: _builtins.int
+    PARTITION_SIZE_FIELD_NUMBER: _builtins.int
     table: _builtins.str
+    partition_size: _builtins.int
+    """how many of `attributes` form the partition key; 0 means 1"""
     @_builtins.property
     def attributes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """its partition key and sort key"""
+        """those of its partition key, then those of its sort key"""
 
     @_builtins.property
     def types(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -227,10 +230,11 @@ class ItemIndex(_message.Message):
         keys: _abc.Iterable[_builtins.str] | None = ...,
         only: _abc.Iterable[_builtins.str] | None = ...,
         charged: _abc.Iterable[_builtins.str] | None = ...,
+        partition_size: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attributes", b"attributes", "charged", b"charged", "keys", b"keys", "only", b"only", "table", b"table", "types", b"types"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attributes", b"attributes", "charged", b"charged", "keys", b"keys", "only", b"only", "partition_size", b"partition_size", "table", b"table", "types", b"types"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

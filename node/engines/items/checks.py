@@ -75,7 +75,9 @@ def _static_type(operand: Node, placeholders: Placeholders) -> str | None:
 
 def check_type_name(argument: Node, placeholders: Placeholders) -> None:
     """Check that the second argument of `attribute_type` is a value that names a type. A path never does."""
-    name = placeholders[argument.name]["S"] if isinstance(argument, ValueRef) else "path"
+    if not isinstance(argument, ValueRef):
+        raise expression_error("Invalid attribute type name found; the type in attribute_type must be a :value")
+    name = placeholders[argument.name]["S"]
     if name not in TYPE_NAMES:
         valid_names = ",".join(TYPE_NAMES)
         raise expression_error(f"Invalid attribute type name found; type: {name}, valid types: {{{valid_names}}}")

@@ -63,7 +63,7 @@ def _container_type(step: str | int) -> str:
     return "L" if isinstance(step, int) else "M"
 
 
-def _value_at(item: Document, path: Path, placeholders: Placeholders) -> Value | None:
+def value_at(item: Document, path: Path, placeholders: Placeholders) -> Value | None:
     """Return the value at `path`, or None if there is none. The empty path gives the item itself, as a map."""
     value: Value = {"M": item}
     for step in path:
@@ -80,7 +80,7 @@ def _evaluate_operand(node: Node, item: Document, placeholders: Placeholders) ->
         value: Value = placeholders[node.name]
         return value
     if isinstance(node, PathRef):
-        return _value_at(item, node.path, placeholders)
+        return value_at(item, node.path, placeholders)
     match node:
         case Function("size", (argument,)):
             return _size(_evaluate_operand(argument, item, placeholders))
@@ -225,7 +225,7 @@ def apply_update(
         if value is None:
             raise expression_error("The provided expression refers to an attribute that does not exist in the item")
         if action.clause != "SET":
-            value = _add_or_delete(action.clause, _value_at(before, action.path, placeholders), value)
+            value = _add_or_delete(action.clause, value_at(before, action.path, placeholders), value)
         if value is None:
             if not is_beyond_list:
                 removals.append(Removal(container, step))
@@ -238,7 +238,7 @@ def apply_update(
 
 def _parent_container(item: Document, path: Path, placeholders: Placeholders) -> Container:
     """Return the map or list that holds the last step of `path`. Raises InvalidArgument if it does not exist."""
-    parent = _value_at(item, path[:-1], placeholders)
+    parent = value_at(item, path[:-1], placeholders)
     container = parent.get(_container_type(path[-1])) if parent is not None else None
     if container is None:
         raise expression_error("The document path provided in the update expression is invalid for update")
@@ -278,7 +278,7 @@ def project(paths: Iterable[Path], item: Document, placeholders: Placeholders) -
     """Return the parts of an item that `paths` select. The selected elements of a list move up to close the gaps."""
     projection: Document = {}
     for path in paths:
-        value = _value_at(item, path, placeholders)
+        value = value_at(item, path, placeholders)
         if value is None:
             continue
         container: Container = projection

@@ -66,7 +66,11 @@ TOKEN = re.compile(
     re.ASCII | re.VERBOSE,
 )
 COMPARATORS = ("=", "<>", "<", "<=", ">", ">=")
-OPERATORS = frozenset({*COMPARATORS, "AND", "OR", "NOT", "BETWEEN", "IN", "+", "-"})
+PREDICATE_OPERATORS = (*COMPARATORS, "BETWEEN", "IN")
+PRECEDENCE = {"(": 0, "OR": 1, "AND": 2, "NOT": 3}
+ARITHMETIC_OPERATORS = frozenset({"+", "-"})
+OPERATORS = frozenset({*PREDICATE_OPERATORS, *ARITHMETIC_OPERATORS, "AND", "OR", "NOT"})
+UPDATE_CLAUSES = "SET", "REMOVE", "ADD", "DELETE"
 
 ANY_TYPE = frozenset(checks.TYPE_NAMES)
 NUMBER = frozenset({"N"})
@@ -108,7 +112,7 @@ class Expression(Generic[T]):
 @lru_cache(4096)
 def parse_expression(kind: str, text: str) -> Expression[Any]:
     """Parse a "condition", "update" or "projection". The tree is a Node, a sequence of actions, or one of paths."""
-    parser = Parser(text)
+    parser = Parser(tokenize(text, ARITHMETIC_OPERATORS if kind == "update" else OPERATORS))
     rules = {"condition": parser.parse_condition, "update": parser.parse_update, "projection": parser.parse_projection}
     tree = rules[kind]()
     parser.take(END)
@@ -126,8 +130,8 @@ def parse_update(text: str) -> Expression[Sequence[UpdateAction]]:
     return parse_expression("update", text)
 
 
-def tokenize(text: str) -> list[str]:
-    """Split an expression into tokens, the last of which is `END`."""
+def tokenize(text: str, operators: frozenset[str]) -> list[str]:
+    """Split an expression into tokens, the last of which is `END`. `operators` count towards the limit."""
     tokens: list[str] = []
     position = 0
     while not tokens or tokens[-1] != END or position < len(text):
@@ -138,7 +142,7 @@ def tokenize(text: str) -> list[str]:
             raise expression_error(f"Syntax error; token: {character!r}, near: {context!r}")
         tokens.append(match[1])
         position = match.end()
-    if sum(token.upper() in OPERATORS for token in tokens) > OPERATORS_MAX:
+    if sum(token.upper() in operators for token in tokens) > OPERATORS_MAX:
         raise expression_error(f"The expression contains more than {OPERATORS_MAX} operators")
     return tokens
 
@@ -146,13 +150,14 @@ def tokenize(text: str) -> list[str]:
 class Parser:
     """Parses one expression, with one method per rule of the grammar."""
 
-    def __init__(self, text: str) -> None:
-        self.tokens = tokenize(text)
+    def __init__(self, tokens: list[str]) -> None:
+        self.tokens = tokens
         self.checks: list[checks.Check] = []
         self._position = 0
         self._depth = 0
         self._last_group = (0, 0)
         """The token range of the parentheses that were closed last."""
+        self._operand_groups = _find_operand_groups(tokens)
 
     # -- tokens and combinators ----------------------------------------------------------------------------------------
 
@@ -184,16 +189,20 @@ class Parser:
         return result
 
     def _parse_in_parentheses(self, rule: Callable[[], T]) -> T:
-        """Apply `rule` between parentheses. Like DynamoDB, reject double ones: `((a = :b))`."""
+        """Apply `rule` between parentheses."""
         start = self._position
         self.take("(")
         result = self._parse_nested(rule)
+        self._close_group(start)
+        return result
+
+    def _close_group(self, start: int) -> None:
+        """Consume the parenthesis that closes the one at `start`. Like DynamoDB, reject double ones: `((a = :b))`."""
         contains_only_a_group = self._last_group == (start + 1, self._position)
         if contains_only_a_group:
             raise expression_error("The expression has redundant parentheses;")
         self.take(")")
         self._last_group = (start, self._position)
-        return result
 
     def _parse_list(self, rule: Callable[[], T]) -> tuple[T, ...]:
         """Apply `rule` to one or more elements that are separated by commas."""
@@ -227,26 +236,44 @@ class Parser:
         raise self._syntax_error("an operand")
 
     def _parse_disjunction(self) -> Node:
-        node = self._parse_conjunction()
-        while self._next_is("OR"):
-            self.take()
-            node = Or(self._require_condition(node), self._require_condition(self._parse_conjunction()))
-        return node
+        """Parse predicates that are joined by NOT, AND, OR and parentheses, with Dijkstra's shunting-yard algorithm.
 
-    def _parse_conjunction(self) -> Node:
-        node = self._parse_negation()
-        while self._next_is("AND"):
-            self.take()
-            node = And(self._require_condition(node), self._require_condition(self._parse_negation()))
-        return node
+        This rule does not recurse, because expression builders add a level of parentheses for each operator.
+        """
+        operands: list[Node] = []
+        operators: list[str] = []
+        group_starts: list[int] = []
+        while True:
+            while self._next_is("NOT") or (self._next_is("(") and self._position not in self._operand_groups):
+                if self._next_is("("):
+                    group_starts.append(self._position)
+                operators.append(self.take().upper())
+            operands.append(self._parse_predicate())
+            while group_starts and not self._next_is("AND", "OR"):
+                self._apply_operators(operators, operands, "OR")
+                operators.pop()  # the opening parenthesis
+                self._close_group(group_starts.pop())
+            if not self._next_is("AND", "OR"):
+                self._apply_operators(operators, operands, "OR")
+                return operands[0]
+            self._apply_operators(operators, operands, self._token.upper())
+            operators.append(self.take().upper())
 
-    def _parse_negation(self) -> Node:
-        """Parse a negation, a comparison of any kind, or a single term."""
-        if self._next_is("NOT"):
-            self.take()
-            return Not(self._require_condition(self._parse_nested(self._parse_negation)))
+    def _apply_operators(self, operators: list[str], operands: list[Node], weakest: str) -> None:
+        """Apply the operators at the top of the stack that bind at least as tightly as `weakest`."""
+        while operators and PRECEDENCE[operators[-1]] >= PRECEDENCE[weakest]:
+            operator = operators.pop()
+            right = self._require_condition(operands.pop())
+            if operator == "NOT":
+                operands.append(Not(right))
+            else:
+                connective = And if operator == "AND" else Or
+                operands.append(connective(self._require_condition(operands.pop()), right))
+
+    def _parse_predicate(self) -> Node:
+        """Parse a comparison of any kind, or a single term."""
         term = self._parse_term()
-        if not self._next_is(*COMPARATORS, "BETWEEN", "IN"):
+        if not self._next_is(*PREDICATE_OPERATORS):
             return term
         left = self._require_operand(term)
         operator = self.take().upper()
@@ -352,7 +379,7 @@ class Parser:
         actions: list[UpdateAction] = []
         seen_clauses = set()
         while not actions or not self._next_is(END):
-            clause = self.take("SET", "REMOVE", "ADD", "DELETE").upper()
+            clause = self.take(*UPDATE_CLAUSES).upper()
             if clause in seen_clauses:
                 raise expression_error(f'The "{clause}" section can only be used once in an update expression;')
             seen_clauses.add(clause)
@@ -410,6 +437,20 @@ class Parser:
     def _add_disjoint_check(self, paths: Sequence[Path]) -> None:
         if len(paths) > 1:
             self.checks.append(partial(checks.check_disjoint, paths))
+
+
+def _find_operand_groups(tokens: Sequence[str]) -> set[int]:
+    """Return the positions of the opening parentheses whose group is the left operand of a predicate: `(a) = :b`."""
+    open_positions = []
+    operand_groups = set()
+    for position, token in enumerate(tokens):
+        if token == "(":
+            open_positions.append(position)
+        elif token == ")" and open_positions:
+            start = open_positions.pop()
+            if tokens[position + 1].upper() in PREDICATE_OPERATORS:
+                operand_groups.add(start)
+    return operand_groups
 
 
 def _check_arguments(function: str, arguments: Sequence[Node], expected_count: int) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec.json import encode as encode_json
 
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.dynamodb_values import Document, encode_key, encode_key_attribute, item_size
+from tenfold.cluster.formats.dynamodb_values import Document, encode_key, encode_key_attributes, item_size
 from tenfold.node.engines.database.base import CallContext
 from tenfold.proto.gen.items_pb2 import ItemIndex, ItemOp
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -37,17 +37,17 @@ def index_key(index: ItemIndex, item: Document, *, lenient: bool) -> IndexKey | 
     """
     if any(name not in item for name in index.attributes):
         return None
+    names = index.attributes
+    split = index.partition_size or 1
     try:
-        partition, *sort = [
-            encode_key_attribute(item, name, key_type, position, "Index Key")
-            for position, (name, key_type) in enumerate(zip(index.attributes, index.types, strict=True))
-        ]
+        partition = encode_key_attributes(item, names[:split], index.types[:split], 0, "Index Key")
+        sort = encode_key_attributes(item, names[split:], index.types[split:], 1, "Index Key")
     except TenfoldError:
         if lenient:
             return None
         raise
     table_keys = [encode_key(item[name]) for name in index.keys]
-    return IndexKey(partition, b"".join(sort + table_keys))
+    return IndexKey(partition, b"".join([sort, *table_keys]))
 
 
 def update_index(index: ItemIndex, before: Document, after: Document, call: CallContext, *, lenient: bool) -> None:

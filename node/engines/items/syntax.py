@@ -135,3 +135,16 @@ def paths_in(root: Node | None) -> Iterator[Path]:
                 pending += (operand, *options)
             case Not(condition):
                 pending.append(condition)
+
+
+def split_terms(node: Node | None, connective: type[And | Or]) -> list[Node]:
+    """Return the conditions that AND, or OR, joins at the top of a tree, from left to right."""
+    terms = []
+    pending = [] if node is None else [node]
+    while pending:
+        term = pending.pop()
+        if isinstance(term, connective):
+            pending += (term.right, term.left)
+        else:
+            terms.append(term)
+    return terms

@@ -1,7 +1,8 @@
 """The DynamoDB and DynamoDB Streams protocols (JSON 1.0), implemented with the items client.
 
 - `service`: the entry point, which combines the operations of the next line.
-- `writes`, `reads`, `pages` (Query and Scan), `tables`, `streams`: the operations.
+- `writes`, `reads`, `pages` (Query and Scan), `tables`, `settings`, `streams`: the operations.
+- `legacy`, `partiql`: older parameters and PartiQL statements, which are translated to expressions with `placeholders`.
 - `definitions`, `descriptions`: from CreateTable and UpdateTable to a stored description, and from that to a response.
 - `shapes`, `values`, `expressions`, `validation`, `errors`: what requests may contain, and the resulting errors.
 - `capacity`: ConsumedCapacity.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
+from collections.abc import Iterable
 
 from tenfold.client.items.schema import Schema
 from tenfold.cluster.formats.dynamodb_values import item_size
@@ -85,3 +86,21 @@ class CapacityMeter:
             return {"CapacityUnits": half_units / 2}
         units = (half_units + table_half_units) / 2  # indexes are updated outside the transaction, at the normal price
         return {"CapacityUnits": units, self._units_field: units}
+
+
+def sum_reports(responses: Iterable[Json]) -> list[Json]:
+    """Add up the ConsumedCapacity of responses that each concern one table, and return one report per table."""
+    totals: dict[str, Json] = {}
+    for response in responses:
+        if report := response.get("ConsumedCapacity"):
+            _add_units(totals.setdefault(report["TableName"], {}), report)
+    return list(totals.values())
+
+
+def _add_units(total: Json, report: Json) -> None:
+    """Add each number in a report, at any depth, to the same field of `total`."""
+    for name, value in report.items():
+        if isinstance(value, dict):
+            _add_units(total.setdefault(name, {}), value)
+        else:
+            total[name] = value if isinstance(value, str) else total.get(name, 0) + value

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 
 from tenfold.client.items.definitions import describe_new_table
 from tenfold.client.items.maintenance import GLOBAL_INDEXES
+from tenfold.client.items.schema import has_multi_attribute_key, key_names
 from tenfold.client.items.stream_settings import with_new_stream, without_stream
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.aws.tags import merge_tags
@@ -32,6 +33,8 @@ UPDATABLE_PARAMETERS = (
     *THROUGHPUT_PARAMETERS,
 )
 PROJECTED_ATTRIBUTES_MAX = 100
+KMS_ARN_PREFIX = "arn:aws:kms:us-east-1:000000000000:"
+DEFAULT_KMS_KEY = "alias/aws/dynamodb"
 
 
 def build_table_description(request: Json) -> Json:
@@ -50,7 +53,10 @@ def build_table_description(request: Json) -> Json:
     if request.get("Tags"):
         table["Tags"] = with_tags({}, request["Tags"])
     if _wants_stream(request):
-        table = _with_stream(table, request) | {"TableStatus": "CREATING", "Pending": "set"}
+        table = _with_stream(table, request)
+    # A client of an older release sends a wrong definition of a multi-attribute key. The shards' settings override it.
+    if "StreamSpecification" in table or any(map(has_multi_attribute_key, table.get(GLOBAL_INDEXES, ()))):
+        table |= {"TableStatus": "CREATING", "Pending": "set"}
     return table
 
 
@@ -92,10 +98,13 @@ def is_on_demand(table: Json) -> bool:
 
 
 def _with_settings(table: Json, request: Json) -> Json:
-    """Return a description with the requested deletion protection, table class and billing mode."""
+    """Return a description with the requested deletion protection, encryption, table class and billing mode."""
     new = dict(table)
     if "DeletionProtectionEnabled" in request:
         new["DeletionProtectionEnabled"] = request["DeletionProtectionEnabled"]
+    if "SSESpecification" in request:
+        new.pop("SSEDescription", None)
+        new |= _describe_encryption(request["SSESpecification"])
     if "TableClass" in request:
         new["TableClassSummary"] = {"TableClass": request["TableClass"]}
     mode = request.get("BillingMode")
@@ -104,6 +113,20 @@ def _with_settings(table: Json, request: Json) -> Json:
         since = {"LastUpdateToPayPerRequestDateTime": round(time.time(), 3)} if wants_on_demand else {}
         new["BillingModeSummary"] = table.get("BillingModeSummary", {}) | {"BillingMode": mode} | since
     return new
+
+
+def _describe_encryption(specification: Json) -> Json:
+    """Return the SSEDescription field, which a table has only with a KMS key. Nothing is encrypted."""
+    if not specification.get("Enabled"):
+        if "SSEType" in specification or "KMSMasterKeyId" in specification:
+            raise invalid_values("SSEType and KMSMasterKeyId can only be specified if Enabled is true")
+        return {}
+    if specification.get("SSEType", "KMS") != "KMS":
+        raise invalid_values(f"SSEType {specification['SSEType']} is not supported")
+    key = specification.get("KMSMasterKeyId", DEFAULT_KMS_KEY)
+    if not key.startswith("arn:"):
+        key = KMS_ARN_PREFIX + (key if key.startswith("alias/") else f"key/{key}")
+    return {"SSEDescription": {"Status": "ENABLED", "SSEType": "KMS", "KMSMasterKeyArn": key}}
 
 
 def _with_throughput(resource: Json, request: Json, on_demand: bool, subject: str) -> Json:
@@ -184,7 +207,10 @@ def _with_index_updates(table: Json, request: Json) -> Json:
             raise invalid_values(f"The update of index {name} needs one of {', '.join(THROUGHPUT_PARAMETERS)}")
         else:
             indexes[name] = _with_throughput(indexes[name], change, on_demand, _index_label(change))
-    new = table | {"AttributeDefinitions": _merged_definitions(table, request.get("AttributeDefinitions", []))}
+    # Terraform creates indexes one at a time, and sends the attributes of all of them with each.
+    used = {name for keyed in (table, *indexes.values(), *local_indexes) for name in key_names(keyed["KeySchema"])}
+    definitions = _merged_definitions(table, request.get("AttributeDefinitions", []))
+    new = table | {"AttributeDefinitions": [entry for entry in definitions if entry["AttributeName"] in used]}
     if indexes:
         new[GLOBAL_INDEXES] = list(indexes.values())
     describe_new_table(new)  # checks the key schemas, the projections and the number of indexes

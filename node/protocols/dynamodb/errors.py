@@ -9,6 +9,8 @@ from typing import cast
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.shapes import Problem, ShapeError
 
 TABLE_DROPPED = "Requested resource not found"
 """The message with which a shard rejects an operation on a table that has been dropped."""
@@ -45,6 +47,15 @@ def client_token_mismatch() -> DynamoDbError:
     return DynamoDbError("IdempotentParameterMismatchException", message)
 
 
+def translate_error(error: TenfoldError | ShapeError) -> DynamoDbError:
+    """Return the DynamoDB error for a failed engine operation or parameter check."""
+    if isinstance(error, TenfoldError):
+        return to_dynamodb_error(error)
+    if error.problem is Problem.WRONG_TYPE:
+        return DynamoDbError("SerializationException", str(error))
+    return validation_error(str(error))
+
+
 def to_dynamodb_error(error: TenfoldError) -> DynamoDbError:
     """Return the DynamoDB error for a failed operation of the items engine."""
     if error.code is Code.CONDITION_FAILED:
@@ -70,6 +81,11 @@ def transaction_cancelled(action_count: int, failures: Mapping[int, TenfoldError
     for position, failure in failures.items():
         error = to_dynamodb_error(failure)
         reasons[position] = {"Code": CANCELLATION_CODES[failure.code], "Message": str(error), **error.fields}
+    return cancelled_with_reasons(reasons)
+
+
+def cancelled_with_reasons(reasons: Sequence[Json]) -> DynamoDbError:
+    """Return the error of a cancelled transaction with these CancellationReasons."""
     codes = ", ".join(str(reason["Code"]) for reason in reasons)
     message = f"Transaction cancelled, please refer cancellation reasons for specific reasons [{codes}]"
     return DynamoDbError("TransactionCanceledException", message, CancellationReasons=reasons)

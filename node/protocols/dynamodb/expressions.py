@@ -24,9 +24,11 @@ from tenfold.node.engines.items.syntax import (
     ValueRef,
     paths_in,
     resolve_name,
+    split_terms,
 )
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.dynamodb.errors import validation_error
+from tenfold.node.protocols.dynamodb.placeholders import GeneratedExpression
 from tenfold.node.protocols.dynamodb.values import check_attribute_name
 
 Expression = Any
@@ -62,7 +64,7 @@ class RequestExpressions:
             return None
         if not text:
             raise validation_error(f"Invalid {parameter}: The expression can not be empty;")
-        if len(text) > EXPRESSION_LENGTH_MAX:
+        if len(text) > EXPRESSION_LENGTH_MAX and not isinstance(text, GeneratedExpression):
             problem = f"Expression size has exceeded the maximum allowed size of {EXPRESSION_LENGTH_MAX}"
             raise validation_error(f"Invalid {parameter}: {problem}; expression size: {len(text)}")
         kind = _GRAMMARS.get(parameter, "condition")
@@ -101,8 +103,7 @@ def _check_placeholder_keys(parameter: str, prefix: str, placeholders: Json) -> 
 def key_comparisons(condition: Node, placeholders: Json) -> dict[str, tuple[str, list[Json]]]:
     """Return the operator and the operand values that a KeyConditionExpression applies to each key attribute."""
     comparisons: dict[str, tuple[str, list[Json]]] = {}
-    terms = [condition.left, condition.right] if isinstance(condition, And) else [condition]
-    for term in terms:
+    for term in split_terms(condition, And):
         name, operator, operands = _parse_key_term(term)
         attribute = resolve_name(name, placeholders)
         if attribute in comparisons:
@@ -122,6 +123,8 @@ def _parse_key_term(term: Node) -> tuple[str | int, str, list[str]]:
             return name, "begins_with", [prefix]
         case Between(PathRef((name,)), ValueRef(low), ValueRef(high)):
             return name, "between", [low, high]
+    if any(len(path) > 1 for path in paths_in(term)):
+        raise validation_error("KeyConditionExpressions cannot have conditions on nested attributes")
     raise validation_error("Invalid operator used in KeyConditionExpression")
 
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from tenfold.client import items
-from tenfold.client.items.schema import Schema
+from tenfold.client.items.schema import PARTITION_KEY_POSITION, SORT_KEY_POSITION, Schema
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.dynamodb_values import encode_key_attribute
 from tenfold.node.engines.items.expressions import project
@@ -19,6 +19,7 @@ from tenfold.node.protocols.dynamodb.capacity import CapacityMeter
 from tenfold.node.protocols.dynamodb.errors import invalid_values, validation_error
 from tenfold.node.protocols.dynamodb.expressions import RequestExpressions, key_comparisons
 from tenfold.node.protocols.dynamodb.faults import read_lag_ms
+from tenfold.node.protocols.dynamodb.legacy import translate_legacy_parameters
 from tenfold.node.protocols.dynamodb.tables import TableOperations
 from tenfold.proto.gen.items_pb2 import Item, ItemAnswer
 
@@ -46,7 +47,7 @@ class PageRequest:
 
     def __init__(self, table: Schema, request: Json) -> None:
         self.table = table
-        self.request = request
+        self.request = request = translate_legacy_parameters(request)
         self.index = request.get("IndexName", "")
         self._expressions = RequestExpressions(request)
         self._key_condition = self._expressions.parse("KeyConditionExpression")
@@ -102,22 +103,23 @@ class PageRequest:
         if select == "ALL_PROJECTED_ATTRIBUTES" and not self.index:
             raise validation_error(f"Select: {select} needs an IndexName")
         if select == "SPECIFIC_ATTRIBUTES" and self._paths is None:
-            raise validation_error(f"Select: {select} needs a ProjectionExpression")
+            raise validation_error(f"Select: {select} needs a ProjectionExpression or AttributesToGet")
         if select not in (None, "SPECIFIC_ATTRIBUTES") and self._paths is not None:
-            raise validation_error(f"Cannot specify the ProjectionExpression when choosing to get {select}")
+            parameter = "AttributesToGet" if "AttributesToGet" in self.request else "ProjectionExpression"
+            raise validation_error(f"Cannot specify the {parameter} when choosing to get {select}")
 
     def key_range(self) -> KeyRange:
         """Check what only Query requires, and return the partition and the range of sort keys to read."""
         if self._key_condition is None:
-            raise validation_error("KeyConditionExpression is missing")
+            raise validation_error("Either the KeyConditions or KeyConditionExpression parameter must be specified")
         table = self.table
-        keys = self.table.names(self.index)
+        partition_names, _ = table.key_parts(self.index)
         conditions = key_comparisons(self._key_condition, self._expressions.placeholders)
         partition, low, high = table.range(conditions, self.index)
         for name, (_, values) in conditions.items():
             for value in values:  # Encoding fails if a value is not valid for its key attribute.
-                encode_key_attribute({name: value}, name, table.types[name], keys.index(name))
-        self._check_query_filter(keys)
+                position = PARTITION_KEY_POSITION if name in partition_names else SORT_KEY_POSITION
+                encode_key_attribute({name: value}, name, table.types[name], position)
         if self.start is None:
             return KeyRange(partition, low, high)
         start_partition, after = self.start
@@ -129,10 +131,12 @@ class PageRequest:
             return KeyRange(partition, after + b"\0", high)  # Appending a zero byte gives the next possible key.
         return KeyRange(partition, low, after)
 
-    def _check_query_filter(self, keys: Sequence[str]) -> None:
+    def check_query_filter(self) -> None:
         """Check that the filter of a Query uses no key attribute, and only attributes that its index projects."""
         filtered = {resolve_name(path[0], self._expressions.placeholders) for path in paths_in(self._filter)}
-        if filtered_keys := filtered.intersection(keys):
+        if self._key_condition is None:  # `key_range` reports that first.
+            return
+        if filtered_keys := filtered.intersection(self.table.names(self.index)):
             problem = "Filter Expression can only contain non-primary key attributes"
             raise validation_error(f"{problem}: Primary key attribute: {min(filtered_keys)}")
         if unprojected := self._list_unprojected(filtered):
@@ -217,10 +221,18 @@ class PageOperations(TableOperations):
     """Query and Scan."""
 
     async def do_Query(self, request: Json) -> Json:
-        return await self._read_page(request, self._query)
+        async def query(page: PageRequest) -> Json:
+            page.check_query_filter()
+            return await self._query(page)
+
+        return await self._read_page(request, query)
 
     async def do_Scan(self, request: Json) -> Json:
         return await self._read_page(request, self._scan)
+
+    async def read_statement_page(self, request: Json) -> Json:
+        """Run the Query or Scan of a PartiQL statement, whose filter may also test key attributes."""
+        return await self._read_page(request, self._query if "KeyConditionExpression" in request else self._scan)
 
     async def _read_page(self, request: Json, read: Callable[[PageRequest], Awaitable[Json]]) -> Json:
         """Read a page with `read`, and try once more with a fresh schema if the cached one has an outdated index."""

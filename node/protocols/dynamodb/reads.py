@@ -14,6 +14,7 @@ from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.dynamodb.capacity import CapacityMeter
 from tenfold.node.protocols.dynamodb.expressions import RequestExpressions
 from tenfold.node.protocols.dynamodb.faults import read_lag_ms
+from tenfold.node.protocols.dynamodb.legacy import translate_legacy_parameters
 from tenfold.node.protocols.dynamodb.shapes import GETS_MAX
 from tenfold.node.protocols.dynamodb.tables import TableOperations
 from tenfold.node.protocols.dynamodb.validation import (
@@ -30,10 +31,10 @@ BATCH_GET_BYTES_MAX = 16 << 20
 
 
 class _Projection:
-    """The ProjectionExpression of a read, if it has one."""
+    """The ProjectionExpression or AttributesToGet of a read, if it has one."""
 
     def __init__(self, request: Json) -> None:
-        expressions = RequestExpressions(request)
+        expressions = RequestExpressions(translate_legacy_parameters(request))
         self._paths = expressions.parse("ProjectionExpression")
         expressions.check_all_placeholders_used()
         self._placeholders = expressions.placeholders

@@ -16,32 +16,38 @@ from tenfold.cluster.formats.dynamodb_values import ITEM_BYTES_MAX
 from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.operations import VALUES_MAX, Json
-from tenfold.node.protocols.aws.shapes import Problem, ShapeError
+from tenfold.node.protocols.aws.shapes import ShapeError
 from tenfold.node.protocols.dynamodb import access, faults
-from tenfold.node.protocols.dynamodb.errors import DynamoDbError, to_dynamodb_error, validation_error
-from tenfold.node.protocols.dynamodb.pages import PageOperations
-from tenfold.node.protocols.dynamodb.reads import ReadOperations
+from tenfold.node.protocols.dynamodb.errors import DynamoDbError, translate_error, validation_error
+from tenfold.node.protocols.dynamodb.partiql.operations import PARTIQL_OPERATIONS, PartiQlOperations, valid_statements
+from tenfold.node.protocols.dynamodb.partiql.statements import Verb
+from tenfold.node.protocols.dynamodb.settings import SettingOperations
 from tenfold.node.protocols.dynamodb.shapes import SHAPES, VALUES_BYTES_MAX
 from tenfold.node.protocols.dynamodb.streams import StreamOperations
-from tenfold.node.protocols.dynamodb.writes import WriteOperations
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.json_size import has_more_values
+from tenfold.node.protocols.http.server import Request
 
 TARGETS = "DynamoDB_20120810", "DynamoDBStreams_20120810"
 """The prefixes of the `X-Amz-Target` header in requests for this service."""
-PARTIQL_OPERATIONS = "ExecuteStatement", "BatchExecuteStatement", "ExecuteTransaction"
 MULTI_ITEM_WRITES = "BatchWriteItem", "TransactWriteItems"
 """The operations that may fill a whole request with items."""
+VALUE_PARAMETERS = b"ExpressionAttributeValues", b"AttributeUpdates", b"AttributeValueList", b"Expected", b"Parameters"
+"""The parameters that hold attribute values, apart from an item or a key."""
 VALUES_PER_BYTE_MAX = 2
 """The densest item is a list of empty strings: `{"S": ""},` is two JSON values and counts as one byte."""
 
 
 def open_service(endpoints: Endpoints, client: Client) -> DynamoDbService:
     """Return the handler of DynamoDB requests. The shared AWS endpoint calls this."""
-    return DynamoDbService(client, endpoints.hook("dynamodb"))
+
+    def all_support(feature: str) -> bool:
+        return endpoints.node.peers.all_support(feature)
+
+    return DynamoDbService(client, endpoints.hook("dynamodb"), all_support)
 
 
-class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOperations):
+class DynamoDbService(PartiQlOperations, SettingOperations, StreamOperations):
     """All operations of DynamoDB and DynamoDB Streams, with the encoding of their errors."""
 
     namespace = "com.amazonaws.dynamodb.v20120810"
@@ -54,7 +60,7 @@ class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOpe
         if operation in MULTI_ITEM_WRITES:
             return
         bytes_max = ITEM_BYTES_MAX if operation == "PutItem" else 0
-        if b"ExpressionAttributeValues" in body:
+        if any(parameter in body for parameter in VALUE_PARAMETERS):
             bytes_max += VALUES_BYTES_MAX
         if not bytes_max:
             super().check_size(operation, body)
@@ -62,17 +68,24 @@ class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOpe
             subject = "Item" if bytes_max == ITEM_BYTES_MAX else "Request"
             raise validation_error(f"{subject} size has exceeded the maximum allowed size of {bytes_max} bytes")
 
-    def unsupported_operation(self, operation: str) -> AwsError:
-        """Return the error for an operation that has no shape. For PartiQL it names the alternatives."""
-        if operation in PARTIQL_OPERATIONS:
-            alternatives = "GetItem, Query, PutItem, UpdateItem or TransactWriteItems"
-            return validation_error(f"{operation}: PartiQL is not supported; use {alternatives}")
-        return super().unsupported_operation(operation)
+    def request_context(self, request: Request) -> Json:
+        return super().request_context(request) | {"Host": request.headers.get("host", "")}
 
     def authorize(self, credential: Credential, operation: str, parameters: Json) -> None:
-        self.hook.authorize(credential, operation, access.tables_of(parameters))
+        """Require the operation's right on its tables. Each PartiQL statement needs its own: read or write."""
+        if operation not in PARTIQL_OPERATIONS:
+            self.hook.authorize(credential, operation, access.tables_of(parameters))
+            return
+        for statement in valid_statements(parameters):
+            equivalent = "Query" if statement.verb is Verb.SELECT else operation
+            self.hook.authorize(credential, equivalent, access.tables_of({"TableName": statement.table}))
 
     def describe(self, operation: str, parameters: Json) -> HookRequest:
+        """Return a request as the hook sees it. The tables of PartiQL, and whether it writes, are in its statements."""
+        if operation in PARTIQL_OPERATIONS:
+            statements = valid_statements(parameters)
+            described = self.hook.describe(operation, [faults.without_arn(statement.table) for statement in statements])
+            return described._replace(is_write=any(statement.verb is not Verb.SELECT for statement in statements))
         return self.hook.describe(operation, faults.tables_of(parameters), faults.describe_item(parameters))
 
     def injected_error(self, kind: Kind, operation: str) -> AwsError:
@@ -80,14 +93,7 @@ class DynamoDbService(WriteOperations, ReadOperations, PageOperations, StreamOpe
 
     def translate_error(self, error: Exception) -> DynamoDbError | None:
         """Return the DynamoDB error for a failed engine operation or parameter check, and otherwise None."""
-        match error:
-            case TenfoldError():
-                return to_dynamodb_error(error)
-            case ShapeError(problem=Problem.WRONG_TYPE):
-                return DynamoDbError("SerializationException", str(error))
-            case ShapeError():
-                return validation_error(str(error))
-        return None
+        return translate_error(error) if isinstance(error, TenfoldError | ShapeError) else None
 
     def response_headers(self, body: bytes) -> dict[str, str]:
         """Return the checksum header, which SDKs verify."""

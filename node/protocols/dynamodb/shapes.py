@@ -18,11 +18,14 @@ from tenfold.node.protocols.aws.shapes import (
     Text,
     Unsupported,
 )
-from tenfold.node.protocols.dynamodb.values import NAME_BYTES_MAX, AttributeValues
+from tenfold.node.protocols.dynamodb.legacy import OPERATORS, OperatorName
+from tenfold.node.protocols.dynamodb.values import NAME_BYTES_MAX, AttributeValue, AttributeValues
 
 GETS_MAX = 100
 WRITES_MAX = 25
 ACTIONS_MAX = 100
+STATEMENTS_MAX = 25
+STATEMENT_LENGTH_MAX = 8192
 VALUES_BYTES_MAX = 2 << 20
 """The limit of ExpressionAttributeValues."""
 NAME_PATTERN = "[a-zA-Z0-9_.-]+"
@@ -31,43 +34,55 @@ _LONG_MAX = 2**63 - 1
 _NAME = Text(3, 255, NAME_PATTERN)
 _NAME_OR_ARN = Text(1, 1024)
 _TABLE = Structure(TableName=Required(_NAME_OR_ARN))
-_LEGACY = Unsupported("a legacy parameter and not supported; use expressions", neutral=({},))
 _GLOBAL_TABLES = Unsupported("not supported: there are no global tables")
 _VECTORS = Unsupported("not supported: there are no vector indexes")
 
 # -- items -------------------------------------------------------------------------------------------------------------
 
-_ITEM = AttributeValues(ITEM_BYTES_MAX, "Item size has exceeded the maximum allowed size")
+ITEM = AttributeValues(ITEM_BYTES_MAX, "Item size has exceeded the maximum allowed size")
 _KEY = AttributeValues(ITEM_BYTES_MAX, "Key size has exceeded the maximum allowed size")
 _NAMES = MapOf(Text(), Text(high=NAME_BYTES_MAX), low=1)
 _VALUES = AttributeValues(VALUES_BYTES_MAX, "ExpressionAttributeValues exceeds the maximum size", allow_empty=False)
 _CAPACITY = Choice("INDEXES", "TOTAL", "NONE")
-_METRICS = Unsupported("not supported, except for NONE", neutral=("NONE",))
+_METRICS = Choice("SIZE", "NONE")
+_ITEM_ON_FAILURE = Choice("ALL_OLD", "NONE")
+_VALUE = AttributeValue(ITEM)
+
+# The legacy parameters.
+_ATTRIBUTE = Text(high=NAME_BYTES_MAX)
+_ATTRIBUTES = ListOf(_ATTRIBUTE, low=1)
+_OPERATOR = OperatorName(*OPERATORS)
+_CONDITIONS = MapOf(_ATTRIBUTE, Structure(ComparisonOperator=Required(_OPERATOR), AttributeValueList=ListOf(_VALUE)))
+_EXPECTED = Structure(ComparisonOperator=_OPERATOR, AttributeValueList=ListOf(_VALUE), Value=_VALUE, Exists=Boolean())
+_UPDATES = MapOf(_ATTRIBUTE, Structure(Action=Choice("ADD", "PUT", "DELETE"), Value=_VALUE))
+_CONNECTIVE = Choice("AND", "OR")
 
 _WRITE = _TABLE.extended(
     ConditionExpression=Text(),
     ExpressionAttributeNames=_NAMES,
     ExpressionAttributeValues=_VALUES,
-    ReturnValuesOnConditionCheckFailure=Choice("ALL_OLD", "NONE"),
+    ReturnValuesOnConditionCheckFailure=_ITEM_ON_FAILURE,
 )
 _SINGLE_WRITE = _WRITE.extended(
     ReturnValues=Choice("NONE", "ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"),
     ReturnConsumedCapacity=_CAPACITY,
     ReturnItemCollectionMetrics=_METRICS,
-    Expected=_LEGACY,
-    ConditionalOperator=_LEGACY,
+    Expected=MapOf(_ATTRIBUTE, _EXPECTED),
+    ConditionalOperator=_CONNECTIVE,
 )
-_WRITE_REQUEST = OneOf(PutRequest=Structure(Item=Required(_ITEM)), DeleteRequest=Structure(Key=Required(_KEY)))
+_WRITE_REQUEST = OneOf(PutRequest=Structure(Item=Required(ITEM)), DeleteRequest=Structure(Key=Required(_KEY)))
 _ACTION = OneOf(
     ConditionCheck=_WRITE.extended(Key=Required(_KEY), ConditionExpression=Required(Text())),
-    Put=_WRITE.extended(Item=Required(_ITEM)),
+    Put=_WRITE.extended(Item=Required(ITEM)),
     Delete=_WRITE.extended(Key=Required(_KEY)),
     Update=_WRITE.extended(Key=Required(_KEY), UpdateExpression=Required(Text())),
 )
 
 _PROJECTED = Structure(ProjectionExpression=Text(), ExpressionAttributeNames=_NAMES)
 _GET = _PROJECTED.extended(TableName=Required(_NAME_OR_ARN), Key=Required(_KEY))
-_KEYS = _PROJECTED.extended(Keys=Required(ListOf(_KEY, 1, GETS_MAX)), ConsistentRead=Boolean(), AttributesToGet=_LEGACY)
+_KEYS = _PROJECTED.extended(
+    Keys=Required(ListOf(_KEY, 1, GETS_MAX)), ConsistentRead=Boolean(), AttributesToGet=_ATTRIBUTES
+)
 _PAGE = _PROJECTED.extended(
     TableName=Required(_NAME_OR_ARN),
     IndexName=_NAME,
@@ -78,8 +93,14 @@ _PAGE = _PROJECTED.extended(
     FilterExpression=Text(),
     ExpressionAttributeValues=_VALUES,
     ReturnConsumedCapacity=_CAPACITY,
-    AttributesToGet=_LEGACY,
-    ConditionalOperator=_LEGACY,
+    AttributesToGet=_ATTRIBUTES,
+    ConditionalOperator=_CONNECTIVE,
+)
+
+_STATEMENT = Structure(
+    Statement=Required(Text(1, STATEMENT_LENGTH_MAX)),
+    Parameters=ListOf(_VALUE, 1, STATEMENT_LENGTH_MAX),
+    ReturnValuesOnConditionCheckFailure=_ITEM_ON_FAILURE,
 )
 
 # -- tables ------------------------------------------------------------------------------------------------------------
@@ -114,7 +135,7 @@ _TABLE_SETTINGS = _THROUGHPUTS.extended(
     ),
     TableClass=Choice("STANDARD", "STANDARD_INFREQUENT_ACCESS"),
     DeletionProtectionEnabled=Boolean(),
-    SSESpecification=Unsupported("not supported: there is no KMS", neutral=({}, {"Enabled": False})),
+    SSESpecification=Structure(Enabled=Boolean(), SSEType=Choice("AES256", "KMS"), KMSMasterKeyId=Text(1, 2048)),
     GlobalTableSettingsReplicationMode=_GLOBAL_TABLES,
 )
 _TAG_KEY = Text(1, 128)
@@ -128,8 +149,8 @@ _SHARD_ID = Text(28, 65)
 
 SHAPES: Mapping[str, Structure] = MappingProxyType(
     {
-        "PutItem": _SINGLE_WRITE.extended(Item=Required(_ITEM)),
-        "UpdateItem": _SINGLE_WRITE.extended(Key=Required(_KEY), UpdateExpression=Text(), AttributeUpdates=_LEGACY),
+        "PutItem": _SINGLE_WRITE.extended(Item=Required(ITEM)),
+        "UpdateItem": _SINGLE_WRITE.extended(Key=Required(_KEY), UpdateExpression=Text(), AttributeUpdates=_UPDATES),
         "DeleteItem": _SINGLE_WRITE.extended(Key=Required(_KEY)),
         "BatchWriteItem": Structure(
             RequestItems=Required(MapOf(_NAME_OR_ARN, ListOf(_WRITE_REQUEST, 1, WRITES_MAX), 1, WRITES_MAX)),
@@ -142,7 +163,9 @@ SHAPES: Mapping[str, Structure] = MappingProxyType(
             ReturnConsumedCapacity=_CAPACITY,
             ReturnItemCollectionMetrics=_METRICS,
         ),
-        "GetItem": _GET.extended(ConsistentRead=Boolean(), ReturnConsumedCapacity=_CAPACITY, AttributesToGet=_LEGACY),
+        "GetItem": _GET.extended(
+            ConsistentRead=Boolean(), ReturnConsumedCapacity=_CAPACITY, AttributesToGet=_ATTRIBUTES
+        ),
         "BatchGetItem": Structure(
             RequestItems=Required(MapOf(_NAME_OR_ARN, _KEYS, 1, GETS_MAX)), ReturnConsumedCapacity=_CAPACITY
         ),
@@ -151,9 +174,26 @@ SHAPES: Mapping[str, Structure] = MappingProxyType(
             ReturnConsumedCapacity=_CAPACITY,
         ),
         "Query": _PAGE.extended(
-            KeyConditionExpression=Text(), ScanIndexForward=Boolean(), KeyConditions=_LEGACY, QueryFilter=_LEGACY
+            KeyConditionExpression=Text(),
+            ScanIndexForward=Boolean(),
+            KeyConditions=_CONDITIONS,
+            QueryFilter=_CONDITIONS,
         ),
-        "Scan": _PAGE.extended(Segment=Integer(0, 999_999), TotalSegments=Integer(1, 1_000_000), ScanFilter=_LEGACY),
+        "Scan": _PAGE.extended(
+            Segment=Integer(0, 999_999), TotalSegments=Integer(1, 1_000_000), ScanFilter=_CONDITIONS
+        ),
+        "ExecuteStatement": _STATEMENT.extended(
+            ConsistentRead=Boolean(), NextToken=Text(1, 32_768), Limit=Integer(1), ReturnConsumedCapacity=_CAPACITY
+        ),
+        "BatchExecuteStatement": Structure(
+            Statements=Required(ListOf(_STATEMENT.extended(ConsistentRead=Boolean()), 1, STATEMENTS_MAX)),
+            ReturnConsumedCapacity=_CAPACITY,
+        ),
+        "ExecuteTransaction": Structure(
+            TransactStatements=Required(ListOf(_STATEMENT, 1, ACTIONS_MAX)),
+            ClientRequestToken=Text(1, 36),
+            ReturnConsumedCapacity=_CAPACITY,
+        ),
         "CreateTable": _TABLE_SETTINGS.extended(
             AttributeDefinitions=Required(_DEFINITIONS),
             KeySchema=Required(_KEY_SCHEMA),
@@ -174,6 +214,15 @@ SHAPES: Mapping[str, Structure] = MappingProxyType(
         "DescribeTable": _TABLE,
         "DeleteTable": _TABLE,
         "DescribeContinuousBackups": _TABLE,
+        "UpdateContinuousBackups": _TABLE.extended(
+            PointInTimeRecoverySpecification=Required(
+                Structure(PointInTimeRecoveryEnabled=Required(Boolean()), RecoveryPeriodInDays=Integer(1, 35))
+            )
+        ),
+        "DescribeKinesisStreamingDestination": _TABLE,
+        "DescribeContributorInsights": _TABLE.extended(IndexName=_NAME),
+        "DescribeLimits": Structure(),
+        "DescribeEndpoints": Structure(),
         "ListTables": Structure(ExclusiveStartTableName=_NAME, Limit=Integer(1, 100)),
         "DescribeTimeToLive": _TABLE,
         "UpdateTimeToLive": _TABLE.extended(

@@ -11,15 +11,16 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from tenfold.client import items
 from tenfold.client.client import Client
 from tenfold.client.items.maintenance import apply_pending_changes, replace_description
-from tenfold.client.items.schema import TABLES, Schema
+from tenfold.client.items.schema import GLOBAL_INDEXES, TABLES, Schema, has_multi_attribute_key
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.faults.hook import RequestHook
+from tenfold.node.placement.local_shards import FEATURE_MULTI_ATTRIBUTE_KEYS
 from tenfold.node.protocols.aws.operations import Json, JsonService, idempotency_token
 from tenfold.node.protocols.dynamodb.definitions import apply_table_update, build_table_description, with_tags
 from tenfold.node.protocols.dynamodb.descriptions import Size, TableSizes, deleted_table_description, table_description
@@ -35,7 +36,11 @@ CHANGE_WAIT_S = 1.0
 class TableOperations(JsonService):
     """The operations on tables. The other groups of operations inherit the schema lookup from this class."""
 
-    def __init__(self, client: Client, hook: RequestHook | None = None) -> None:
+    def __init__(
+        self, client: Client, hook: RequestHook | None = None, all_support: Callable[[str], bool] = lambda feature: True
+    ) -> None:
+        """`all_support` returns whether every node has announced a feature."""
+        self._all_support = all_support
         self.hook = hook or RequestHook("dynamodb")
         self._client = client
         self._items = client.items
@@ -109,8 +114,9 @@ class TableOperations(JsonService):
         return sizes
 
     async def do_CreateTable(self, request: Json) -> Json:
-        """Create a table. It is ACTIVE at once, unless the shards first have to enable its stream."""
+        """Create a table. It is ACTIVE at once, unless the shards first need its settings."""
         description = build_table_description(request)
+        self._check_nodes_support(description.get(GLOBAL_INDEXES, ()))
         name = description["TableName"]
         if not await self._items.create_from_description(description, token=idempotency_token(request["Invocation"])):
             raise DynamoDbError("ResourceInUseException", f"Table already exists: {name}")
@@ -122,6 +128,8 @@ class TableOperations(JsonService):
         return {"TableDescription": table_description(description, {})}
 
     async def do_UpdateTable(self, request: Json) -> Json:
+        updates = request.get("GlobalSecondaryIndexUpdates", ())
+        self._check_nodes_support(update["Create"] for update in updates if "Create" in update)
         description = await self._change_table(request, lambda description: apply_table_update(description, request))
         return {"TableDescription": table_description(description, await self._measure_sizes(description))}
 
@@ -142,12 +150,6 @@ class TableOperations(JsonService):
         all_names = await self._items.names()
         names, next_page = page_of_names(request, all_names, "ExclusiveStartTableName", "LastEvaluatedTableName")
         return {"TableNames": names} | next_page
-
-    async def do_DescribeContinuousBackups(self, request: Json) -> Json:
-        """Report that backups are disabled, as they always are. Infrastructure tools read this for every table."""
-        await self.fetch_description(request["TableName"])
-        recovery = {"PointInTimeRecoveryDescription": {"PointInTimeRecoveryStatus": "DISABLED"}}
-        return {"ContinuousBackupsDescription": {"ContinuousBackupsStatus": "DISABLED"} | recovery}
 
     # -- time to live --------------------------------------------------------------------------------------------------
 
@@ -189,12 +191,26 @@ class TableOperations(JsonService):
         return {"Tags": [{"Key": key, "Value": value} for key, value in tags.items()]}
 
     async def _change_tags(self, request: Json, change: Callable[[Json], Json]) -> Json:
-        """Apply `change` to the tags of a table, retrying until the compare-and-swap succeeds."""
+        """Apply `change` to the tags of a table."""
+        name = name_in_arn(request["ResourceArn"], "ResourceArn")
+        await self._change_metadata(name, lambda table: table | {"Tags": change(table.get("Tags", {}))})
+        return {}
+
+    async def _change_metadata(self, name: str, change: Callable[[Json], Json]) -> Json:
+        """Make a change that the shards need not know of, retrying the compare-and-swap. Return the new description."""
         while True:
-            description = await self.fetch_description(name_in_arn(request["ResourceArn"], "ResourceArn"))
-            updated = description | {"Tags": change(description.get("Tags", {}))}
+            description = await self.fetch_description(name)
+            updated = change(description)
             if await replace_description(self._client, description, updated):
-                return {}
+                return updated
+
+    def _check_nodes_support(self, new_indexes: Iterable[Json]) -> None:
+        """Refuse an index that a node of an older release would fill wrongly."""
+        if any(map(has_multi_attribute_key, new_indexes)) and not self._all_support(FEATURE_MULTI_ATTRIBUTE_KEYS):
+            raise validation_error(
+                "KeySchema: several HASH or RANGE attributes need every node to run this release; "
+                "finish the upgrade and start any stopped node"
+            )
 
 
 def _table_in_use(description: Json) -> DynamoDbError:

@@ -53,6 +53,16 @@ class AttributeValues:
             raise ShapeError(Problem.WRONG_VALUE, f"{self.too_large} of {self.bytes_max} bytes")
 
 
+@dataclass(frozen=True)
+class AttributeValue:
+    """The shape of a single attribute value, as in legacy parameters and the Parameters of a statement."""
+
+    values: AttributeValues
+
+    def check(self, value: JsonValue, path: str) -> None:
+        self.values.check({"v": value}, path)
+
+
 def check_attribute_name(name: str, path: str) -> int:
     """Validate an attribute name and return its length in bytes."""
     length = _utf8_length(name, path)

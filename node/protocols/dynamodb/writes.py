@@ -13,10 +13,10 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.client import items
-from tenfold.client.items.schema import Schema
+from tenfold.client.items.schema import LOCAL_INDEXES, Schema
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.dynamodb_values import check_item_size, normalize_value
-from tenfold.node.engines.items.expressions import evaluate_condition, project
+from tenfold.cluster.formats.dynamodb_values import Document, check_item_size, normalize_value
+from tenfold.node.engines.items.expressions import WRONG_TYPE, evaluate_condition, project
 from tenfold.node.engines.items.grammar import parse_condition, parse_update
 from tenfold.node.engines.items.indexes import index_key
 from tenfold.node.protocols.aws.operations import Json, idempotency_token
@@ -24,10 +24,12 @@ from tenfold.node.protocols.dynamodb.capacity import CapacityMeter
 from tenfold.node.protocols.dynamodb.errors import (
     CANCELLATION_CODES,
     client_token_mismatch,
+    invalid_values,
     transaction_cancelled,
     validation_error,
 )
 from tenfold.node.protocols.dynamodb.expressions import RequestExpressions
+from tenfold.node.protocols.dynamodb.legacy import translate_legacy_parameters
 from tenfold.node.protocols.dynamodb.shapes import WRITES_MAX
 from tenfold.node.protocols.dynamodb.tables import TableOperations
 from tenfold.node.protocols.dynamodb.validation import (
@@ -43,6 +45,8 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 TRANSACTION_ACTIONS: Mapping[str, ItemOp.Kind.ValueType] = MappingProxyType(
     {"Put": items.PUT, "Update": items.UPDATE, "Delete": items.DELETE, "ConditionCheck": items.CHECK}
 )
+COLLECTION_SIZE_RANGE_GB = 0.0, 1.0
+"""AWS's estimate for a partition of less than a gigabyte. Partitions have no size limit here, and are not measured."""
 
 
 class _Write(NamedTuple):
@@ -50,6 +54,8 @@ class _Write(NamedTuple):
 
     table: Schema
     op: TxnOp
+    document: Document
+    """The item of a put, and otherwise the key."""
 
 
 class WriteOperations(TableOperations):
@@ -59,13 +65,19 @@ class WriteOperations(TableOperations):
         return await self._write_item(items.PUT, request, ["ALL_OLD"])
 
     async def do_UpdateItem(self, request: Json) -> Json:
-        return await self._write_item(items.UPDATE, request, ["ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"])
+        try:
+            return await self._write_item(items.UPDATE, request, ["ALL_OLD", "UPDATED_OLD", "ALL_NEW", "UPDATED_NEW"])
+        except TenfoldError as error:
+            if "AttributeUpdates" in request and WRONG_TYPE in error.message:  # The client wrote no expression.
+                raise invalid_values("Type mismatch for attribute to update") from None
+            raise
 
     async def do_DeleteItem(self, request: Json) -> Json:
         return await self._write_item(items.DELETE, request, ["ALL_OLD"])
 
     async def _write_item(self, kind: ItemOp.Kind.ValueType, request: Json, return_choices: Sequence[str]) -> Json:
         """Write one item. A retry has the same invocation id, so it is applied once."""
+        request = translate_legacy_parameters(request)
         return_values = request.get("ReturnValues", "NONE")
         if return_values != "NONE" and return_values not in return_choices:
             choices = " or ".join(return_choices)
@@ -76,7 +88,10 @@ class WriteOperations(TableOperations):
         (result,) = await self._items.run(write.op, token=idempotency_token(request["Invocation"]))
         self._start_index_updates([write])
         meter.add_write(table, result)
-        return _returned_attributes(return_values, result, request) | meter.report_one_table()
+        response = _returned_attributes(return_values, result, request) | meter.report_one_table()
+        for (collection,) in _describe_collections(request, [write]).values():
+            response["ItemCollectionMetrics"] = collection
+        return response
 
     async def do_BatchWriteItem(self, request: Json) -> Json:
         """Run the writes concurrently. Those that fail temporarily are returned as unprocessed, unless all fail."""
@@ -107,7 +122,7 @@ class WriteOperations(TableOperations):
             is_temporary = isinstance(error, TenfoldError) and error.code is not Code.INVALID_ARGUMENT
             if not is_temporary or len(errors) == len(writes):
                 raise error
-        return {"UnprocessedItems": unprocessed} | meter.report_all_tables()
+        return {"UnprocessedItems": unprocessed} | meter.report_all_tables() | _collection_metrics(request, writes)
 
     async def do_TransactWriteItems(self, request: Json) -> Json:
         """Apply all actions or none. If the transaction is cancelled, the error has a reason for each action."""
@@ -135,7 +150,7 @@ class WriteOperations(TableOperations):
         self._start_index_updates(writes)
         for write, result in zip(writes, results, strict=True):
             meter.add_write(write.table, ItemResult.FromString(result))
-        return meter.report_all_tables()
+        return meter.report_all_tables() | _collection_metrics(request, writes)
 
     async def _run_transaction_once(self, client_token: str, ops: Sequence[TxnOp]) -> Sequence[bytes]:
         """Run a transaction once for its ClientRequestToken, and return the results of its operations.
@@ -218,7 +233,28 @@ def _build_write(
         told=request.get("ReturnValuesOnConditionCheckFailure") == "ALL_OLD",
         measured=meter.is_requested,
     )
-    return _Write(table, op)
+    return _Write(table, op, document)
+
+
+def _describe_collections(request: Json, writes: Sequence[_Write]) -> dict[str, list[Json]]:
+    """Return the requested ItemCollectionMetrics by table: one for each partition of a table with a local index."""
+    if request.get("ReturnItemCollectionMetrics") != "SIZE":
+        return {}
+    collections: dict[str, list[Json]] = {}
+    for table, _, document in writes:
+        if LOCAL_INDEXES in table.table_description:
+            key = {table.keys[0]: document[table.keys[0]]}
+            collection = {"ItemCollectionKey": key, "SizeEstimateRangeGB": list(COLLECTION_SIZE_RANGE_GB)}
+            table_collections = collections.setdefault(table.table_description["TableName"], [])
+            if collection not in table_collections:
+                table_collections.append(collection)
+    return collections
+
+
+def _collection_metrics(request: Json, writes: Sequence[_Write]) -> Json:
+    """Return the ItemCollectionMetrics field of a batch or a transaction, if it has one."""
+    collections = _describe_collections(request, writes)
+    return {"ItemCollectionMetrics": collections} if collections else {}
 
 
 def _token_for(invocation: str, ops: Sequence[TxnOp]) -> bytes:

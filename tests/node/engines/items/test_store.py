@@ -80,7 +80,8 @@ def test_expressions_behave_as_dynamodb_documents(kind, text, expected):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("NOT " * 200 + "n = :5", "is nested more than"),
+        ("NOT " * 300 + "n = :5", "operators"),
+        ("size(" * 200 + "n", "is nested more than"),
         (" OR ".join(["n = :5"] * 200), "operators"),
         (f"n IN ({', '.join([':5'] * 101)})", "too many operands; number of operands: 101"),
     ],

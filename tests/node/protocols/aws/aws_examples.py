@@ -30,15 +30,20 @@ def table(name, index_settings, **settings):
 async def dynamodb_examples(endpoint):
     """Create the state and return the requests by operation."""
     call, tags = endpoint.call, [{"Key": "team", "Value": "sales"}]
-    shop = await call("CreateTable", **table("shop", {}, BillingMode="PAY_PER_REQUEST", Tags=tags, **STREAM))
+    local = {"LocalSecondaryIndexes": [index("local", "p", "brand")]}
+    shop = await call("CreateTable", **table("shop", {}, BillingMode="PAY_PER_REQUEST", Tags=tags, **STREAM, **local))
     await call("CreateTable", **table("shop0", PROVISIONED, **PROVISIONED, **STREAM))
     for sort in "123":
         await call("PutItem", TableName="shop", Item=strings(p="a", c=sort, brand="acme", price="low"))
     stream = {"StreamArn": shop["TableDescription"]["LatestStreamArn"]}
     shard_id = f"shardId-{1:020}"
     position = stream | {"ShardId": shard_id, "ShardIteratorType": "AT_SEQUENCE_NUMBER", "SequenceNumber": f"{1:021}"}
+    select = {"Statement": "SELECT * FROM shop", "Limit": 1}
+    next_page = select | {"NextToken": (await call("ExecuteStatement", **select))["NextToken"]}
+    legacy = _legacy_examples()
     return (
-        _item_examples()
+        {operation: examples + legacy.get(operation, []) for operation, examples in _item_examples().items()}
+        | _statement_examples(next_page)
         | _table_examples(tags)
         | {
             "ListStreams": [{"TableName": "shop"}, {"Limit": 1}, {"ExclusiveStartStreamArn": stream["StreamArn"]}],
@@ -54,6 +59,7 @@ async def dynamodb_examples(endpoint):
 
 def _item_examples():
     shop, capacity = {"TableName": "shop"}, {"ReturnConsumedCapacity": "TOTAL"}
+    metrics = capacity | {"ReturnItemCollectionMetrics": "SIZE"}
     names = {"ExpressionAttributeNames": {"#n": "price"}}
     holds = names | {"ConditionExpression": "#n = :v", "ExpressionAttributeValues": {":v": {"S": "low"}}}
     fails = holds | {"ConditionExpression": "#n <> :v", "ReturnValuesOnConditionCheckFailure": "ALL_OLD"}
@@ -62,7 +68,7 @@ def _item_examples():
     def writes(target):
         failure = shop | target | {"ConditionExpression": "attribute_not_exists(p)"}
         return [
-            shop | target | holds | capacity | {"ReturnValues": "ALL_OLD"},
+            shop | target | holds | metrics | {"ReturnValues": "ALL_OLD"},
             Failing(failure | {"ReturnValuesOnConditionCheckFailure": "ALL_OLD"}),
         ]
 
@@ -79,9 +85,9 @@ def _item_examples():
         "PutItem": writes(put),
         "UpdateItem": writes(key | update),
         "DeleteItem": writes(key),
-        "BatchWriteItem": [capacity | {"RequestItems": {"shop": batch}}],
+        "BatchWriteItem": [metrics | {"RequestItems": {"shop": batch}}],
         "TransactWriteItems": [
-            *(capacity | {"TransactItems": [{kind: shop | holds | target}]} for kind, target in actions.items()),
+            *(metrics | {"TransactItems": [{kind: shop | holds | target}]} for kind, target in actions.items()),
             *(Failing({"TransactItems": [{kind: shop | fails | target}]}) for kind, target in actions.items()),
         ],
         "GetItem": [shop | key | projection | consistent],
@@ -95,9 +101,43 @@ def _item_examples():
     }
 
 
+def _legacy_examples():
+    shop, get = {"TableName": "shop"}, {"AttributesToGet": ["price"]}
+    low = {"ComparisonOperator": "EQ", "AttributeValueList": [{"S": "low"}]}
+    either = {"price": low, "brand": low}
+    expectations = [
+        {"Expected": either, "ConditionalOperator": "OR"},
+        {"Expected": {"price": {"Exists": True, "Value": {"S": "low"}}}},
+    ]
+    update = {"Key": KEY, "AttributeUpdates": {"brand": {"Action": "PUT", "Value": {"S": "new"}}}}
+    targets = {"PutItem": {"Item": KEY}, "UpdateItem": update, "DeleteItem": {"Key": KEY}}
+    page = shop | get | {"ConditionalOperator": "OR"}
+    partition = {"p": {"ComparisonOperator": "EQ", "AttributeValueList": [{"S": "a"}]}}
+    return {name: [shop | target | expected for expected in expectations] for name, target in targets.items()} | {
+        "GetItem": [shop | get | {"Key": KEY}],
+        "BatchGetItem": [{"RequestItems": {"shop": get | {"Keys": [KEY]}}}],
+        "Query": [page | {"KeyConditions": partition, "QueryFilter": either}],
+        "Scan": [page | {"ScanFilter": either}],
+    }
+
+
+def _statement_examples(next_page):
+    capacity, consistent = {"ReturnConsumedCapacity": "TOTAL"}, {"ConsistentRead": True}
+    select = {"Statement": "SELECT * FROM shop WHERE p = ? AND c = '1'", "Parameters": [{"S": "a"}]}
+    fails = {"Statement": "DELETE FROM shop WHERE p = 'a' AND c = '1' AND price = 0"}
+    fails["ReturnValuesOnConditionCheckFailure"] = "ALL_OLD"
+    return {
+        "ExecuteStatement": [select | consistent | capacity, next_page, Failing(fails)],
+        "BatchExecuteStatement": [capacity | {"Statements": [select | consistent]}, {"Statements": [fails]}],
+        "ExecuteTransaction": [capacity | {"TransactStatements": [select]}, Failing({"TransactStatements": [fails]})],
+    }
+
+
 def _table_examples(tags):
     shop, provisioned, resource = {"TableName": "shop"}, {"TableName": "shop0"}, {"ResourceArn": TABLE_ARN}
     settings = {"TableClass": "STANDARD", "DeletionProtectionEnabled": True} | WARM
+    settings["SSESpecification"] = {"Enabled": True, "SSEType": "KMS", "KMSMasterKeyId": "key"}
+    recovery = {"PointInTimeRecoveryEnabled": True, "RecoveryPeriodInDays": 7}
     local = {"LocalSecondaryIndexes": [index("local", "p", "brand")], "Tags": tags}
     by_colour, by_brand = index("by-colour", "colour"), {"IndexName": "by-brand"}
     colour, more = {"AttributeDefinitions": definitions("colour")}, {"ReadCapacityUnits": 9, "WriteCapacityUnits": 9}
@@ -123,6 +163,11 @@ def _table_examples(tags):
         **{
             name: [shop] for name in ("DescribeTable", "DeleteTable", "DescribeContinuousBackups", "DescribeTimeToLive")
         },
+        "UpdateContinuousBackups": [shop | {"PointInTimeRecoverySpecification": recovery}],
+        "DescribeKinesisStreamingDestination": [shop],
+        "DescribeContributorInsights": [shop | by_brand],
+        "DescribeLimits": [{}],
+        "DescribeEndpoints": [{}],
         "ListTables": [{"Limit": 1}, {"ExclusiveStartTableName": "shop"}],
         "UpdateTimeToLive": [shop | {"TimeToLiveSpecification": {"Enabled": True, "AttributeName": "expires"}}],
         "TagResource": [resource | {"Tags": [{"Key": "owner", "Value": "ann"}]}],

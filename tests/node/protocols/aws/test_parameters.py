@@ -10,14 +10,14 @@ import pytest
 from tenfold.node.protocols.aws import shapes
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.dynamodb.service import DynamoDbService
-from tenfold.node.protocols.dynamodb.values import AttributeValues
+from tenfold.node.protocols.dynamodb.values import AttributeValue, AttributeValues
 from tenfold.node.protocols.sqs.service import SqsService
 from tests.node.protocols.aws.aws_examples import Failing, dynamodb_examples, dynamodb_state, sqs_examples, sqs_state
 from tests.node.protocols.aws.aws_world import Endpoint
 
 SERVICES = {"sqs": SqsService, "dynamodb": DynamoDbService, "dynamodbstreams": DynamoDbService}
 TYPES = {
-    "structure": shapes.Structure,
+    "structure": (shapes.Structure, AttributeValue),
     "list": shapes.ListOf,
     "map": (shapes.MapOf, AttributeValues),
     "string": (shapes.Text, shapes.Choice),
@@ -30,6 +30,7 @@ SAMPLES = {"string": "x", "integer": 1, "long": 1, "boolean": True, "blob": "AAA
 TESTED_ELSEWHERE = {
     # Their effect takes several calls, or time.
     "TransactWriteItems.ClientRequestToken",
+    "ExecuteTransaction.ClientRequestToken",
     "ReceiveMessage.ReceiveRequestAttemptId",
     "ReceiveMessage.WaitTimeSeconds",
     "ListMessageMoveTasks.MaxResults",
@@ -105,6 +106,8 @@ def other_value(value, shape):
             return value + 1
         case shapes.Blob():
             return "BBBB"
+        case AttributeValue():
+            return {"S": value["S"] + "0"}
         case AttributeValues():
             return {name: {"S": attribute["S"] + "0"} for name, attribute in value.items()}
     return value + "1"

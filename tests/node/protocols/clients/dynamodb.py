@@ -1,4 +1,4 @@
-"""DynamoDB through boto3: conditions, an index, a stream, and transactions across shards."""
+"""DynamoDB through boto3: conditions, an index, a stream, PartiQL, and transactions across shards."""
 
 import time
 from decimal import Decimal
@@ -125,12 +125,16 @@ def before():
         "TransactionCanceledException", client.transact_write_items, **transfer(500, ACCOUNTS[0], "nobody")
     )
     assert [reason["Code"] for reason in response["CancellationReasons"]] == ["ConditionalCheckFailed"] * 2
+    mark = 'UPDATE accounts SET audited = true WHERE "name" = ?'
+    client.execute_transaction(TransactStatements=[{"Statement": mark, "Parameters": [name]} for name in ACCOUNTS[:3]])
 
 
 def after():
     assert balances() == [70, *[100] * 6, 130]
     client.transact_write_items(**transfer(30, ACCOUNTS[-1], ACCOUNTS[0]))
     assert balances() == balances_from_stream() == [100] * 8
+    audited = client.execute_statement(Statement='SELECT "name" FROM accounts WHERE audited = ?', Parameters=[True])
+    assert sorted(item["name"] for item in audited["Items"]) == ACCOUNTS[:3]
     orders = tables.Table("orders")
     later_orders = Key("customer").eq("ann") & Key("number").gt(2)
     page_of_orders = orders.query(KeyConditionExpression=later_orders, ScanIndexForward=False, Limit=22)

@@ -248,3 +248,14 @@ async def test_a_new_stream_has_its_own_view_and_is_listed_before_the_old_one(db
     assert description["StreamSpecification"]["StreamViewType"] == "OLD_IMAGE"
     listed = [stream["StreamArn"] for stream in (await db.call("ListStreams", **SHOP))["Streams"]]
     assert listed == [description["LatestStreamArn"], old]
+
+
+async def test_a_condition_may_be_nested_as_deeply_as_boto3_builds_it(db):
+    condition = "#n = :other"
+    for value in [":other"] * 148 + [":price"]:
+        condition = f"({condition} OR #n = {value})"
+    await db.call("PutItem", **SHOP, Item=KEY | strings(price="low"))
+    placeholders = {"ExpressionAttributeNames": {"#n": "price"}}
+    placeholders["ExpressionAttributeValues"] = {":other": {"S": "high"}, ":price": {"S": "low"}}
+    for expression, count in ((condition, 1), (f"NOT {condition}", 0)):
+        assert (await db.call("Scan", **SHOP, FilterExpression=expression, **placeholders))["Count"] == count

@@ -255,7 +255,6 @@ async def test_a_failed_condition_returns_the_old_item_on_request(cluster):
         TransactItems=[valid_put, {"Put": failing_put}],
     )
     assert [reason.get("Item") for reason in fields["CancellationReasons"]] == [None, item]
-    await cluster.expect_error("ValidationException", "PartiQL is not supported; use", "ExecuteStatement", Statement="")
 
 
 async def test_transact_get_items_succeeds_while_the_items_keep_changing(cluster, monkeypatch):
@@ -351,7 +350,7 @@ async def test_a_client_request_token_identifies_one_transaction(cluster):
         ("PutItem", {"Item": {"name": {"S": ""}}}, "cannot contain an empty string value. Key: name"),
         ("PutItem", {"Item": {"name": {"S": "a"}, "n": {"N": "1E126"}}}, "magnitude larger than supported range"),
         ("GetItem", {"Key": {"name": {"N": "1"}}}, "The provided key element does not match the schema"),
-        ("GetItem", {"Key": {"name": {"S": "a"}}, "AttributesToGet": ["n"]}, "AttributesToGet is a legacy parameter"),
+        ("GetItem", {"Key": {"name": {"S": "a"}}, "AttributesToGet": ["n", "n"]}, "Duplicate value in AttributesToGet"),
         ("Query", {"KeyConditionExpression": "a = b"}, "Invalid operator used in KeyCondition"),
         ("Scan", {"FilterExpression": "a" * 4097}, "Expression size has exceeded the maximum"),
         ("Scan", {"Select": "SPECIFIC_ATTRIBUTES"}, "SPECIFIC_ATTRIBUTES needs a ProjectionExpression"),

@@ -1,0 +1,209 @@
+"""Translates the parameters that DynamoDB had before expressions, such as Expected and KeyConditions, to expressions.
+
+See "Legacy conditional parameters" in the Amazon DynamoDB Developer Guide. Their attribute names are never paths: a dot
+is part of the name.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import NamedTuple
+
+from tenfold.cluster.formats.dynamodb_values import (
+    SCALAR_TYPES,
+    SET_TYPES,
+    Value,
+    comparable_content,
+    normalize_value,
+    type_of,
+)
+from tenfold.node.engines.items.checks import TYPE_NAMES
+from tenfold.node.engines.items.grammar import IN_OPTIONS_MAX
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.shapes import Choice, JsonValue, Problem, ShapeError, expect_type
+from tenfold.node.protocols.dynamodb.errors import invalid_values, validation_error
+from tenfold.node.protocols.dynamodb.placeholders import PlaceholderTable, join_update_clauses
+
+CONDITION_PARAMETERS = "Expected", "QueryFilter", "ScanFilter"
+LEGACY_PARAMETERS = frozenset(
+    {*CONDITION_PARAMETERS, "ConditionalOperator", "KeyConditions", "AttributeUpdates", "AttributesToGet"}
+)
+EXPRESSION_PARAMETERS = frozenset(
+    {"ConditionExpression", "FilterExpression", "KeyConditionExpression", "UpdateExpression", "ProjectionExpression"}
+)
+PLACEHOLDER_PARAMETERS = "ExpressionAttributeNames", "ExpressionAttributeValues"
+PLACEHOLDER_PREFIX = "_legacy_"
+"""Keeps generated placeholders apart from those of the client."""
+_ANY_TYPE = frozenset(TYPE_NAMES)
+
+
+class Operator(NamedTuple):
+    """A ComparisonOperator."""
+
+    template: str
+    """The condition, with `{name}` for the attribute, `{0}` and `{1}` for values, and `{values}` for all of them."""
+    value_counts: range
+    value_types: frozenset[str]
+    applies_to_keys: bool = False
+
+
+_NONE = range(1)
+_ONE = range(1, 2)
+OPERATORS: Mapping[str, Operator] = MappingProxyType(
+    {
+        "EQ": Operator("{name} = {0}", _ONE, _ANY_TYPE, applies_to_keys=True),
+        "NE": Operator("{name} <> {0}", _ONE, _ANY_TYPE),
+        "LE": Operator("{name} <= {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
+        "LT": Operator("{name} < {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
+        "GE": Operator("{name} >= {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
+        "GT": Operator("{name} > {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
+        "BETWEEN": Operator("{name} BETWEEN {0} AND {1}", range(2, 3), SCALAR_TYPES, applies_to_keys=True),
+        "BEGINS_WITH": Operator("begins_with({name}, {0})", _ONE, frozenset({"S", "B"}), applies_to_keys=True),
+        "IN": Operator("{name} IN ({values})", range(1, IN_OPTIONS_MAX + 1), SCALAR_TYPES),
+        "NULL": Operator("attribute_not_exists({name})", _NONE, _ANY_TYPE),
+        "NOT_NULL": Operator("attribute_exists({name})", _NONE, _ANY_TYPE),
+        "CONTAINS": Operator("contains({name}, {0})", _ONE, SCALAR_TYPES | {"BOOL", "NULL"}),
+        "NOT_CONTAINS": Operator(
+            "attribute_exists({name}) AND NOT contains({name}, {0})", _ONE, SCALAR_TYPES | {"BOOL", "NULL"}
+        ),
+    }
+)
+
+
+class OperatorName(Choice):
+    """The shape of a ComparisonOperator."""
+
+    def check(self, value: JsonValue, path: str) -> None:
+        expect_type(value, str, path)
+        if value not in self.values:
+            problem = f"{value[:50]!r} is not a comparison operator; use one of {', '.join(self.values)}"
+            raise ShapeError(Problem.WRONG_VALUE, f"{path}: {problem}")
+
+
+def translate_legacy_parameters(request: Json) -> Json:
+    """Return the request with the expressions that its legacy parameters stand for."""
+    if LEGACY_PARAMETERS.isdisjoint(request):
+        return request
+    _check_not_mixed(request)
+    table = PlaceholderTable(PLACEHOLDER_PREFIX)
+    condition = _translate_conditions(request, table)
+    generated = table.to_parameters(
+        ConditionExpression=condition if "Expected" in request else "",
+        FilterExpression="" if "Expected" in request else condition,
+        KeyConditionExpression=_translate_key_conditions(request.get("KeyConditions", {}), table),
+        UpdateExpression=join_update_clauses(
+            [_translate_update(name, update, table) for name, update in request.get("AttributeUpdates", {}).items()]
+        ),
+        ProjectionExpression=_translate_projection(request.get("AttributesToGet", []), table),
+    )
+    for parameter in PLACEHOLDER_PARAMETERS:
+        if parameter in request and parameter in generated:
+            if taken := request[parameter].keys() & generated[parameter].keys():
+                raise validation_error(f"{parameter}: {min(taken)} is reserved in a request with KeyConditions")
+            generated[parameter] |= request[parameter]
+    return request | generated
+
+
+def _check_not_mixed(request: Json) -> None:
+    """Refuse legacy parameters beside expressions or their placeholders. As on AWS, KeyConditions is an exception."""
+    legacy = LEGACY_PARAMETERS.intersection(request)
+    if legacy == {"KeyConditions"} and "KeyConditionExpression" not in request:
+        return
+    if expressions := EXPRESSION_PARAMETERS.intersection(request):
+        raise validation_error(
+            "Can not use both expression and non-expression parameters in the same request: "
+            f"Non-expression parameters: {{{', '.join(sorted(legacy))}}} "
+            f"Expression parameters: {{{', '.join(sorted(expressions))}}}"
+        )
+    for parameter in PLACEHOLDER_PARAMETERS:
+        if parameter in request:
+            raise validation_error(f"{parameter} can only be specified when using expressions")
+
+
+def _translate_conditions(request: Json, table: PlaceholderTable) -> str:
+    """Return the condition for Expected, QueryFilter or ScanFilter. An operation has at most one of them."""
+    terms = [
+        _translate_comparison(name, _as_comparison(name, condition), table)
+        for parameter in CONDITION_PARAMETERS
+        for name, condition in request.get(parameter, {}).items()
+    ]
+    if "ConditionalOperator" in request and not terms:
+        raise validation_error("ConditionalOperator cannot be used without a filter or Expected")
+    return f" {request.get('ConditionalOperator', 'AND')} ".join(terms)  # AND binds more tightly than OR.
+
+
+def _as_comparison(name: str, condition: Json) -> Json:
+    """Return a condition with a ComparisonOperator. An entry of Expected may have Value and Exists instead."""
+    if "ComparisonOperator" in condition:
+        if "Exists" in condition or ("Value" in condition and "AttributeValueList" in condition):
+            raise invalid_values(f"Exists and Value cannot be used with a ComparisonOperator for Attribute: {name}")
+        return condition | {"AttributeValueList": [condition["Value"]]} if "Value" in condition else condition
+    if "AttributeValueList" in condition:
+        raise invalid_values(f"AttributeValueList can only be used with a ComparisonOperator for Attribute: {name}")
+    must_exist = condition.get("Exists", True)
+    if must_exist != ("Value" in condition):
+        problem = "must be provided when Exists is true" if must_exist else "cannot be used when Exists is false"
+        raise invalid_values(f"Value {problem} for Attribute: {name}")
+    if must_exist:
+        return {"ComparisonOperator": "EQ", "AttributeValueList": [condition["Value"]]}
+    return {"ComparisonOperator": "NULL"}
+
+
+def _translate_comparison(name: str, condition: Json, table: PlaceholderTable) -> str:
+    """Validate one comparison and return it as a condition."""
+    operator_name = condition["ComparisonOperator"]
+    values = [normalize_value(value) for value in condition.get("AttributeValueList", ())]
+    _check_operands(operator_name, values)
+    placeholders = [table.value(value) for value in values]
+    template = OPERATORS[operator_name].template
+    return template.format(*placeholders, name=table.name(name), values=", ".join(placeholders))
+
+
+def _check_operands(operator_name: str, values: list[Value]) -> None:
+    """Check the number, the types and the order of an operator's values."""
+    operator = OPERATORS[operator_name]
+    if len(values) not in operator.value_counts:
+        raise invalid_values(f"Invalid number of argument(s) for the {operator_name} ComparisonOperator")
+    types = {type_of(value) for value in values}
+    if unsuitable := types - operator.value_types:
+        problem = f"is not valid for {min(unsuitable)} AttributeValue type"
+        raise invalid_values(f"ComparisonOperator {operator_name} {problem}")
+    if len(types) > 1:
+        raise invalid_values("AttributeValues inside AttributeValueList must be of same type")
+    if operator_name == "BETWEEN" and comparable_content(values[0]) > comparable_content(values[1]):
+        raise validation_error("The BETWEEN condition was provided a range whose lower bound exceeds its upper bound")
+
+
+def _translate_key_conditions(conditions: Json, table: PlaceholderTable) -> str:
+    for condition in conditions.values():
+        if not OPERATORS[condition["ComparisonOperator"]].applies_to_keys:
+            raise validation_error(f"Query key condition not supported: {condition['ComparisonOperator']}")
+    return " AND ".join(_translate_comparison(name, condition, table) for name, condition in conditions.items())
+
+
+def _translate_update(attribute: str, update: Json, table: PlaceholderTable) -> tuple[str, str]:
+    """Return the clause and the action of an update expression for one entry of AttributeUpdates."""
+    action = update.get("Action", "PUT")
+    name = table.name(attribute)
+    if "Value" not in update:
+        if action != "DELETE":
+            raise invalid_values(f"Only the DELETE action is allowed without a Value for Attribute: {attribute}")
+        return "REMOVE", name
+    value = table.value(update["Value"])
+    value_type = type_of(update["Value"])
+    if action == "PUT":
+        return "SET", f"{name} = {value}"
+    if action == "ADD" and value_type == "L":
+        return "SET", f"{name} = list_append(if_not_exists({name}, {table.value({'L': []})}), {value})"
+    if value_type in SET_TYPES or (action == "ADD" and value_type == "N"):
+        return action, f"{name} {value}"
+    raise invalid_values(f"{action} action is not supported for the type {value_type}")
+
+
+def _translate_projection(attributes: list[str], table: PlaceholderTable) -> str:
+    for attribute, count in Counter(attributes).items():
+        if count > 1:
+            raise invalid_values(f"Duplicate value in AttributesToGet: {attribute}")
+    return ", ".join(map(table.name, attributes))

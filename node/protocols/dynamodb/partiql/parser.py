@@ -1,0 +1,312 @@
+"""A recursive-descent parser for the PartiQL that DynamoDB accepts.
+
+    statement = select | "EXISTS" "(" select ")" | "INSERT" "INTO" name "VALUE" value
+              | "UPDATE" name change {change} "WHERE" condition [returning]
+              | "DELETE" "FROM" name "WHERE" condition [returning]
+    select    = "SELECT" ("*" | path {"," path}) "FROM" name ["." name] ["WHERE" condition] ["ORDER" "BY" keys]
+    change    = "SET" path "=" sum {"," path "=" sum} | "REMOVE" path {"," path}
+    returning = "RETURNING" ("ALL" | "MODIFIED") ("OLD" | "NEW") "*"
+    predicate = operand [comparator operand | ["NOT"] ("BETWEEN" operand "AND" operand | "IN" list)
+                         | "IS" ["NOT"] ("MISSING" | "NULL")]
+    operand   = value | path | function "(" operand {"," operand} ")" | "(" condition ")"
+    value     = "?" | string | number | "TRUE" | "FALSE" | "NULL" | "[" values "]" | "<<" values ">>" | "{" members "}"
+
+A condition joins predicates with NOT, AND and OR. The names and arguments of functions are checked by the grammar of
+expressions, to which the statement is translated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import reduce
+from typing import TypeVar
+
+from tenfold.cluster.formats.dynamodb_values import DEPTH_MAX, SCALAR_TYPES, Value, type_of
+from tenfold.node.engines.items.grammar import COMPARATORS, INDEX_DIGITS_MAX
+from tenfold.node.engines.items.syntax import (
+    And,
+    Arithmetic,
+    Between,
+    Comparison,
+    Function,
+    In,
+    Node,
+    Not,
+    Or,
+    Path,
+    PathRef,
+    UpdateAction,
+    ValueRef,
+)
+from tenfold.node.protocols.dynamodb.errors import validation_error
+from tenfold.node.protocols.dynamodb.partiql.statements import Statement, Verb
+from tenfold.node.protocols.dynamodb.partiql.tokens import TokenKind, TokenStream, malformed
+from tenfold.node.protocols.dynamodb.placeholders import PlaceholderTable
+
+T = TypeVar("T")
+
+KEYWORDS = (
+    *("AND", "BETWEEN", "BY", "DELETE", "FALSE", "FROM", "IN", "INSERT", "INTO", "IS", "MISSING", "NOT", "NULL", "OR"),
+    *("ORDER", "REMOVE", "RETURNING", "SELECT", "SET", "TRUE", "UPDATE", "VALUE", "WHERE"),
+)
+"""The words that are names only in double quotes."""
+_VALUE_STARTS = "?", "TRUE", "FALSE", "NULL", "[", "<<", "{", "-", "+"
+_PARAMETER_COUNT = "Number of parameters in request and statement don't match."
+_NESTING_MAX = DEPTH_MAX + 2
+"""Allows the deepest value inside the braces of an item."""
+
+
+def parse_statement(text: str, parameters: Sequence[Value]) -> Statement:
+    """Parse a statement, and bind `parameters` to its question marks in order."""
+    return _Parser(text, parameters).parse()
+
+
+class _Parser:
+    """Parses one statement, with one method per rule of the grammar."""
+
+    def __init__(self, text: str, parameters: Sequence[Value]) -> None:
+        self._tokens = TokenStream(text)
+        self._parameters = iter(parameters)
+        self._placeholders = PlaceholderTable()
+        self._depth = 0
+
+    def _parse_list(self, rule: Callable[[], T]) -> list[T]:
+        """Apply `rule` to one or more elements that are separated by commas."""
+        elements = [self._parse_nested(rule)]
+        while self._tokens.accept(","):
+            elements.append(self._parse_nested(rule))
+        return elements
+
+    def _parse_list_until(self, closing: str, rule: Callable[[], T]) -> list[T]:
+        """Apply `rule` to any number of elements, and consume the closing bracket."""
+        elements = [] if self._tokens.next_is(closing) else self._parse_list(rule)
+        self._tokens.expect(closing)
+        return elements
+
+    def _parse_nested(self, rule: Callable[[], T]) -> T:
+        """Apply `rule` one level deeper, within the limit on nesting."""
+        self._depth += 1
+        if self._depth > _NESTING_MAX:
+            raise malformed(f"it is nested more than {DEPTH_MAX} levels deep")
+        result = rule()
+        self._depth -= 1
+        return result
+
+    # -- statements ----------------------------------------------------------------------------------------------------
+
+    def parse(self) -> Statement:
+        """Parse the whole text."""
+        statement = Statement(Verb[self._tokens.expect(*Verb.__members__)], self._placeholders)
+        rules = {
+            Verb.SELECT: self._parse_select,
+            Verb.EXISTS: self._parse_exists,
+            Verb.INSERT: self._parse_insert,
+            Verb.UPDATE: self._parse_update,
+            Verb.DELETE: self._parse_delete,
+        }
+        rules[statement.verb](statement)
+        self._tokens.accept(";")
+        self._tokens.take("the end of the statement", TokenKind.END)
+        if next(self._parameters, None) is not None:
+            raise validation_error(_PARAMETER_COUNT)
+        return statement
+
+    def _parse_select(self, statement: Statement) -> None:
+        if not self._tokens.accept("*"):
+            statement.columns = self._parse_list(self._parse_path)
+        self._tokens.expect("FROM")
+        statement.table = self._parse_name()
+        if self._tokens.accept("."):
+            statement.index = self._parse_name()
+        if self._tokens.accept("WHERE"):
+            statement.where = self._parse_condition()
+        if self._tokens.accept("ORDER"):
+            self._tokens.expect("BY")
+            statement.descending_by_attribute = dict(self._parse_list(self._parse_ordering))
+
+    def _parse_ordering(self) -> tuple[str, bool]:
+        """Return an attribute of ORDER BY and whether its order is descending."""
+        name = self._parse_name()
+        return name, not self._tokens.accept("ASC") and self._tokens.accept("DESC")
+
+    def _parse_exists(self, statement: Statement) -> None:
+        self._tokens.expect("(")
+        self._tokens.expect("SELECT")
+        self._parse_select(statement)
+        self._tokens.expect(")")
+
+    def _parse_insert(self, statement: Statement) -> None:
+        self._tokens.expect("INTO")
+        statement.table = self._parse_name()
+        self._tokens.expect("VALUE")
+        value = self._parse_value()
+        if "M" not in value:
+            raise malformed("the VALUE of INSERT must be a tuple such as {'id': 1}")
+        statement.item = value["M"]
+
+    def _parse_update(self, statement: Statement) -> None:
+        statement.table = self._parse_name()
+        while not statement.actions or self._tokens.next_is("SET", "REMOVE"):
+            if self._tokens.expect("SET", "REMOVE") == "SET":
+                statement.actions += self._parse_list(self._parse_assignment)
+            else:
+                statement.actions += [UpdateAction("REMOVE", path, None) for path in self._parse_list(self._parse_path)]
+        self._parse_where_and_returning(statement)
+
+    def _parse_delete(self, statement: Statement) -> None:
+        self._tokens.expect("FROM")
+        statement.table = self._parse_name()
+        self._parse_where_and_returning(statement)
+        if statement.return_values not in ("NONE", "ALL_OLD"):
+            raise validation_error("Invalid returning clause: only RETURNING ALL OLD * is allowed in DELETE statements")
+
+    def _parse_where_and_returning(self, statement: Statement) -> None:
+        self._tokens.expect("WHERE")
+        statement.where = self._parse_condition()
+        if self._tokens.accept("RETURNING"):
+            extent = "ALL" if self._tokens.expect("ALL", "MODIFIED") == "ALL" else "UPDATED"
+            statement.return_values = f"{extent}_{self._tokens.expect('OLD', 'NEW')}"
+            self._tokens.expect("*")
+
+    def _parse_assignment(self) -> UpdateAction:
+        """Parse `path = sum`. The functions set_add and set_delete become the actions ADD and DELETE."""
+        path = self._parse_path()
+        self._tokens.expect("=")
+        operand = self._parse_operand()
+        if self._tokens.next_is("+", "-"):
+            operand = Arithmetic(self._tokens.expect("+", "-"), operand, self._parse_operand())
+        match operand:
+            case Function("set_add" | "set_delete" as name, (PathRef(source), ValueRef() as elements)) if (
+                source == path and type_of(self._placeholders.definitions[elements.name]) != "N"
+            ):
+                return UpdateAction("ADD" if name == "set_add" else "DELETE", path, elements)
+            case Function("set_add" | "set_delete" as name):
+                raise validation_error(f"The arguments of {name} must be the attribute that is assigned, and a set")
+        return UpdateAction("SET", path, operand)
+
+    # -- conditions ----------------------------------------------------------------------------------------------------
+
+    def _parse_condition(self) -> Node:
+        terms = [self._parse_conjunction()]
+        while self._tokens.accept("OR"):
+            terms.append(self._parse_conjunction())
+        return reduce(Or, terms)
+
+    def _parse_conjunction(self) -> Node:
+        terms = [self._parse_negation()]
+        while self._tokens.accept("AND"):
+            terms.append(self._parse_negation())
+        return reduce(And, terms)
+
+    def _parse_negation(self) -> Node:
+        if self._tokens.accept("NOT"):
+            return Not(self._parse_nested(self._parse_negation))
+        operand = self._parse_operand()
+        if self._tokens.next_is(*COMPARATORS, "!="):
+            comparator = self._tokens.expect(*COMPARATORS, "!=").replace("!=", "<>")
+            return Comparison(comparator, operand, self._parse_operand())
+        if self._tokens.accept("IS"):
+            return self._parse_is(operand)
+        if self._tokens.accept("NOT"):
+            return Not(self._parse_between_or_in(operand))
+        return self._parse_between_or_in(operand) if self._tokens.next_is("BETWEEN", "IN") else operand
+
+    def _parse_is(self, operand: Node) -> Node:
+        """Parse what follows IS. As the PartiQL specification says, a missing attribute IS NULL too."""
+        is_negated = self._tokens.accept("NOT")
+        test: Node = Function("attribute_not_exists", (operand,))
+        if self._tokens.expect("MISSING", "NULL") == "NULL":
+            test = Or(test, Comparison("=", operand, ValueRef(self._placeholders.value({"NULL": True}))))
+        return Not(test) if is_negated else test
+
+    def _parse_between_or_in(self, operand: Node) -> Node:
+        if self._tokens.expect("BETWEEN", "IN") == "BETWEEN":
+            low = self._parse_operand()
+            self._tokens.expect("AND")
+            return Between(operand, low, self._parse_operand())
+        closing = "]" if self._tokens.expect("[", "(") == "[" else ")"
+        options = self._parse_list(self._parse_operand)
+        self._tokens.expect(closing)
+        return In(operand, tuple(options))
+
+    def _parse_operand(self) -> Node:
+        tokens = self._tokens
+        if tokens.accept("("):
+            condition = self._parse_nested(self._parse_condition)
+            tokens.expect(")")
+            return condition
+        if tokens.peek().kind in (TokenKind.STRING, TokenKind.NUMBER) or tokens.next_is(*_VALUE_STARTS):
+            return ValueRef(self._placeholders.value(self._parse_value()))
+        if tokens.peek().kind is TokenKind.WORD and tokens.next_is("(", ahead=1):
+            name = self._parse_name().lower()
+            tokens.expect("(")
+            return Function(name, tuple(self._parse_list_until(")", self._parse_operand)))
+        return PathRef(self._parse_path())
+
+    # -- names and values ----------------------------------------------------------------------------------------------
+
+    def _parse_name(self) -> str:
+        if self._tokens.next_is(*KEYWORDS):
+            raise self._tokens.unexpected("a name (a keyword needs double quotes)")
+        if not self._tokens.peek().text:
+            raise self._tokens.unexpected("a name")
+        return self._tokens.take("a name", TokenKind.WORD, TokenKind.QUOTED_NAME)
+
+    def _parse_path(self) -> Path:
+        """Parse a path such as `a."b"[0]['c']`, and return it with placeholders for the names."""
+        steps: list[str | int] = [self._placeholders.name(self._parse_name())]
+        while self._tokens.next_is(".", "["):
+            if self._tokens.expect(".", "[") == ".":
+                steps.append(self._placeholders.name(self._parse_name()))
+            else:
+                steps.append(self._parse_subscript())
+                self._tokens.expect("]")
+        return tuple(steps)
+
+    def _parse_subscript(self) -> str | int:
+        token = self._tokens.peek()
+        if token.kind is TokenKind.STRING:
+            return self._placeholders.name(self._tokens.take("a name", TokenKind.STRING))
+        if not token.text.isdecimal() or len(token.text) > INDEX_DIGITS_MAX:
+            raise self._tokens.unexpected("a list index")
+        return int(self._tokens.take("a list index", TokenKind.NUMBER))
+
+    def _parse_value(self) -> Value:
+        """Parse a literal or a parameter. The result is not yet normalised."""
+        tokens = self._tokens
+        if tokens.accept("?"):
+            parameter = next(self._parameters, None)
+            if parameter is None:
+                raise validation_error(_PARAMETER_COUNT)
+            return parameter
+        if tokens.next_is("TRUE", "FALSE"):
+            return {"BOOL": tokens.expect("TRUE", "FALSE") == "TRUE"}
+        if tokens.accept("NULL"):
+            return {"NULL": True}
+        if tokens.accept("["):
+            return {"L": self._parse_list_until("]", self._parse_value)}
+        if tokens.accept("<<"):
+            return _build_set(self._parse_list_until(">>", self._parse_value))
+        if tokens.accept("{"):
+            members = self._parse_list_until("}", self._parse_member)
+            if len(dict(members)) < len(members):
+                raise validation_error("A tuple in the statement contains the same attribute name twice")
+            return {"M": dict(members)}
+        if tokens.peek().kind is TokenKind.STRING:
+            return {"S": tokens.take("a string", TokenKind.STRING)}
+        sign = tokens.expect("-", "+") if tokens.next_is("-", "+") else ""
+        return {"N": sign + tokens.take("a value", TokenKind.NUMBER)}
+
+    def _parse_member(self) -> tuple[str, Value]:
+        name = self._tokens.take("an attribute name in single quotes", TokenKind.STRING)
+        self._tokens.expect(":")
+        return name, self._parse_value()
+
+
+def _build_set(elements: list[Value]) -> Value:
+    """Return the value for `<<elements>>`."""
+    types = {value_type for element in elements for value_type in element}
+    if len(types) != 1 or not types <= SCALAR_TYPES or not all(elements):
+        raise validation_error("A set must not be empty, and must contain only strings, only numbers or only binaries")
+    element_type = types.pop()
+    return {f"{element_type}S": [element[element_type] for element in elements]}

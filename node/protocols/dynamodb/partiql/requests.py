@@ -1,0 +1,201 @@
+"""Translates a PartiQL statement to the requests of ordinary operations.
+
+The keys that a WHERE clause fixes only narrow what is read. The whole clause is still evaluated for each item, as the
+filter of a read or the condition of a write.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from itertools import product
+from typing import NamedTuple
+
+from tenfold.client.items.schema import Schema
+from tenfold.cluster.formats.dynamodb_values import Document, encode_key
+from tenfold.node.engines.items.expressions import value_at
+from tenfold.node.engines.items.grammar import IN_OPTIONS_MAX
+from tenfold.node.engines.items.syntax import (
+    And,
+    Between,
+    Comparison,
+    Function,
+    In,
+    Node,
+    Or,
+    Path,
+    PathRef,
+    UpdateAction,
+    ValueRef,
+    resolve_name,
+    split_terms,
+)
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.dynamodb.errors import validation_error
+from tenfold.node.protocols.dynamodb.partiql.statements import Statement, Verb, format_node, format_path
+from tenfold.node.protocols.dynamodb.placeholders import join_update_clauses
+
+PARTITIONS_MAX = IN_OPTIONS_MAX
+"""The most partitions that one SELECT may name."""
+
+
+class WriteRequest(NamedTuple):
+    """The request for a statement that writes or checks one item."""
+
+    action: str
+    """Its name in TransactWriteItems: Put, Update, Delete or ConditionCheck."""
+    parameters: Json
+
+
+# -- statements on one item --------------------------------------------------------------------------------------------
+
+
+def build_write(statement: Statement, table: Schema) -> WriteRequest:
+    """Translate INSERT, UPDATE, DELETE or EXISTS."""
+    to_parameters = statement.placeholders.to_parameters
+    is_missing = f"attribute_not_exists({statement.placeholders.name(table.keys[0])})"
+    target = {"TableName": statement.table}
+    if statement.verb is Verb.INSERT:
+        return WriteRequest("Put", target | {"Item": statement.item} | to_parameters(ConditionExpression=is_missing))
+    request = target | {"Key": find_key(statement, table)}
+    where = format_node(statement.where)  # It compares the keys, so it is false for a missing item.
+    if statement.verb is Verb.DELETE:
+        return WriteRequest("Delete", request | to_parameters(ConditionExpression=f"{is_missing} OR {where}"))
+    if statement.verb is Verb.EXISTS:
+        return WriteRequest("ConditionCheck", request | to_parameters(ConditionExpression=where))
+    update = join_update_clauses([(action.clause, _format_action(action)) for action in statement.actions])
+    return WriteRequest("Update", request | to_parameters(ConditionExpression=where, UpdateExpression=update))
+
+
+def _format_action(action: UpdateAction) -> str:
+    separator = " = " if action.clause == "SET" else " "
+    return f"{format_path(action.path)}{separator}{format_node(action.operand)}"
+
+
+def find_key(statement: Statement, table: Schema) -> Document:
+    """Return the key of the one item that the WHERE clause selects."""
+    if statement.index or statement.descending_by_attribute:
+        raise validation_error("A statement in a batch or a transaction cannot use an index or ORDER BY")
+    key = {}
+    for name in table.keys:
+        options = _find_options(statement, table, name)
+        if len(options) != 1:
+            raise validation_error("Where clause does not contain a mandatory equality on all key attributes")
+        key[name] = statement.placeholders.definitions[options[0]]
+    return key
+
+
+# -- SELECT ------------------------------------------------------------------------------------------------------------
+
+
+def build_reads(statement: Statement, table: Schema) -> list[Json]:
+    """Return a Query for each partition that a SELECT names, in the order of the result, or else one Scan."""
+    placeholders = statement.placeholders
+    partition_names, sort_names = table.key_parts(statement.index)
+    target = {"TableName": statement.table} | ({"IndexName": statement.index} if statement.index else {})
+    expressions = {
+        "FilterExpression": format_node(statement.where),
+        "ProjectionExpression": ", ".join(dict.fromkeys(str(column[0]) for column in statement.columns)),
+    }
+    options = [_find_options(statement, table, name) for name in partition_names]
+    partition_count = math.prod(map(len, options))
+    if partition_count > PARTITIONS_MAX:
+        raise validation_error(f"The WHERE clause names {partition_count} partitions, at most {PARTITIONS_MAX}")
+    _check_order(statement, partition_names, sort_names, partition_count)
+    if not partition_count:
+        return [target | placeholders.to_parameters(**expressions)]
+
+    descending = statement.descending_by_attribute
+    for name, values in zip(partition_names, options, strict=True):
+        values.sort(key=lambda value: encode_key(placeholders.definitions[value]), reverse=descending.get(name, False))
+    direction = {"ScanIndexForward": not any(descending.get(name) for name in sort_names)}
+    sort_terms = _find_sort_terms(statement, table, sort_names)
+    queries = []
+    for partition in product(*options):
+        terms = [f"{placeholders.name(name)} = {value}" for name, value in zip(partition_names, partition, strict=True)]
+        parameters = placeholders.to_parameters(KeyConditionExpression=" AND ".join(terms + sort_terms), **expressions)
+        queries.append(target | direction | parameters)
+    return queries
+
+
+def _check_order(
+    statement: Statement, partition_names: Sequence[str], sort_names: Sequence[str], partition_count: int
+) -> None:
+    """Check that ORDER BY asks for an order in which the items can be read: by partition, then by sort key."""
+    descending = statement.descending_by_attribute
+    if not descending:
+        return
+    if not partition_count:
+        raise validation_error("ORDER BY needs a WHERE clause with = or IN on the partition key")
+    requested = [name for name in descending if partition_count > 1 or name not in partition_names]
+    available = [*partition_names, *sort_names] if partition_count > 1 else [*sort_names]
+    if requested != available[: len(requested)]:
+        raise validation_error(f"ORDER BY can only name these key attributes, in this order: {', '.join(available)}")
+    if len({descending[name] for name in sort_names if name in descending}) > 1:
+        raise validation_error("ORDER BY must use one direction for all attributes of the sort key")
+
+
+def _find_options(statement: Statement, table: Schema, name: str) -> list[str]:
+    """Return the placeholders of the distinct values to which the WHERE clause limits a key attribute, if it does."""
+    values = statement.placeholders.definitions
+    options = _options_in(statement.where, PathRef((statement.placeholders.name(name),)))
+    if any(table.types[name] not in values[option] for option in options):
+        raise validation_error(f"Key attribute's data type should match its data type in table's schema: Key {name}")
+    return list({encode_key(values[option]): option for option in options}.values())
+
+
+def _options_in(condition: Node | None, attribute: PathRef) -> list[str]:
+    """Return values of which the attribute must have one for the condition to be true, or none if it may have any."""
+    match condition:
+        case Comparison("=", left, ValueRef(value)) | Comparison("=", ValueRef(value), left) if left == attribute:
+            return [value]
+        case In(operand, options) if operand == attribute:
+            values = [option.name for option in options if isinstance(option, ValueRef)]
+            return values if len(values) == len(options) else []
+        case And():
+            limits = [_options_in(term, attribute) for term in split_terms(condition, And)]
+            return min(filter(None, limits), key=len, default=[])
+        case Or():
+            limits = [_options_in(term, attribute) for term in split_terms(condition, Or)]
+            return [value for limit in limits for value in limit] if all(limits) else []
+    return []
+
+
+def _find_sort_terms(statement: Statement, table: Schema, sort_names: Sequence[str]) -> list[str]:
+    """Return the terms of a key condition on the sort key: equalities, followed by at most one range."""
+    terms: list[str] = []
+    for name in sort_names:
+        attribute = PathRef((statement.placeholders.name(name),))
+        options = _find_options(statement, table, name)
+        if len(options) != 1:
+            ranges = [term for term in split_terms(statement.where, And) if _is_range_of(attribute, term)]
+            return terms + [format_node(term) for term in ranges[:1]]
+        terms.append(f"{format_node(attribute)} = {options[0]}")
+    return terms
+
+
+def _is_range_of(attribute: PathRef, term: Node) -> bool:
+    match term:
+        case (
+            Comparison("<" | "<=" | ">" | ">=", operand, ValueRef())
+            | Between(operand, ValueRef(), ValueRef())
+            | Function("begins_with", (operand, ValueRef()))
+        ):
+            return operand == attribute
+    return False
+
+
+def select_columns(statement: Statement, item: Document) -> Document:
+    """Return what a SELECT returns of an item. A nested value is named by the end of its path, such as `tags[0]`."""
+    if not statement.columns:
+        return item
+    names = statement.placeholders.definitions
+    values = {_column_name(column, names): value_at(item, column, names) for column in statement.columns}
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _column_name(column: Path, names: Json) -> str:
+    label = ""
+    for step in column:
+        label = f"{label}[{step}]" if isinstance(step, int) else resolve_name(step, names)
+    return label

@@ -1,0 +1,90 @@
+"""The DynamoDB operations on settings that have no effect here. Infrastructure tools such as Terraform call them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable
+
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.dynamodb.errors import DynamoDbError, not_found, validation_error
+from tenfold.node.protocols.dynamodb.tables import TableOperations
+
+RECOVERY_DAYS_DEFAULT = 35
+DAY_S = 86_400
+ENDPOINT_CACHE_MINUTES = 1440
+ACCOUNT_UNITS_QUOTA = 80_000
+TABLE_UNITS_QUOTA = 40_000
+"""AWS's default quotas of provisioned read units, and of write units."""
+
+
+class SettingOperations(TableOperations):
+    """Point-in-time recovery, Kinesis destinations, Contributor Insights, quotas and endpoint discovery."""
+
+    async def do_UpdateContinuousBackups(self, request: Json) -> Json:
+        """Store whether point-in-time recovery is enabled, in the internal field `Recovery`. No backup is taken."""
+        specification = request["PointInTimeRecoverySpecification"]
+        enabled = specification["PointInTimeRecoveryEnabled"]
+        if not enabled and "RecoveryPeriodInDays" in specification:
+            raise validation_error("RecoveryPeriodInDays cannot be specified when PointInTimeRecoveryEnabled is false")
+
+        def change(description: Json) -> Json:
+            recovery = description.get("Recovery") or {"Since": round(time.time()), "Days": RECOVERY_DAYS_DEFAULT}
+            days = specification.get("RecoveryPeriodInDays", recovery["Days"])
+            return description | {"Recovery": recovery | {"Days": days} if enabled else {}}
+
+        return await _report_backups(self._change_metadata(request["TableName"], change))
+
+    async def do_DescribeContinuousBackups(self, request: Json) -> Json:
+        return await _report_backups(self.fetch_description(request["TableName"]))
+
+    async def do_DescribeKinesisStreamingDestination(self, request: Json) -> Json:
+        """Report that the table has no destination, as none can be enabled."""
+        description = await self.fetch_description(request["TableName"])
+        return {"TableName": description["TableName"], "KinesisDataStreamDestinations": []}
+
+    async def do_DescribeContributorInsights(self, request: Json) -> Json:
+        """Report that Contributor Insights are disabled for a table or an index, as they cannot be enabled."""
+        table = await self._schema(request["TableName"], request.get("IndexName", ""))
+        response = {"TableName": table.table_description["TableName"], "ContributorInsightsStatus": "DISABLED"}
+        if "IndexName" in request:
+            if not table.is_global(request["IndexName"]):
+                raise not_found("Index", request["IndexName"])
+            response["IndexName"] = request["IndexName"]
+        return response
+
+    async def do_DescribeLimits(self, request: Json) -> Json:
+        """Report AWS's default quotas, which are not enforced."""
+        return {
+            "AccountMaxReadCapacityUnits": ACCOUNT_UNITS_QUOTA,
+            "AccountMaxWriteCapacityUnits": ACCOUNT_UNITS_QUOTA,
+            "TableMaxReadCapacityUnits": TABLE_UNITS_QUOTA,
+            "TableMaxWriteCapacityUnits": TABLE_UNITS_QUOTA,
+        }
+
+    async def do_DescribeEndpoints(self, request: Json) -> Json:
+        """Return the address that the client has used."""
+        return {"Endpoints": [{"Address": request["Host"], "CachePeriodInMinutes": ENDPOINT_CACHE_MINUTES}]}
+
+
+async def _report_backups(lookup: Awaitable[Json]) -> Json:
+    """Return the ContinuousBackupsDescription of a table. Backup operations have their own error for a missing one."""
+    try:
+        table = await lookup
+    except DynamoDbError as error:
+        if error.code == "ResourceNotFoundException":
+            raise DynamoDbError("TableNotFoundException", str(error)) from None
+        raise
+    status: Json = {"PointInTimeRecoveryStatus": "DISABLED"}
+    if recovery := table.get("Recovery"):
+        now = max(round(time.time()), recovery["Since"])
+        status = {
+            "PointInTimeRecoveryStatus": "ENABLED",
+            "RecoveryPeriodInDays": recovery["Days"],
+            "EarliestRestorableDateTime": max(recovery["Since"], now - recovery["Days"] * DAY_S),
+            "LatestRestorableDateTime": now,
+        }
+    description = {
+        "ContinuousBackupsStatus": status["PointInTimeRecoveryStatus"],
+        "PointInTimeRecoveryDescription": status,
+    }
+    return {"ContinuousBackupsDescription": description}
