@@ -31,10 +31,15 @@ class SyncClient(SyncFacades):
     """
 
     def __init__(
-        self, addresses: Addresses, *, deadline_s: float = DEFAULT.deadline_ms_default / 1000, principal: str = ""
+        self,
+        addresses: Addresses | None = None,
+        *,
+        token: str | None = None,
+        deadline_s: float = DEFAULT.deadline_ms_default / 1000,
+        principal: str = "",
     ) -> None:
         self._create_client: Callable[[], Client] = lambda: Client(
-            addresses, deadline_s=deadline_s, principal=principal
+            addresses, token=token, deadline_s=deadline_s, principal=principal
         )
         self._connection: tuple[Client, Loop] | None = None
 

@@ -55,6 +55,13 @@ class CatchUpPhase(StrEnum):
     STUCK = "stuck"  # It has stopped making progress with the snapshot or the log.
 
 
+class Transport(StrEnum):
+    """How the nodes of a local cluster talk to each other."""
+
+    GRPC = "grpc"  # as they do on several hosts
+    SOCKET = "socket"  # over Unix sockets, which is faster
+
+
 class Role(StrEnum):
     """The Raft role of a replica."""
 

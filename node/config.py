@@ -12,7 +12,8 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
-from tenfold.cluster.types import NODE_PATTERN
+from tenfold.cluster.security.addresses import is_loopback, split_address
+from tenfold.cluster.types import NODE_PATTERN, Transport
 from tenfold.proto.gen import meta_pb2
 
 FORMAT = 1
@@ -22,6 +23,19 @@ REPAIR_S_MAX = 7 * 86_400
 """The highest allowed `repair_after_s`: one week."""
 CLUSTER_ID_BYTES = 16
 ADDRESS_PATTERN = re.compile(r".+:[0-9]{1,5}")
+
+
+PEER_HELLO_TLS_MS = 4000
+"""The time for connecting to another host, which takes five round trips with TLS and the hello."""
+CERTIFICATE_LIFETIME_S = 30 * 86_400.0
+CERTIFICATE_LIFETIME_S_MIN = 3.0
+CERTIFICATE_LIFETIME_S_MAX = 10 * 365 * 86_400.0
+
+
+class TlsConfig(msgspec.Struct, forbid_unknown_fields=True):
+    """The settings of a node's certificate. The CA is in the folder `trust` beside node.json."""
+
+    certificate_lifetime_s: float = CERTIFICATE_LIFETIME_S
 
 
 class MemberConfig(msgspec.Struct, forbid_unknown_fields=True):
@@ -60,6 +74,27 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
     """How long a member may be down before its replicas are rebuilt elsewhere. Overrides `Limits.down_after_ms`."""
     defaults: int = 0
     """The value of `ShardMap.defaults` in the cluster's first shard map (see `cluster/types.py`)."""
+    transport: Transport = Transport.GRPC
+    """How the nodes of a local cluster talk to each other."""
+    tls: TlsConfig | None = None
+    """Set by `tenfold serve`. Without it, all addresses must be loopback."""
+    listen: str = ""
+    """The address to bind, if it differs from `address`, which other nodes and clients connect to."""
+    aliases: list[str] = []
+    """Names and IP addresses by which clients reach the node, besides the advertised one."""
+    ports: dict[str, int] = {}
+    """The node's own ports by protocol, and that of `metrics`. The node does not start if one of them is taken."""
+    preferred_ports: dict[str, int] = {}
+    """Ports to try for the others. If one is taken, the node takes any free port."""
+
+    @property
+    def host(self) -> str:
+        """The advertised host, without brackets."""
+        return split_address(self.address)[0]
+
+    @property
+    def listen_host(self) -> str:
+        return split_address(self.listen or self.address)[0]
 
     @property
     def cluster(self) -> bytes:
@@ -76,12 +111,15 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
         if self.join:
             return meta_pb2.ShardMap(cluster_id=self.cluster)
         members = [(member.node, member.address, member.zone) for member in self.members]
-        shard_map = first_map(self.cluster, members, self.shards, self.replication_factor)
+        shard_map = first_map(self.cluster, members, self.shards, min(self.replication_factor, len(members)))
+        shard_map.replication_factor = self.replication_factor  # Missing replicas are added as nodes join.
         shard_map.defaults = self.defaults
         return shard_map
 
     def limits(self, limits: Limits) -> Limits:
         """Return `limits` with this file's overrides applied."""
+        if self.tls is not None:
+            limits = replace(limits, peer_hello_ms=PEER_HELLO_TLS_MS)
         if self.repair_after_s is None:
             return limits
         return replace(limits, down_after_ms=round(self.repair_after_s * 1000))
@@ -111,7 +149,32 @@ def _find_problem(config: NodeConfig) -> str:
         return f"repair_after_s: {repair_after_s:g}, must be above {suspect_after_s:g} and at most {REPAIR_S_MAX}"
     if not NODE_PATTERN.fullmatch(config.node):
         return f"node: {config.node!r} must match {NODE_PATTERN.pattern}"
-    return _find_joining_problem(config) if config.join else _find_founding_problem(config)
+    problem = _find_joining_problem(config) if config.join else _find_founding_problem(config)
+    return problem or _find_address_problem(config)
+
+
+def _find_address_problem(config: NodeConfig) -> str:
+    """Describe the first address that is invalid, or that would carry plaintext beyond this host."""
+    addresses = [("address", config.address), ("listen", config.listen or config.address)]
+    addresses += [("join", address) for address in config.join]
+    addresses += [("members", member.address) for member in config.members]
+    addresses += [("peers", member.address) for member in config.peers]
+    for field, address in addresses:
+        try:
+            host, _ = split_address(address)
+        except ValueError as error:
+            return f"{field}: {error}"
+        if config.tls is None and not is_loopback(host):
+            return f"{field}: {address} is not a loopback address, so it needs TLS and a token; use `tenfold serve`"
+    if config.tls is None:
+        return "listen: needs TLS; use `tenfold serve`" if config.listen else ""
+    lifetime_s = config.tls.certificate_lifetime_s
+    if not CERTIFICATE_LIFETIME_S_MIN <= lifetime_s <= CERTIFICATE_LIFETIME_S_MAX:
+        return (
+            f"certificate_lifetime_s: {lifetime_s:g}, "
+            f"must be {CERTIFICATE_LIFETIME_S_MIN:g} to {CERTIFICATE_LIFETIME_S_MAX:.0f}"
+        )
+    return ""
 
 
 def _has_valid_cluster_id(config: NodeConfig) -> bool:
@@ -145,6 +208,7 @@ def _find_founding_problem(config: NodeConfig) -> str:
         return f"members: {len(names)}, must be 1 to {DEFAULT.nodes_max}"
     if not 1 <= config.shards <= DEFAULT.shards_max:
         return f"shards: {config.shards}, must be 1 to {DEFAULT.shards_max}"
-    if not 1 <= config.replication_factor <= len(names):
+    may_grow = config.tls is not None and len(names) < config.replication_factor <= DEFAULT.nodes_max
+    if not 1 <= config.replication_factor <= len(names) and not may_grow:
         return f"replication_factor: {config.replication_factor}, must be 1 to {len(names)}, the number of nodes"
     return ""

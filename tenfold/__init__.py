@@ -223,8 +223,9 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
         from tenfold.client.cli.cluster import dashboard, diagnostics, lifecycle, node_control, rebalance, reset
         from tenfold.examples import command as example
         from tenfold.node.backup import commands as backup
+        from tenfold.node.serve import commands as serve
 
-        for module in (lifecycle, node_control, rebalance, reset, backup, dashboard, diagnostics, example):
+        for module in (lifecycle, serve, node_control, rebalance, reset, backup, dashboard, diagnostics, example):
             app.add_typer(module.app)
     import_all = complete or COMPLETION_VARIABLE in os.environ
     for name, path in groups.items():

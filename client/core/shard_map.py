@@ -93,7 +93,7 @@ class MapFollower:
         self._random = random
         self._limits = limits
         self._address_index = random.randrange(0, len(seeds))  # A random start spreads clients over the nodes.
-        self._has_map = asyncio.Event()
+        self._startup_ended = asyncio.Event()
         self._startup_errors: dict[str, TenfoldError] = {}  # by address
         self._watch: asyncio.Task[None] | None = None
         self._watch_behind_since: float | None = None
@@ -109,7 +109,8 @@ class MapFollower:
         """Start the watch and wait for the first map.
 
         After `timeout_s`, raises UNREACHABLE if every seed has failed, or DEADLINE_PASSED if there was no time to try
-        them all. Both are definite, because nothing else has been sent.
+        them all. Both are definite, because nothing else has been sent. Raises UNAUTHENTICATED as soon as every seed
+        has failed and one has refused the token.
         """
         if not timeout_s > 0:
             raise TenfoldError(
@@ -120,9 +121,15 @@ class MapFollower:
         self._watch = self._tasks(self._watch_forever(), "shard map")
         try:
             async with asyncio.timeout(timeout_s):
-                await self._has_map.wait()
+                await self._startup_ended.wait()
         except TimeoutError:
-            raise self._startup_error(timeout_s) from None
+            raise self._refusal() or self._startup_error(timeout_s) from None
+        if self.placement is None:
+            raise self._refusal() or self._startup_error(timeout_s)
+
+    def _refusal(self) -> TenfoldError | None:
+        """Return the error of a seed that has refused the client's token, if there is one."""
+        return next((error for error in self._startup_errors.values() if error.code is Code.UNAUTHENTICATED), None)
 
     def _startup_error(self, timeout_s: float) -> TenfoldError:
         """Explain why no map arrived in time."""
@@ -147,6 +154,9 @@ class MapFollower:
             except CALL_FAILURES as failure:
                 if self.placement is None:
                     self._startup_errors[address], _ = classify_failure(failure)
+                    if self._refusal() and self._startup_errors.keys() >= set(self._seeds):
+                        self._startup_ended.set()
+                        return
             failures = 1 if self._clock.monotonic() - started_at >= STABLE_WATCH_S else failures + 1
             await asyncio.sleep(backoff_s(failures, self._limits, self._random))
 
@@ -190,7 +200,7 @@ class MapFollower:
             assert old.shards == len(shard_map.shards) - 1, "the number of shards never changes"
         self.placement = Placement(shard_map)
         self._on_new_map(old, self.placement)
-        self._has_map.set()
+        self._startup_ended.set()
 
     def fetch_rate_limited(self, node: str) -> None:
         """Like `fetch`, but at most once per FETCH_INTERVAL_S."""

@@ -15,7 +15,7 @@ import msgspec
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import ProtocolSettings
-from tenfold.cluster.types import DEFAULTS_NEWEST, node_name
+from tenfold.cluster.types import DEFAULTS_NEWEST, Transport, node_name
 
 FORMAT = 2  # the version of the file's schema
 HOST = "127.0.0.1"
@@ -69,6 +69,8 @@ class ClusterFile(msgspec.Struct, forbid_unknown_fields=True):
     doors: ProtocolSettings | None = None
     defaults: int | msgspec.UnsetType = msgspec.UNSET
     """The version of the default settings (see DEFAULTS_NEWEST). Unset in clusters that predate this field."""
+    transport: Transport | msgspec.UnsetType = msgspec.UNSET
+    """How the nodes talk to each other. Unset means gRPC."""
 
     @property
     def names(self) -> list[str]:
@@ -178,6 +180,14 @@ def check_settings(nodes: int, replicas: int, shards: int, zones: Sequence[str])
     if replicas > nodes:
         raise invalid("replicas", f"{replicas} replicas need at least as many nodes, but the cluster has {nodes}")
     check_zones(zones)
+
+
+def parse_transport(name: str) -> Transport:
+    """Return the transport with this name. Raises InvalidArgument if there is none."""
+    try:
+        return Transport(name)
+    except ValueError:
+        raise invalid("transport", f"{name!r} must be {' or '.join(Transport)}") from None
 
 
 def check_zones(zones: Sequence[str]) -> None:

@@ -20,6 +20,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
+import msgspec
 import psutil
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -30,6 +31,7 @@ from tenfold.cluster.local.free_ports import PortClaims, free_ports, is_free
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import ProtocolSettings, update_settings
+from tenfold.cluster.types import Transport
 
 POLL_S = 0.01
 LISTEN_TIMEOUT_S = 60.0
@@ -66,6 +68,8 @@ class Launcher:
         """The nodes whose data was missing at the last `start`. They run with their replicas quarantined."""
         self.moved: dict[str, int] = {}
         """The old port of each protocol that the last `start` moved because the port was in use."""
+        self.transport: Transport | None = None
+        """The transport of the nodes that start from now on. None keeps the stored one."""
         self.doors: Callable[[ProtocolSettings | None], ProtocolSettings] = _default_protocol_settings
         """A function from the stored protocol settings to those to start with. "Doors" is the released term."""
         self.fork_server: subprocess.Popen[bytes] | None = None
@@ -236,6 +240,8 @@ class Launcher:
         for entry, port in zip(conflicting, free_ports(len(conflicting), cluster.ports, claims), strict=True):
             entry.port = port
         self._assign_protocol_ports(cluster, claims)
+        if self.transport is not None:  # Nodes with different transports work together, so running ones keep theirs.
+            cluster.transport = msgspec.UNSET if self.transport is Transport.GRPC else self.transport
         self.layout.write(cluster, unusable)
 
     def _assign_protocol_ports(self, cluster: ClusterFile, claims: PortClaims) -> None:

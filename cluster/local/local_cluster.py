@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Self
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster
+from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster, parse_transport
 from tenfold.cluster.local.durable_files import make_directory
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.local.host import require_linux
@@ -72,6 +72,8 @@ class LocalCluster(MemberOperations):
     - `repair_after_s` is how many seconds a node may be down before its replicas are rebuilt on other nodes.
     - `protocols` selects the third-party protocols to serve, by default all. `env` returns their settings.
     - `auth=False` turns off authentication for those protocols.
+    - `transport` is how the nodes talk to each other: "grpc", as on several hosts, or the faster "socket". It is kept
+      for later starts, and is "grpc" in a new cluster.
 
     Methods raise InvalidArgument for an unknown node, Unavailable for a node that is not running or fails to start, and
     DeadlineExceeded when a wait times out.
@@ -90,6 +92,7 @@ class LocalCluster(MemberOperations):
         repair_after_s: float | None = None,
         protocols: Iterable[str] | None = None,
         auth: bool | None = None,
+        transport: str | None = None,
         doors: Iterable[str] | None = None,
         closed: bool | None = None,
     ) -> None:
@@ -110,6 +113,7 @@ class LocalCluster(MemberOperations):
         _, auth = resolve_argument("auth", auth, closed)
         services = None if protocols is None else parse_service_names(protocols)
         self.launcher.doors = lambda stored: update_settings(stored, services, auth)
+        self.launcher.transport = None if transport is None else parse_transport(transport)
 
     @classmethod
     def at(cls, dir: str | Path, *, die_with_parent: bool = False) -> LocalCluster:

@@ -33,6 +33,7 @@ def command_bytes(arguments: Sequence[str]) -> bytes:
 def environment() -> dict[str, str]:
     """Return this process's environment with its source tree first on PYTHONPATH, so that nodes run the same code."""
     variables = dict(os.environ)
+    variables.pop("TENFOLD_TOKEN", None)  # A node needs none, and must not pass it on to the programs that it runs.
     if str(SOURCE) not in site.getsitepackages():
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(SOURCE), variables.get("PYTHONPATH", "")]))
     return variables

@@ -24,6 +24,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.ports import ChannelBroken, Stream
 from tenfold.cluster.wire import engine
+from tenfold.cluster.wire.credentials import LOCAL_USER, Credentials
 from tenfold.cluster.wire.frames import ClientFrameStream
 from tenfold.cluster.wire.local import LARGE_MESSAGE_METHODS, SMALL_MESSAGE_METHODS, LocalStream, Pipe, connect_local
 from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, method
@@ -38,6 +39,12 @@ RECONNECT_INITIAL_MS = 50
 RECONNECT_MAX_MS = 200
 CONNECT_MS = 1000
 """The timeout of one connection attempt. A busy machine can take several hundred milliseconds to accept."""
+CONNECT_TLS_MS = 3000
+"""The same with TLS, which takes four round trips to a host that may be far away."""
+RESOLVE_AGAIN_MS = 500
+"""How soon a host name is looked up again after a failure. A restarted container has a new IP address."""
+STREAM_REFUSALS = (Code.OVERLOADED, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
+"""The errors with which a node refuses a stream before it has read from it."""
 FRAME_BYTES = 64  # the most that a CallFrame without an error adds to its body
 CLIENT_KEEPALIVE_MS = 800
 """The keepalive interval of clients, which can detect a hung node only through their connection.
@@ -46,11 +53,11 @@ Nodes also receive each other's heartbeats, so they ping less often.
 """
 
 
-def options(limits: Limits) -> list[tuple[str, int]]:
+def options(limits: Limits, connect_ms: int = CONNECT_MS) -> list[tuple[str, int]]:
     """Return the gRPC channel arguments for reconnecting, message sizes, flow control and keepalive."""
     return [
         ("grpc.initial_reconnect_backoff_ms", RECONNECT_INITIAL_MS),
-        ("grpc.min_reconnect_backoff_ms", CONNECT_MS),
+        ("grpc.min_reconnect_backoff_ms", connect_ms),
         ("grpc.max_reconnect_backoff_ms", RECONNECT_MAX_MS),
         ("grpc.max_send_message_length", limits.message_bytes_max),
         ("grpc.max_receive_message_length", limits.message_bytes_max),
@@ -62,6 +69,8 @@ def options(limits: Limits) -> list[tuple[str, int]]:
         ("grpc.keepalive_timeout_ms", 2 * limits.keepalive_ms),
         ("grpc.http2.ping_timeout_ms", 2 * limits.keepalive_ms),  # without this, the keepalive timeout is one minute
         ("grpc.http2.max_pings_without_data", 0),  # unlimited; the server permits this
+        ("grpc.dns_min_time_between_resolutions_ms", RESOLVE_AGAIN_MS),
+        ("grpc.service_config_disable_resolution", 1),  # saves a DNS query for TXT records
         ("grpc.enable_http_proxy", 0),
         ("grpc.use_local_subchannel_pool", 1),
     ]
@@ -294,13 +303,13 @@ class CallMultiplexer:
     def _end(self, error: BaseException) -> None:
         """Close the stream and fail all pending calls.
 
-        Their outcome is unknown, unless the call was never sent or the node rejected the whole stream as overloaded.
+        Their outcome is unknown, unless the call was never sent or the node refused the whole stream.
         """
         self.ended = True
         self._stream.cancel()
         self._unsent.clear()
         self._has_unsent.set()
-        was_rejected = isinstance(error, TenfoldError) and error.code is Code.OVERLOADED
+        was_rejected = isinstance(error, TenfoldError) and error.code in STREAM_REFUSALS
         for number, reply_future in self._reply_futures.items():
             if not reply_future.done():
                 may_have_been_sent = number <= self._highest_sent and getattr(error, "sent", True)
@@ -314,18 +323,48 @@ class GrpcChannel:
     channel before its event loop ends.
     """
 
-    def __init__(self, address: str, limits: Limits = DEFAULT) -> None:
+    def __init__(self, address: str, limits: Limits = DEFAULT, credentials: Credentials = LOCAL_USER) -> None:
         asyncio.get_running_loop()  # raises RuntimeError outside a running loop
         engine.require_same_process()
         self.address = address
         self._channel: Any = None  # gRPC's channel, once a call has needed it
         self._limits = limits
+        self._credentials = credentials
+        self._metadata = credentials.metadata()
         self._body_bytes_max = limits.message_bytes_max - FRAME_BYTES
         self._multicallables: dict[tuple[str, str], Any] = {}
         self._multiplexers: dict[tuple[str, str], CallMultiplexer] = {}
         self._local_streams = WeakSet[LocalStream | ClientFrameStream]()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
+
+    def _open_grpc_channel(self) -> Any:
+        """Create gRPC's channel, and remember which certificate it presents."""
+        import grpc.aio
+
+        engine.ensure_started()
+        tls = self._credentials.tls
+        if tls is None:
+            return grpc.aio.insecure_channel(self.address, options=options(self._limits))
+        own = self._presented = tls.own
+        return grpc.aio.secure_channel(
+            f"dns:///{self.address}",  # Without the scheme, a host called `unix` or `dns` would be taken for one.
+            grpc.ssl_channel_credentials(tls.ca_pem, own and own.key, own and own.certificate),
+            options=[*options(self._limits, CONNECT_TLS_MS), ("grpc.ssl_target_name_override", tls.server_name)],
+        )
+
+    def _follow_renewal(self) -> None:
+        """Replace gRPC's channel if it is about to connect with a certificate that has since been renewed."""
+        tls = self._credentials.tls
+        if tls is None or self._channel is None or tls.own is self._presented:
+            return
+        if self._channel.get_state().name == "READY":
+            return
+        closing = asyncio.create_task(self._channel.close(), name="close channel")
+        self._tasks.add(closing)
+        closing.add_done_callback(self._tasks.discard)
+        self._channel = None
+        self._multicallables.clear()
 
     def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Coroutine[Any, Any, Any]:
         """Start a unary call. This is a plain function that returns the coroutine, which saves a frame per call."""
@@ -346,7 +385,7 @@ class GrpcChannel:
     async def _call_directly(self, service: str, method: str, request: Any, timeout_s: float) -> Any:
         """Make a unary call as a gRPC call of its own."""
         try:
-            return await self._multicallable(service, method)(request, timeout=timeout_s)
+            return await self._multicallable(service, method)(request, timeout=timeout_s, metadata=self._metadata)
         except _grpc_failures() as error:
             raise _translate_error(error) from None
 
@@ -360,7 +399,7 @@ class GrpcChannel:
                 return
             finally:
                 local_stream.cancel()
-        call = self._multicallable(service, method)(request)
+        call = self._multicallable(service, method)(request, metadata=self._metadata)
         try:
             while (reply := await call.read()) is not _grpc().EOF:
                 yield reply
@@ -371,7 +410,9 @@ class GrpcChannel:
 
     def _open_local_stream(self, service: str, name: str) -> LocalStream | ClientFrameStream | None:
         """Open a stream over a Unix socket. Return None if the method or the node does not support that."""
-        if (service, name) not in LARGE_MESSAGE_METHODS | SMALL_MESSAGE_METHODS or self._closed:
+        if not self._credentials.unix_socket or self._closed:
+            return None
+        if (service, name) not in LARGE_MESSAGE_METHODS | SMALL_MESSAGE_METHODS:
             return None
         rpc = method(service, name)
         if (connection := connect_local(self.address, rpc)) is None:
@@ -389,7 +430,7 @@ class GrpcChannel:
     def stream(self, service: str, method: str) -> Stream:
         """Open a bidirectional stream, over a Unix socket if possible."""
         open_local = partial(self._open_local_stream, service, method)
-        return open_local() or GrpcStream(self._multicallable(service, method)(), open_local)
+        return open_local() or GrpcStream(self._multicallable(service, method)(metadata=self._metadata), open_local)
 
     async def close(self) -> None:
         """Close the channel. Open calls and streams raise ChannelBroken. Calling this twice is safe."""
@@ -406,6 +447,7 @@ class GrpcChannel:
         """Return gRPC's cached callable for a method. Raises ChannelBroken if the channel is closed."""
         if self._closed:
             raise ChannelBroken(f"{self.address}: the channel is closed", sent=False)
+        self._follow_renewal()
         multicallable = self._multicallables.get((service, name))
         if multicallable is None:
             multicallable = self._multicallables[service, name] = self._create_multicallable(service, name)
@@ -415,8 +457,7 @@ class GrpcChannel:
         """Create gRPC's callable for a method, of the unary or streaming kind that the method needs."""
         rpc = method(service, name)
         if self._channel is None:
-            engine.ensure_started()
-            self._channel = _grpc().insecure_channel(self.address, options=options(self._limits))
+            self._channel = self._open_grpc_channel()
         factories = {  # by whether the client streams and whether the server streams
             (False, False): self._channel.unary_unary,
             (False, True): self._channel.unary_stream,

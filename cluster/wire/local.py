@@ -18,6 +18,7 @@ from typing import Any
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.security.local_user import is_own_unix_peer
 from tenfold.cluster.wire.services import Method
 from tenfold.cluster.wire.status import details_of, error_of
 
@@ -148,12 +149,17 @@ class LocalStream:
 
 
 def connect_local(address: str, method: Method) -> socket.socket | None:
-    """Connect to the node's Unix socket and request a stream of `method`. Return None if nothing listens."""
+    """Connect to the node's Unix socket and request a stream of `method`.
+
+    Return None if nothing listens, or a process of another user does. Any user can take a name that is free.
+    """
     connection = socket.socket(socket.AF_UNIX)
     connection.setblocking(False)
     path = method.path.encode()
     try:
         connection.connect(socket_name(address))
+        if not is_own_unix_peer(connection):
+            raise PermissionError
         connection.sendall(FRAME.pack(MESSAGE, len(path)) + path)
     except OSError:
         connection.close()

@@ -106,7 +106,7 @@ def _tenfold_error_in(error: grpc.aio.AioRpcError) -> TenfoldError | None:
 
 def _never_connected(text: str) -> bool:
     """Return whether gRPC reports that it found no connection. Any other call may have been sent."""
-    return text.startswith("failed to connect to all addresses")
+    return text.startswith(("failed to connect to all addresses", "errors resolving", "DNS resolution failed"))
 
 
 def _request_too_large(text: str) -> bool:

@@ -30,6 +30,7 @@ from tenfold.proto.gen.meta_pb2 import (
     MetaQuery,
     MetaResult,
     RetireReplica,
+    SealedSecrets,
     SetRebalancing,
     SetState,
     SettleShard,
@@ -66,6 +67,7 @@ class MetaMachine:
             "set_rebalancing": _set_rebalancing,
             "begin_reset": _begin_reset,
             "finish_reset": _finish_reset,
+            "set_secrets": _set_secrets,
         }
 
     @property
@@ -225,6 +227,14 @@ def _finish_reset(draft: ShardMap, reset: int) -> bool:
     if not draft.resets_finished < reset <= draft.resets_begun:
         return False
     draft.resets_finished = reset
+    return True
+
+
+def _set_secrets(draft: ShardMap, sealed: SealedSecrets) -> bool:
+    """Store rotated secrets, unless another rotation has already taken their version."""
+    if sealed.version <= draft.secrets.version:
+        return False
+    draft.secrets.CopyFrom(sealed)
     return True
 
 

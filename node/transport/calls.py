@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.wire.channel import FRAME_BYTES
 from tenfold.cluster.wire.services import Method
 from tenfold.cluster.wire.status import MESSAGE_CHARACTERS_MAX, details_of
@@ -25,9 +26,10 @@ from tenfold.proto.gen.node_pb2 import CallFrame
 class CarriedContext:
     """The context of one multiplexed call. It mirrors `context.Context`."""
 
-    __slots__ = ("_deadline",)
+    __slots__ = ("_deadline", "identity")
 
-    def __init__(self, deadline: float) -> None:
+    def __init__(self, deadline: float, identity: Identity | None) -> None:
+        self.identity = identity
         self._deadline = deadline  # on the loop's clock
 
     def remaining_s(self) -> float:
@@ -50,7 +52,9 @@ class Carrier:
         *,
         bytes_max: int,
         calls_max: int,
+        identity: Identity | None = None,
     ) -> None:
+        self._identity = identity
         self._method = method
         self._serve = serve
         self._stream = stream
@@ -100,7 +104,7 @@ class Carrier:
     async def _serve_call(self, frame: CallFrame) -> None:
         """Run one call within its deadline and write the reply."""
         timeout_s = frame.timeout_ms / 1000
-        context = CarriedContext(asyncio.get_running_loop().time() + timeout_s)
+        context = CarriedContext(asyncio.get_running_loop().time() + timeout_s, self._identity)
         try:
             async with asyncio.timeout(timeout_s):
                 reply_frame = await self._run_handler(frame, context)

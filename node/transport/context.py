@@ -11,6 +11,7 @@ from typing import Any, NoReturn, Protocol
 import grpc.aio
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.wire.frames import FrameStream
 from tenfold.cluster.wire.status import to_status
 
@@ -54,11 +55,17 @@ class GrpcServerStream:
 
 
 class Context:
-    """One call being served. The handler gets CancelledError if the caller disconnects or times out."""
+    """One call being served. The handler gets CancelledError if the caller disconnects or times out.
 
-    __slots__ = ("_cancel", "_stream", "cancelled_by_server")
+    `identity` is the authenticated caller, or None on a server without a gatekeeper.
+    """
 
-    def __init__(self, stream: ServerStream, cancel: Callable[[], object] | None = None) -> None:
+    __slots__ = ("_cancel", "_stream", "cancelled_by_server", "identity")
+
+    def __init__(
+        self, stream: ServerStream, cancel: Callable[[], object] | None = None, identity: Identity | None = None
+    ) -> None:
+        self.identity = identity
         self.cancelled_by_server = False
         self._stream = stream
         self._cancel = cancel

@@ -10,9 +10,11 @@ from typing import Any
 
 from tenfold.cluster.limits import Limits, max_connections_for
 from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.security.local_user import is_own_unix_peer
 from tenfold.cluster.wire.frames import FrameStream, adopt
 from tenfold.cluster.wire.local import END, MESSAGE, SMALL_MESSAGE_METHODS, Pipe, socket_name
 from tenfold.cluster.wire.services import Method
+from tenfold.node.transport.callers import Caller
 
 ACCEPT_RETRY_S = 0.1  # the delay after `accept` fails, for example because no file descriptor is free
 
@@ -60,10 +62,14 @@ class LocalServer:
         self._accepting: asyncio.Task[None] | None = None
 
     def start(self, address: str) -> None:
-        """Start listening. The caller has already bound the TCP port, so no other node uses this socket name."""
+        """Start listening, unless another process has taken the socket's name. All callers then use gRPC."""
         listener = socket.socket(socket.AF_UNIX)
         listener.setblocking(False)
-        listener.bind(socket_name(address))
+        try:
+            listener.bind(socket_name(address))
+        except OSError:  # The name is in use, or too long.
+            listener.close()
+            return
         listener.listen(self._limits.callers_max)
         self._accepting = asyncio.create_task(self._accept(listener), name="near")
 
@@ -95,6 +101,7 @@ class LocalServer:
 
     async def _serve(self, connection: socket.socket) -> None:
         """Read the method's path from the first frame, then serve the stream."""
+        caller = Caller(is_own_user=is_own_unix_peer(connection))
         pipe = Pipe(connection)
         owner: Pipe | ServerFrameStream = pipe  # the object that must close the socket
         with suppress(ChannelBroken):
@@ -104,7 +111,7 @@ class LocalServer:
                 if (method.service, method.name) not in SMALL_MESSAGE_METHODS:
                     pipe_stream = ServerPipeStream(pipe, method)
                     only_request = None if method.client_streaming else await pipe_stream.read()
-                    await serve(only_request, pipe_stream)
+                    await serve(only_request, pipe_stream, caller)
                     await pipe.send(END)
                     return
                 limits = self._limits
@@ -115,11 +122,11 @@ class LocalServer:
                 await adopt(lambda sock: loop.connect_accepted_socket(lambda: stream, sock), connection)
                 owner = stream
                 if method.client_streaming:
-                    await serve(None, stream)
+                    await serve(None, stream, caller)
                 elif (request := await stream.read()) is not None:
                     task = asyncio.current_task()
                     assert task is not None
                     stream.on_disconnect = task.cancel  # the handler may be waiting and would not notice the disconnect
-                    await serve(request, stream)
+                    await serve(request, stream, caller)
             finally:
                 owner.close()

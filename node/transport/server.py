@@ -14,7 +14,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator, Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import grpc
 import grpc.aio
@@ -26,14 +26,18 @@ from structlog.typing import FilteringBoundLogger
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits, max_connections_for
 from tenfold.cluster.ports import ChannelBroken, Handlers
+from tenfold.cluster.security.addresses import join_address, split_address
+from tenfold.cluster.security.identity import Identity
+from tenfold.cluster.security.listening import bind_and_listen, resolve_family
 from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, methods_of
+from tenfold.node.transport.callers import Caller, Gatekeeper, describe_grpc_caller
 from tenfold.node.transport.calls import Carrier
 from tenfold.node.transport.context import Context, GrpcServerStream, ServerStream
 from tenfold.node.transport.local import LocalServer
+from tenfold.node.transport.tls_port import BACKLOG, ServerTls, TlsPort
 
 STREAMS_PER_PEER = 4  # the open streams allowed for each other node
-PORT_MAX = 65_535
 
 
 def options(limits: Limits) -> list[tuple[str, int]]:
@@ -60,6 +64,14 @@ async def _read_requests(stream: ServerStream) -> AsyncIterator[Any]:
         yield message
 
 
+class _OpenStream(NamedTuple):
+    """What is needed to admit a stream again, and to end it."""
+
+    caller: Caller
+    method: Method
+    context: Context
+
+
 class Server:
     """Serves `handlers` at `address` (host:port, where port 0 picks a free port).
 
@@ -67,12 +79,28 @@ class Server:
     most `limits.callers_max` clients, and as many streams as clients, watches and peers may need. Further requests are
     rejected with OVERLOADED before their handler runs. Connections beyond `max_connections_for` are closed at once, so
     clients never take the file descriptors that the log and the state need.
+
+    `gatekeeper` admits every call and stream; without one, anybody may call anything. `listen` is the address to bind,
+    if it differs from the advertised `address`.
     """
 
-    def __init__(self, handlers: Handlers, *, address: str, limits: Limits = DEFAULT) -> None:
+    def __init__(
+        self,
+        handlers: Handlers,
+        *,
+        address: str,
+        limits: Limits = DEFAULT,
+        listen: str = "",
+        gatekeeper: Gatekeeper | None = None,
+        tls: ServerTls | None = None,
+    ) -> None:
         asyncio.get_running_loop()  # raises RuntimeError outside a running loop
         engine.ensure_started()
         self.address = address
+        self._listen = listen or address
+        self._gatekeeper = gatekeeper
+        self._plaintext_address: tuple[str, int] | None = None
+        self._rechecks: set[asyncio.Task[None]] = set()
         self._log: FilteringBoundLogger = structlog.get_logger()
         self._calls = _ConcurrencyLimit(limits.calls_in_flight_max, "calls in flight")
         self._callers = _ConcurrencyLimit(limits.callers_max, "clients")
@@ -80,7 +108,7 @@ class Server:
             limits.callers_max + limits.watches_max + STREAMS_PER_PEER * limits.nodes_max, "streams open"
         )
         self._message_bytes_max = limits.message_bytes_max
-        self._stream_tasks: dict[asyncio.Task[Any], None] = {}
+        self._stream_tasks: dict[asyncio.Task[Any], _OpenStream] = {}
         self._stopping = False
         self._local_routes: dict[str, tuple[Method, Callable[..., Any]]] = {}
         tables = {
@@ -91,24 +119,40 @@ class Server:
         self._local_server = LocalServer(self._local_routes, limits)
         self._health: Any = health_aio.HealthServicer()
         self._server: Any = grpc.aio.server(options=options(limits))
+        # A relayed connection takes three descriptors, and the limit allows for two.
+        self._tls_port = tls and TlsPort(self._server, tls, max_connections_for(limits.callers_max) * 2 // 3)
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
         for full_name, table in tables.items():
             self._server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(full_name, table),))
 
     async def start(self) -> int:
         """Start serving and return the bound port. Raises OSError, naming the address, if binding fails."""
-        host, _, port_text = self.address.rpartition(":")
-        if not host or not port_text.isdecimal() or int(port_text) > PORT_MAX:
-            raise OSError(errno.EINVAL, f"cannot listen on {self.address}: it must be host:port")
         try:
-            port: int = self._server.add_insecure_port(self.address)
-        except RuntimeError:
-            raise _bind_error(host.strip("[]"), int(port_text)) from None
-        self._local_server.start(f"{host}:{port}")
-        await self._server.start()
+            host, port = split_address(self._listen)
+        except ValueError:
+            raise OSError(errno.EINVAL, f"cannot listen on {self._listen}: it must be host:port") from None
+        if self._tls_port is None:
+            port = self._bind_plaintext(host, port)
+            self._local_server.start(f"{self.address.rpartition(':')[0]}:{port}")
+            await self._server.start()
+        else:
+            listener = _bind_listener(host, port)
+            port = listener.getsockname()[1]
+            self._local_server.start(self.address)
+            await self._server.start()
+            await self._tls_port.start(listener)
         for full_name in self._services:
             await self._health.set(full_name, health_pb2.HealthCheckResponse.SERVING)
         return port
+
+    def _bind_plaintext(self, host: str, port: int) -> int:
+        try:
+            bound_port: int = self._server.add_insecure_port(self._listen)
+        except RuntimeError:
+            _bind_listener(host, port).close()  # gRPC does not report the reason, so ask the kernel.
+            raise OSError(errno.EADDRINUSE, f"cannot listen on {self._listen}: the port is already in use") from None
+        self._plaintext_address = (host, bound_port)
+        return bound_port
 
     async def stop(self, grace_s: float) -> None:
         """Report NOT_SERVING, reject new calls, end streams with SHUTTING_DOWN, and give calls `grace_s` to finish."""
@@ -116,7 +160,32 @@ class Server:
         await self._health.enter_graceful_shutdown()
         for task in list(self._stream_tasks):
             task.cancel()
+        if self._tls_port is not None:
+            self._tls_port.stop_accepting()
         await asyncio.gather(self._local_server.stop(grace_s), self._server.stop(grace_s))
+        if self._tls_port is not None:
+            self._tls_port.close_connections()
+
+    def recheck_streams(self) -> None:
+        """End the open streams whose credential is no longer admitted. Call this after a rotation or a revocation."""
+        for task, stream in self._stream_tasks.items():
+            if stream.caller.authorization is not None:
+                recheck = asyncio.create_task(self._recheck(task, stream), name="recheck a stream")
+                self._rechecks.add(recheck)
+                recheck.add_done_callback(self._rechecks.discard)
+
+    async def _recheck(self, task: asyncio.Task[Any], stream: _OpenStream) -> None:
+        try:
+            await self._admit(stream.caller, stream.method)
+        except TenfoldError:
+            if task in self._stream_tasks:
+                stream.context.cancel()
+
+    def _describe_caller(self, grpc_context: Any) -> Caller:
+        return Caller() if self._gatekeeper is None else describe_grpc_caller(grpc_context, self._plaintext_address)
+
+    async def _admit(self, caller: Caller, method: Method) -> Identity | None:
+        return None if self._gatekeeper is None else await self._gatekeeper.admit(caller, method)
 
     def _method_table(self, service: str, handler: object) -> dict[str, Any]:
         """Return the gRPC handlers of a service by method name. Raises AttributeError if `handler` lacks one."""
@@ -146,8 +215,15 @@ class Server:
         # Above the limit, so that a client with too many calls gets OVERLOADED instead of stalling.
         calls_max = 2 * self._calls.maximum
 
-        async def run_stream(_: Any, stream: ServerStream, __: Context) -> None:
-            multiplexer = Carrier(carried, guarded, stream, bytes_max=self._message_bytes_max, calls_max=calls_max)
+        async def run_stream(_: Any, stream: ServerStream, context: Context) -> None:
+            multiplexer = Carrier(
+                carried,
+                guarded,
+                stream,
+                bytes_max=self._message_bytes_max,
+                calls_max=calls_max,
+                identity=context.identity,
+            )
             await multiplexer.run(lambda: self._stopping)
 
         return self._streaming_handler(carrier, run_stream, self._callers)
@@ -182,7 +258,8 @@ class Server:
         async def serve(request: Any, grpc_context: Any) -> Any:
             stream = GrpcServerStream(grpc_context)
             try:
-                return await guarded(request, Context(stream))
+                identity = await self._admit(self._describe_caller(grpc_context), method)
+                return await guarded(request, Context(stream, identity=identity))
             except TenfoldError as error:
                 failure = error
             await stream.refuse(failure)
@@ -192,16 +269,17 @@ class Server:
     def _streaming_handler(self, method: Method, run_stream: Callable[..., Any], limit: _ConcurrencyLimit) -> Any:
         """Return the gRPC handler that runs `run_stream` for a stream, and register it for the Unix socket too."""
 
-        async def serve(request: Any, stream: ServerStream) -> None:
+        async def serve(request: Any, stream: ServerStream, caller: Caller) -> None:
             if limit.is_reached() or self._stopping:
                 await stream.refuse(limit.error() if limit.is_reached() else TenfoldError(Code.SHUTTING_DOWN))
                 return
             task = asyncio.current_task()
             assert task is not None, "every stream is served in a task"
-            self._stream_tasks[task] = None
-            limit.used += 1
             context = Context(stream, task.cancel)
+            self._stream_tasks[task] = _OpenStream(caller, method, context)
+            limit.used += 1
             try:
+                context.identity = await self._admit(caller, method)
                 await run_stream(request, stream, context)
                 return
             except ChannelBroken:  # the caller is gone
@@ -221,7 +299,7 @@ class Server:
             await stream.refuse(failure)
 
         async def serve_grpc(request: Any, grpc_context: Any) -> None:
-            await serve(request, GrpcServerStream(grpc_context))
+            await serve(request, GrpcServerStream(grpc_context), self._describe_caller(grpc_context))
 
         self._local_routes[method.path] = method, serve
         return _grpc_handler(method, serve_grpc)
@@ -244,16 +322,14 @@ def _grpc_handler(method: Method, behaviour: Callable[..., Any]) -> Any:
     )
 
 
-def _bind_error(host: str, port: int) -> OSError:
-    """Return the reason why binding failed. gRPC does not report it, so bind again and ask the kernel."""
-    description = f"cannot listen on {host}:{port}"
+def _bind_listener(host: str, port: int) -> socket.socket:
+    """Return a listening TCP socket. Raises OSError, naming the address."""
     try:
-        family, kind, protocol, _, target = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
-        with socket.socket(family, kind, protocol) as probe:
-            probe.bind(target)
+        listener = socket.socket(resolve_family(host))
+        bind_and_listen(listener, host, port, BACKLOG)
     except OSError as error:
-        return OSError(error.errno, f"{description}: {error.strerror}")
-    return OSError(errno.EADDRINUSE, f"{description}: the port is already in use")
+        raise OSError(error.errno, f"cannot listen on {join_address(host, port)}: {error.strerror}") from None
+    return listener
 
 
 class _ConcurrencyLimit:

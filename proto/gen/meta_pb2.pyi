@@ -183,6 +183,7 @@ class ShardMap(_message.Message):
     DEFAULTS_FIELD_NUMBER: _builtins.int
     RESETS_BEGUN_FIELD_NUMBER: _builtins.int
     RESETS_FINISHED_FIELD_NUMBER: _builtins.int
+    SECRETS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """16 bytes"""
     epoch: _builtins.int
@@ -205,6 +206,10 @@ class ShardMap(_message.Message):
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the names of former members, which cannot be reused"""
 
+    @_builtins.property
+    def secrets(self) -> Global___SealedSecrets:
+        """set by the first rotation in a cluster on several hosts"""
+
     def __init__(
         self,
         *,
@@ -218,14 +223,39 @@ class ShardMap(_message.Message):
         defaults: _builtins.int = ...,
         resets_begun: _builtins.int = ...,
         resets_finished: _builtins.int = ...,
+        secrets: Global___SealedSecrets | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["secrets", b"secrets"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "epoch", b"epoch", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "epoch", b"epoch", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShardMap: _TypeAlias = ShardMap  # noqa: Y015
+
+@_typing.final
+class SealedSecrets(_message.Message):
+    """The cluster's secrets, encrypted with a key that only nodes have. See node/security/sealing.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VERSION_FIELD_NUMBER: _builtins.int
+    CIPHERTEXT_FIELD_NUMBER: _builtins.int
+    version: _builtins.int
+    ciphertext: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        version: _builtins.int = ...,
+        ciphertext: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ciphertext", b"ciphertext", "version", b"version"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SealedSecrets: _TypeAlias = SealedSecrets  # noqa: Y015
 
 @_typing.final
 class JoinMember(_message.Message):
@@ -412,6 +442,7 @@ class MetaCommand(_message.Message):
     KEEP_MEMBER_FIELD_NUMBER: _builtins.int
     BEGIN_RESET_FIELD_NUMBER: _builtins.int
     FINISH_RESET_FIELD_NUMBER: _builtins.int
+    SET_SECRETS_FIELD_NUMBER: _builtins.int
     remove_member: _builtins.str
     """the member must hold no replicas"""
     keep_member: _builtins.str
@@ -439,6 +470,10 @@ class MetaCommand(_message.Message):
     def settle(self) -> Global___SettleShard: ...
     @_builtins.property
     def set_rebalancing(self) -> Global___SetRebalancing: ...
+    @_builtins.property
+    def set_secrets(self) -> Global___SealedSecrets:
+        """a version that is not newer changes nothing"""
+
     def __init__(
         self,
         *,
@@ -454,12 +489,13 @@ class MetaCommand(_message.Message):
         keep_member: _builtins.str = ...,
         begin_reset: _builtins.int = ...,
         finish_reset: _builtins.int = ...,
+        set_secrets: Global___SealedSecrets | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset"]  # noqa: Y015
+    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset", "set_secrets"]  # noqa: Y015
     _WhichOneofArgType_command: _TypeAlias = _typing.Literal["command", b"command"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_command) -> _WhichOneofReturnType_command | None: ...
 

@@ -34,6 +34,7 @@ class SimContext:
     """A handler's view of its call; see `tenfold.node.transport.context`."""
 
     __slots__ = ("_deadline_s", "_loop", "_task", "cancelled", "cancelled_by_server", "peer")
+    identity = None  # The simulator authenticates nobody.
 
     def __init__(self, call: Call, task: asyncio.Task[None]) -> None:
         self.cancelled = False

@@ -68,6 +68,13 @@ Protocols = Annotated[
         "or all for a new cluster."
     ),
 ]
+TransportName = Annotated[
+    str | None,
+    typer.Option(
+        help="Connect the nodes with `grpc`, as on several hosts, or with the faster Unix `socket`. Running nodes "
+        "change when they restart. Default: the previous choice, or grpc for a new cluster."
+    ),
+]
 NoAuth = Annotated[
     bool,
     typer.Option("--no-auth", help="Turn off authentication. Use this only if no one else can reach this host."),
@@ -93,6 +100,7 @@ async def up(
     repair_after: RepairAfter = None,
     protocols: Protocols = None,
     no_auth: NoAuth = False,
+    transport: TransportName = None,
     timeout: Annotated[
         float, typer.Option(help="Wait at most this many seconds for every shard to have a leader.", min=1)
     ] = 60.0,
@@ -118,6 +126,7 @@ async def up(
             repair_after_s=repair_after,
             protocols=protocols.split(",") if protocols is not None else None,
             auth=False if no_auth else None,
+            transport=transport,
         )
         cluster.launcher.fork_server = context.obj  # Started by `tenfold.main`.
         try:

@@ -36,7 +36,8 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Spawn
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, ProtocolSettings
-from tenfold.cluster.wire import channel
+from tenfold.cluster.security.addresses import join_address
+from tenfold.cluster.security.listening import bind_and_listen, resolve_family
 from tenfold.node import engines
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
@@ -48,6 +49,7 @@ from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
+from tenfold.node.security.node_security import NodeSecurity
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client  # imported on first use, to keep the node's start fast
@@ -74,13 +76,21 @@ class Endpoints:
         previous_ports: Mapping[str, int],
         previously_used: Container[str] = (),
         on_started: Callable[[str], None] = lambda name: None,
+        *,
+        security: NodeSecurity | None = None,
+        listen_host: str = "",
+        fixed_ports: Mapping[str, int] | None = None,
     ) -> None:
         """Bind the node's own port for each enabled protocol.
 
         `previous_ports` are the ports of the node's last run, which are reused if they are free. `previously_used`
         are the protocols that had clients in that run. `on_started` is called with each protocol that has started.
+        `host` is advertised, and also bound unless there is a `listen_host`. Raises OSError if one of `fixed_ports` is
+        taken.
         """
         self.host = host
+        self.listen_host = listen_host or host
+        self.security = security or NodeSecurity(settings)
         self.settings = settings
         self.unavailable = {name: reason for name in settings.doors if (reason := _missing_requirement(name))}
         """The reason why an enabled protocol cannot be served, by protocol."""
@@ -91,7 +101,7 @@ class Endpoints:
         self.lag_checks: dict[str, Callable[[], bool]] = {}
         """For each protocol that replicates its own data: a function that returns whether this node lags behind."""
         self._sockets = {
-            name: bind_own_port(host, previous_ports.get(name, 0))
+            name: bind_own_port(self.listen_host, previous_ports.get(name, 0), (fixed_ports or {}).get(name, 0))
             for name in settings.doors
             if name not in self.unavailable
         }
@@ -115,7 +125,7 @@ class Endpoints:
     @property
     def addresses(self) -> dict[str, str]:
         """This node's own `host:port` for each protocol that it serves."""
-        return {name: f"{self.host}:{port}" for name, port in self.ports.items()}
+        return {name: join_address(self.host, port) for name, port in self.ports.items()}
 
     @property
     def handlers(self) -> list[tuple[str, object]]:
@@ -227,7 +237,7 @@ class Endpoints:
         async with self._client_lock:
             client_module = await asyncio.to_thread(importlib.import_module, "tenfold.client.client")
             clock = client_module.LoopClock(self.faults.clock.wall_offset_ms)
-            dial = faulty_dial(self.faults.network, channel.dial)
+            dial = faulty_dial(self.faults.network, self.security.client_dial)
             while self._client is None:
                 client: Client = client_module.Client([self.node.address], principal=PRINCIPAL, dial=dial, clock=clock)
                 try:
@@ -283,20 +293,16 @@ def _accepts_connections(address: Address) -> bool:
         return probe.connect_ex(address) == 0
 
 
-def bind_own_port(host: str, port: int) -> OwnSocket:
-    """Listen on `port`, or on any free port if it is taken. Raises OSError if there is none."""
-    sock = OwnSocket()
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of the last run may be in TIME_WAIT
+def bind_own_port(host: str, port: int, fixed_port: int = 0) -> OwnSocket:
+    """Listen on `fixed_port` if it is set. Otherwise try `port`, and then any free port. Raises OSError."""
+    sock = OwnSocket(resolve_family(host))
     try:
-        sock.bind((host, port))
-        sock.listen(BACKLOG)
+        bind_and_listen(sock, host, fixed_port or port, BACKLOG)
     except OSError as error:
-        sock.close()
-        if not port:
-            raise
+        if fixed_port or not port:
+            raise OSError(error.errno, f"cannot listen on {join_address(host, fixed_port)}: {error.strerror}") from None
         log.warning("the port of a protocol is already in use", port=port, error=str(error))
         return bind_own_port(host, port=0)  # the kernel chooses
-    sock.setblocking(False)
     return sock
 
 

@@ -8,6 +8,7 @@ import importlib
 import structlog
 
 from tenfold.cluster.ports import Spawn
+from tenfold.cluster.security.addresses import join_address
 from tenfold.node.metrics.round_trips import RoundTrips
 from tenfold.node.protocols.endpoints.registry import Endpoints, bind_own_port, wait_for_connection
 
@@ -17,11 +18,11 @@ log = structlog.get_logger("metrics")
 class MetricsPort:
     """The port of `/metrics`, `/livez` and `/readyz`. It stays open while the node stops, until the process exits."""
 
-    def __init__(self, host: str, previous_port: int) -> None:
+    def __init__(self, endpoints: Endpoints, previous_port: int, fixed_port: int = 0) -> None:
         """Bind the port of the last run if it is free, so that a scraper's configuration stays valid."""
-        self._socket = bind_own_port(host, previous_port)
+        self._socket = bind_own_port(endpoints.listen_host, previous_port, fixed_port)
         self.port: int = self._socket.getsockname()[1]
-        self.url = f"http://{host}:{self.port}/metrics"
+        self.url = f"http://{join_address(endpoints.host, self.port)}/metrics"
 
     def open(self, endpoints: Endpoints, spawn: Spawn) -> None:
         """Start to measure round trips, and to wait for the first connection."""

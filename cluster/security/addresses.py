@@ -1,0 +1,55 @@
+"""Parse and classify `host:port` addresses. An IPv6 host is written in brackets, as in `[fd00::1]:7400`."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+
+PORT_MAX = 65_535
+HOST_NAME_BYTES_MAX = 247  # With a port, it fits the 255 bytes of an address in the shard map.
+HOST_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(\.[A-Za-z0-9_][A-Za-z0-9_-]{0,62})*\.?")
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host, without brackets, and the port. Raises ValueError with the reason."""
+    host, _, port = address.rpartition(":")
+    if not host or not (port.isascii() and port.isdecimal() and len(port) <= 5) or int(port) > PORT_MAX:
+        raise ValueError(f"{address!r} is not host:port")
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    if ":" in host and not is_bracketed:
+        raise ValueError(f"{address!r} is not host:port; write an IPv6 address in brackets, as in [fd00::1]:7400")
+    host = host[1:-1] if is_bracketed else host
+    check_host(host)
+    return host, int(port)
+
+
+def check_host(host: str) -> None:
+    """Raise ValueError unless `host` is an IP address or a DNS name."""
+    if parse_ip(host) is None and not (len(host) <= HOST_NAME_BYTES_MAX and HOST_NAME.fullmatch(host)):
+        raise ValueError(f"{host!r} is neither an IP address nor a host name")
+
+
+def join_address(host: str, port: int) -> str:
+    """Return `host:port`, with brackets around an IPv6 host."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+    """Return the IP address that `host` spells, or None for a name. An IPv4-mapped address is returned as IPv4."""
+    try:
+        ip = ipaddress.ip_address(host)
+    except ValueError:
+        return None
+    return (ip.ipv4_mapped or ip) if isinstance(ip, ipaddress.IPv6Address) else ip
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether only this host can reach `host`. Of all names, only `localhost` counts."""
+    ip = parse_ip(host)
+    return host.lower() == "localhost" if ip is None else ip.is_loopback
+
+
+def is_wildcard(host: str) -> bool:
+    """Return whether `host` stands for all interfaces: 0.0.0.0 or ::."""
+    ip = parse_ip(host)
+    return ip is not None and ip.is_unspecified

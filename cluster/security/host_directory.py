@@ -1,0 +1,132 @@
+"""The files in the directory of `tenfold serve`, which holds one node of a cluster on several hosts.
+
+DIR/lock                     flock: held while the node runs
+DIR/enrollment               a random id of this host's request to join, until the cluster has answered
+DIR/master-keys              the keys for encrypted objects (cluster/local/master_keys.py)
+DIR/<node>/                  the node's directory, as in a local cluster (cluster/local/layout.py)
+DIR/<node>/trust/ca.pem      the certificate of the cluster's CA, for clients
+DIR/<node>/trust/ca.key      its key, with which the node renews its own certificate
+DIR/<node>/trust/secrets     the join token's secret and the cluster's secret
+DIR/<node>/trust/founding    on the first host: the cluster's settings and the hosts that it starts with
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.local.durable_files import make_directory, replace_file
+from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.security.token import Token, hash_certificate
+
+FORMAT = 1
+TRUST_DIRECTORY = "trust"
+NODE_FILE = "node.json"
+
+
+class Secrets(msgspec.Struct):
+    """The two secrets that can be rotated. Each rotation increments `version`."""
+
+    version: int
+    token_secret: str
+    secret: str
+    """The password of all protocols. If it is empty, they ask for none."""
+    format: int = FORMAT
+
+    def __repr__(self) -> str:
+        return f"Secrets(version={self.version})"
+
+
+class TrustFiles:
+    """The folder `trust` in a node's directory. Reading raises InvalidArgument if a file is missing or invalid."""
+
+    def __init__(self, node_directory: Path) -> None:
+        self.root = node_directory / TRUST_DIRECTORY
+        self.ca_path = self.root / "ca.pem"
+        self.key_path = self.root / "ca.key"
+        self.secrets_path = self.root / "secrets"
+        self.founding_path = self.root / "founding"
+
+    def create(self, authority: KeyPair, secrets: Secrets) -> None:
+        """Write the files. The secrets come last, so their file marks a complete folder."""
+        make_directory(self.root.parent, 0o700)
+        make_directory(self.root, 0o700)
+        replace_file(self.ca_path, authority.certificate)
+        replace_file(self.key_path, authority.key)
+        self.write_secrets(secrets)
+
+    def read_authority(self) -> KeyPair:
+        return KeyPair(_read(self.ca_path), _read(self.key_path))
+
+    def read_secrets(self) -> Secrets:
+        try:
+            secrets = msgspec.json.decode(_read(self.secrets_path), type=Secrets)
+        except msgspec.DecodeError as error:
+            raise invalid("dir", f"{self.secrets_path}: {error}") from None
+        if secrets.format > FORMAT:
+            raise invalid("dir", f"{self.secrets_path} has format {secrets.format}, newer than this program's {FORMAT}")
+        return secrets
+
+    def write_secrets(self, secrets: Secrets) -> None:
+        replace_file(self.secrets_path, msgspec.json.encode(secrets))
+
+    def token(self) -> Token:
+        """Return the join token in its full form."""
+        return Token(self.read_secrets().token_secret, ca_hash=hash_certificate(_read(self.ca_path)))
+
+
+class _Addresses(msgspec.Struct):
+    """The part of node.json that says where the node is."""
+
+    address: str
+
+
+class HostDirectory:
+    """The directory of one host."""
+
+    def __init__(self, directory: str | Path) -> None:
+        self.root = Path(directory).expanduser().resolve()
+        self.lock_path = self.root / "lock"
+        self.enrollment_path = self.root / "enrollment"
+
+    def find_node_directory(self) -> Path | None:
+        """Return the node's directory, or None if this host has neither founded nor joined a cluster."""
+        candidates = sorted(path.parents[1] for path in self.root.glob(f"*/{TRUST_DIRECTORY}/secrets"))
+        if len(candidates) > 1:
+            raise invalid("dir", f"{self.root} contains several nodes; give each node a directory of its own")
+        return candidates[0] if candidates else None
+
+    def exists(self) -> bool:
+        """Return whether `tenfold serve` has set this directory up."""
+        return self.find_node_directory() is not None
+
+    @property
+    def node_directory(self) -> Path:
+        """The node's directory. Raises InvalidArgument if there is none."""
+        directory = self.find_node_directory()
+        if directory is None:
+            raise invalid("dir", f"{self.root} contains no node; `tenfold serve --dir {self.root}` creates one")
+        return directory
+
+    def token(self) -> Token:
+        """Return the join token, which also logs a client in as the cluster's owner."""
+        return TrustFiles(self.node_directory).token()
+
+    def address(self) -> str:
+        """Return the node's advertised address. Raises InvalidArgument while the cluster waits for its first hosts."""
+        path = self.node_directory / NODE_FILE
+        if not path.exists():
+            raise invalid("dir", f"the cluster of {self.root} has not started yet; it waits for more hosts to join")
+        try:
+            return msgspec.json.decode(_read(path), type=_Addresses).address
+        except msgspec.DecodeError as error:
+            raise invalid("dir", f"{path}: {error}") from None
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise invalid("dir", f"{path}: {error.strerror}") from None

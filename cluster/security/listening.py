@@ -1,0 +1,29 @@
+"""Bind a TCP socket to a host that may be a name, an IPv6 address or a wildcard."""
+
+from __future__ import annotations
+
+import socket
+
+from tenfold.cluster.security.addresses import parse_ip
+
+
+def resolve_family(host: str) -> socket.AddressFamily:
+    """Return the address family in which to listen at `host`. A name that has both prefers IPv4. Raises OSError."""
+    if parse_ip(host) is not None:
+        return socket.AF_INET6 if ":" in host else socket.AF_INET
+    families = {family for family, *_ in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)}
+    return socket.AF_INET if socket.AF_INET in families else socket.AF_INET6
+
+
+def bind_and_listen(sock: socket.socket, host: str, port: int, backlog: int) -> None:
+    """Make a new socket listen without blocking. `::` accepts IPv4 too. Raises OSError after closing the socket."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # connections of the last run may be in TIME_WAIT
+        if sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        sock.bind((host, port))
+        sock.listen(backlog)
+    except OSError:
+        sock.close()
+        raise
+    sock.setblocking(False)

@@ -1,0 +1,111 @@
+"""Ask the kernel which operating-system user is at the other end of a connection within this host.
+
+A Unix socket carries its peer's credentials. For TCP, the peer's own socket is looked up with sock_diag(7), or in
+/proc/net where the kernel lacks that. Only an established socket that a process still holds counts: the kernel reports
+user 0 for one that was closed.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from collections.abc import Sequence
+from ipaddress import IPv4Address, IPv6Address
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.cluster.security.addresses import parse_ip
+
+# From <linux/netlink.h>, <linux/sock_diag.h> and <linux/inet_diag.h>.
+NETLINK_SOCK_DIAG = 4
+SOCK_DIAG_BY_FAMILY = 20
+NLM_F_REQUEST = 1
+TCP_ESTABLISHED = 1
+NO_COOKIE = b"\xff" * 8
+NETLINK_HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence, port id
+DIAG_REQUEST = struct.Struct("=BBxxI")  # family, protocol, states; the socket's id follows
+SOCKET_ID = struct.Struct("!HH16s16s4x8s")  # the two ports, the two addresses, any interface, cookie
+DIAG_REPLY = struct.Struct(f"=xBxx{SOCKET_ID.size}x12xII")  # state, user, inode
+PEER_CREDENTIALS = struct.Struct("=iII")  # process, user, group
+
+
+class _Endpoint(NamedTuple):
+    ip: IPv4Address | IPv6Address
+    port: int
+
+
+class _SocketEntry(NamedTuple):
+    state: int
+    uid: int
+    inode: int
+
+
+def is_own_user(peername: Sequence[object], sockname: Sequence[object]) -> bool:
+    """Return whether a loopback TCP connection comes from a process of this process's user.
+
+    The arguments are the results of `getpeername` and `getsockname`. Whenever the kernel cannot tell, this is False.
+    """
+    peer = _loopback_endpoint(peername)
+    own = _loopback_endpoint(sockname)
+    if peer is None or own is None or peer.ip.version != own.ip.version:
+        return False
+    try:
+        entry = _ask_sock_diag(peer, own)
+    except OSError:
+        entry = _search_proc(peer, own)
+    return entry is not None and entry.state == TCP_ESTABLISHED and entry.inode != 0 and entry.uid == os.geteuid()
+
+
+def is_own_unix_peer(connection: socket.socket) -> bool:
+    """Return whether the other end of a Unix socket belongs to this process's user."""
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, PEER_CREDENTIALS.size)
+    _, uid, _ = PEER_CREDENTIALS.unpack(credentials)
+    return bool(uid == os.geteuid())
+
+
+def _loopback_endpoint(name: Sequence[object]) -> _Endpoint | None:
+    if len(name) < 2 or not isinstance(name[0], str) or not isinstance(name[1], int):
+        return None
+    ip = parse_ip(name[0])
+    return _Endpoint(ip, name[1]) if ip is not None and ip.is_loopback else None
+
+
+def _ask_sock_diag(source: _Endpoint, target: _Endpoint) -> _SocketEntry:
+    """Look up the socket that connects `source` to `target`. Raises OSError if it, or sock_diag, does not exist."""
+    family = socket.AF_INET if source.ip.version == 4 else socket.AF_INET6
+    request = DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 1 << TCP_ESTABLISHED)
+    request += SOCKET_ID.pack(source.port, target.port, source.ip.packed, target.ip.packed, NO_COOKIE)
+    header = NETLINK_HEADER.pack(NETLINK_HEADER.size + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, 0, 0)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as netlink:
+        netlink.send(header + request)
+        reply = netlink.recv(4096, socket.MSG_DONTWAIT)  # The kernel has answered by the time `send` returns.
+    _, message_type, *_ = NETLINK_HEADER.unpack_from(reply)
+    if message_type != SOCK_DIAG_BY_FAMILY:
+        raise OSError(errno.ENOENT, "sock_diag reports no such socket")
+    return _SocketEntry(*DIAG_REPLY.unpack_from(reply, NETLINK_HEADER.size))
+
+
+def _search_proc(source: _Endpoint, target: _Endpoint) -> _SocketEntry | None:
+    """Look up the same socket in the kernel's tables of all sockets, which is much slower."""
+    for table, as_ipv6 in (("tcp", False), ("tcp6", True)):
+        wanted = [_format_for_proc(source, as_ipv6), _format_for_proc(target, as_ipv6)]
+        try:
+            rows = Path("/proc/self/net", table).read_text().splitlines()
+        except OSError:
+            continue
+        for row in rows:
+            fields = row.split()
+            if fields[1:3] == wanted:
+                return _SocketEntry(state=int(fields[3], 16), uid=int(fields[7]), inode=int(fields[9]))
+    return None
+
+
+def _format_for_proc(endpoint: _Endpoint, as_ipv6: bool) -> str:
+    """Spell an endpoint as /proc/net does: the address in 32-bit words of the host's byte order, then the port."""
+    packed = endpoint.ip.packed
+    if as_ipv6 and endpoint.ip.version == 4:
+        packed = IPv6Address(f"::ffff:{endpoint.ip}").packed
+    words = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", packed))
+    return f"{words}:{endpoint.port:04X}"

@@ -1,0 +1,40 @@
+"""How a channel secures its connection, and who it says that it is."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.security.token import Token
+
+AUTHORIZATION_KEY = "authorization"
+BEARER = "Bearer "
+
+
+@dataclass(slots=True)
+class Tls:
+    """The settings of a TLS connection. A node replaces `own` when it renews its certificate."""
+
+    ca_pem: bytes
+    server_name: str
+    own: KeyPair | None = None
+
+
+class Credentials(NamedTuple):
+    """The settings of a channel. The default is plaintext without a token, which suits the owner of a local cluster.
+
+    `unix_socket` lets streams use the Unix socket of a node on this host. That logs in as the operating-system user, so
+    it must be off if there is a token.
+    """
+
+    tls: Tls | None = None
+    token: Token | None = None
+    unix_socket: bool = True
+
+    def metadata(self) -> tuple[tuple[str, str], ...] | None:
+        """Return the metadata of each gRPC call."""
+        return None if self.token is None else ((AUTHORIZATION_KEY, f"{BEARER}{self.token}"),)
+
+
+LOCAL_USER = Credentials()

@@ -1,0 +1,140 @@
+"""Channels for a caller that has a token.
+
+A token names the cluster's CA but does not contain it. The first use of any channel fetches and verifies the CA's
+certificate, and later channels are plain `GrpcChannel`s.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from typing import Any
+
+from tenfold.cluster.limits import DEFAULT, Limits
+from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.cluster.security.certificates import NODE_NAME
+from tenfold.cluster.security.discovery import fetch_authority
+from tenfold.cluster.security.token import Token
+from tenfold.cluster.wire.channel import GrpcChannel, client_limits
+from tenfold.cluster.wire.credentials import Credentials, Tls
+
+
+class TokenDial:
+    """A `ports.Dial` whose channels log in with `token`. Raises InvalidArgument if the token is malformed.
+
+    Calls raise UNAUTHENTICATED if a node belongs to another cluster or refuses the token.
+    """
+
+    def __init__(self, token: str | Token, limits: Limits = DEFAULT) -> None:
+        self.token = token if isinstance(token, Token) else Token.parse(token)
+        self._limits = client_limits(limits)
+        self._credentials: Credentials | None = None
+
+    def __call__(self, address: str) -> Channel:
+        if self._credentials is not None and self._credentials.tls is not None:
+            return GrpcChannel(address, self._limits, self._credentials)
+        return _VerifyingChannel(address, self._open)
+
+    async def ca_pem(self, address: str) -> bytes | None:
+        """Return the verified certificate of the cluster's CA, or None for a local cluster, which has none.
+
+        Raises ChannelBroken or UNAUTHENTICATED.
+        """
+        tls = (await self._verify(address)).tls
+        return None if tls is None else tls.ca_pem
+
+    async def _verify(self, address: str) -> Credentials:
+        """Return the credentials for `address`. Plaintext is decided for each address, since it needs loopback."""
+        if self._credentials is None:
+            ca_pem = await fetch_authority(address, self.token)
+            if ca_pem is None:
+                return Credentials(token=self.token, unix_socket=False)
+            self._credentials = Credentials(Tls(ca_pem, NODE_NAME), self.token, unix_socket=False)
+        return self._credentials
+
+    async def _open(self, address: str) -> GrpcChannel:
+        return GrpcChannel(address, self._limits, await self._verify(address))
+
+
+class _VerifyingChannel:
+    """A `ports.Channel` that opens the real channel on its first use."""
+
+    def __init__(self, address: str, open_channel: Callable[[str], Awaitable[GrpcChannel]]) -> None:
+        self._address = address
+        self._open_channel = open_channel
+        self._channel: GrpcChannel | None = None
+        self._closed = False
+
+    async def _opened(self) -> GrpcChannel:
+        if self._channel is None and not self._closed:
+            channel = await self._open_channel(self._address)
+            if self._channel is None and not self._closed:
+                self._channel = channel
+            else:  # Another call was faster, or the channel was closed meanwhile.
+                await channel.close()
+        if self._channel is None:
+            raise ChannelBroken(f"{self._address}: the channel is closed", sent=False)
+        return self._channel
+
+    async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
+        channel = self._channel
+        if channel is None:
+            loop = asyncio.get_running_loop()
+            deadline = loop.time() + timeout_s
+            try:
+                async with asyncio.timeout_at(deadline):
+                    channel = await self._opened()
+            except TimeoutError:
+                raise ChannelBroken("no answer", sent=False) from None
+            timeout_s = max(0.0, deadline - loop.time())
+        return await channel.call(service, method, request, timeout_s=timeout_s)
+
+    async def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
+        async with aclosing((await self._opened()).replies(service, method, request)) as replies:
+            async for reply in replies:
+                yield reply
+
+    def stream(self, service: str, method: str) -> Stream:
+        if self._channel is not None:
+            return self._channel.stream(service, method)
+        return _VerifyingStream(self._opened, service, method)
+
+    async def close(self) -> None:
+        self._closed = True
+        if self._channel is not None:
+            await self._channel.close()
+
+
+class _VerifyingStream:
+    """A `ports.Stream` that opens the real stream on its first read or write."""
+
+    def __init__(self, open_channel: Callable[[], Awaitable[GrpcChannel]], service: str, method: str) -> None:
+        self._open_channel = open_channel
+        self._service = service
+        self._method = method
+        self._stream: Stream | None = None
+        self._is_cancelled = False
+
+    async def _opened(self) -> Stream:
+        if self._stream is not None:
+            return self._stream
+        channel = await self._open_channel()
+        if self._is_cancelled:
+            raise ChannelBroken("the stream was cancelled", sent=False)
+        self._stream = self._stream or channel.stream(self._service, self._method)
+        return self._stream
+
+    async def write(self, message: Any) -> None:
+        await (await self._opened()).write(message)
+
+    def write_now(self, message: Any) -> bool:
+        return False
+
+    async def read(self) -> Any | None:
+        return await (await self._opened()).read()
+
+    def cancel(self) -> None:
+        self._is_cancelled = True
+        if self._stream is not None:
+            self._stream.cancel()

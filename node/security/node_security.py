@@ -1,0 +1,198 @@
+"""The one object that knows a node's secrets and certificate, and that authenticates the callers of its node port."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.ports import Channel
+from tenfold.cluster.protocols import USER, ProtocolSettings
+from tenfold.cluster.security.host_directory import Secrets, TrustFiles
+from tenfold.cluster.security.identity import OWNER, SECRET, Identity, Kind
+from tenfold.cluster.security.token import Token, prove_certificate
+from tenfold.cluster.wire.channel import GrpcChannel, client_limits
+from tenfold.cluster.wire.credentials import BEARER, Credentials
+from tenfold.cluster.wire.services import Method
+from tenfold.node.security.policy import Level, level_of
+from tenfold.node.transport.callers import Caller
+
+if TYPE_CHECKING:
+    import ssl
+
+    from tenfold.node.security.certificate import NodeCertificate
+
+
+class NamedCredentials(Protocol):
+    """The credentials of `tenfold access`."""
+
+    async def verify(self, name: str, secret: str) -> bool:
+        """Return whether the credential exists and has this secret. May raise TenfoldError if that is unknown."""
+
+    def is_admin(self, name: str) -> bool:
+        """Return whether a verified credential may administer the whole cluster."""
+
+
+class NodeSecurity:
+    """The security of a node of a local cluster: plaintext on loopback, and the secret for other users.
+
+    `settings.secret` changes in place when the secret is rotated, so read it at every use. `nodes_use_unix_socket`
+    lets the streams between nodes bypass gRPC.
+    """
+
+    is_local_cluster = True
+    """Whether `tenfold up` started this node. All nodes then share a host, a directory and a user."""
+
+    def __init__(self, settings: ProtocolSettings, *, nodes_use_unix_socket: bool = False) -> None:
+        self.settings = settings
+        self.certificate: NodeCertificate | None = None
+        self.ca_file: Path | None = None
+        """The certificate of the cluster's CA, or None in a local cluster."""
+        self.named_credentials: NamedCredentials | None = None
+        self.on_secret_changed: list[Callable[[], None]] = []
+        self.recheck_streams: Callable[[], None] = lambda: None
+        """Ends the open streams whose credential is no longer valid. The server of the node port sets it."""
+        self._peer_credentials = Credentials(unix_socket=nodes_use_unix_socket)
+
+    # -- TLS -----------------------------------------------------------------------------------------------------------
+
+    def server_context(self) -> ssl.SSLContext | None:
+        """Return a new context for an endpoint that serves clients. It follows renewals. None without a CA."""
+        return self.certificate and self.certificate.create_context(server_side=True, mutual=False)
+
+    def peer_server_context(self) -> ssl.SSLContext | None:
+        """Return a new context that accepts only other nodes. It follows renewals. None in a local cluster."""
+        return self.certificate and self.certificate.create_context(server_side=True, mutual=True)
+
+    def peer_client_context(self) -> ssl.SSLContext | None:
+        """Return the counterpart of `peer_server_context`. Connect with `server_hostname=PEER_NAME`."""
+        return self.certificate and self.certificate.create_context(server_side=False, mutual=True)
+
+    def peer_dial(self, address: str) -> Channel:
+        """Open a channel to another node, for Raft and placement."""
+        return GrpcChannel(address, DEFAULT, self._peer_credentials)
+
+    def client_dial(self, address: str) -> Channel:
+        """Open a channel for the client inside this node."""
+        return GrpcChannel(address, client_limits(DEFAULT))
+
+    # -- Secrets -------------------------------------------------------------------------------------------------------
+
+    def set_secret(self, secret: str) -> None:
+        """Adopt a rotated secret, and end the streams that logged in with the old one."""
+        if secret != self.settings.secret:
+            self.settings.secret = secret
+            for callback in self.on_secret_changed:
+                callback()
+        self.recheck_streams()
+
+    # -- Callers of the node port --------------------------------------------------------------------------------------
+
+    async def admit(self, caller: Caller, method: Method) -> Identity:
+        """Return who the caller is. Raises UNAUTHENTICATED, or PERMISSION_DENIED if it may not call `method`."""
+        identity = await self._authenticate(caller)
+        level = level_of(method)
+        if not self._reaches(identity, level):
+            raise TenfoldError(Code.PERMISSION_DENIED, f"{method.service}/{method.name} needs {level.value}")
+        return identity
+
+    async def _authenticate(self, caller: Caller) -> Identity:
+        """Identify a caller. A credential counts before the user, so that the owner can try out a restricted one."""
+        if caller.authorization is not None:
+            return await self._verify_token(caller.authorization)
+        if caller.certified_node:
+            return Identity(Kind.NODE, caller.certified_node)
+        if caller.is_own_user:
+            return OWNER
+        if not self.is_local_cluster:
+            raise TenfoldError(Code.UNAUTHENTICATED, "this cluster needs a token; set TENFOLD_TOKEN")
+        if self.settings.secret:
+            raise TenfoldError(
+                Code.UNAUTHENTICATED,
+                "this cluster belongs to another user; set TENFOLD_TOKEN to what `tenfold token` prints for that user",
+            )
+        return SECRET
+
+    async def _verify_token(self, authorization: str) -> Identity:
+        refusal = TenfoldError(Code.UNAUTHENTICATED, "the token is wrong, or has been rotated or revoked")
+        if authorization[: len(BEARER)].lower() != BEARER.lower():
+            raise TenfoldError(Code.UNAUTHENTICATED, "authorization: must be `Bearer TOKEN`")
+        try:
+            token = Token.parse(authorization[len(BEARER) :])
+        except TenfoldError:
+            raise refusal from None
+        if token.name == USER:
+            if identity := self._match_root_secret(token.secret):
+                return identity
+        elif self.named_credentials is not None and await self.named_credentials.verify(token.name, token.secret):
+            return Identity(Kind.NAMED, token.name)
+        raise refusal
+
+    def _match_root_secret(self, secret: str) -> Identity | None:
+        """Return the identity that `secret` proves. Without authentication, clients may send any placeholder."""
+        return SECRET if not self.settings.secret or _is_same(secret, self.settings.secret) else None
+
+    def _reaches(self, identity: Identity, level: Level) -> bool:
+        match level:
+            case Level.CLIENT:
+                return True
+            case Level.ADMIN:
+                named = self.named_credentials
+                return identity.is_admin or (named is not None and named.is_admin(identity.name))
+            case Level.SECRET:
+                return identity.is_admin
+            case Level.OWNER:
+                return identity.kind in (Kind.NODE, Kind.OWNER)
+            case Level.NODE:  # The nodes of a local cluster know each other by their operating-system user.
+                return identity.kind is (Kind.OWNER if self.is_local_cluster else Kind.NODE)
+
+
+class HostSecurity(NodeSecurity):
+    """The security of a node of `tenfold serve`: mutual TLS between nodes, and TLS with a token for clients."""
+
+    is_local_cluster = False
+    certificate: NodeCertificate
+
+    def __init__(
+        self, settings: ProtocolSettings, files: TrustFiles, certificate: NodeCertificate, address: str
+    ) -> None:
+        super().__init__(settings)
+        self.files = files
+        self.certificate = certificate
+        self.ca_file = files.ca_path.resolve()
+        self.secrets = files.read_secrets()
+        settings.secret = self.secrets.secret
+        self._address = address
+        self._peer_credentials = Credentials(certificate.peer_tls, unix_socket=False)
+        self._proof = ""
+
+    def client_dial(self, address: str) -> Channel:
+        """Open a channel for the client inside this node. Only the node itself is reached over its Unix socket."""
+        credentials = Credentials(self.certificate.peer_tls, unix_socket=address == self._address)
+        return GrpcChannel(address, client_limits(DEFAULT), credentials)
+
+    def adopt(self, secrets: Secrets) -> None:
+        """Start to use rotated secrets. They are in effect even if storing them raises OSError."""
+        self.secrets = secrets
+        self._proof = ""
+        self.set_secret(secrets.secret)
+        self.files.write_secrets(secrets)
+
+    def prove_authority(self) -> str:
+        """Return the proof with which the holder of a short join token verifies the CA."""
+        self._proof = self._proof or prove_certificate(
+            self.certificate.authority.certificate, self.secrets.token_secret
+        )
+        return self._proof
+
+    def _match_root_secret(self, secret: str) -> Identity | None:
+        if _is_same(secret, self.secrets.token_secret):
+            return OWNER
+        return SECRET if self.settings.secret and _is_same(secret, self.settings.secret) else None
+
+
+def _is_same(presented: str, expected: str) -> bool:
+    return hmac.compare_digest(presented.encode(), expected.encode())

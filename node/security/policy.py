@@ -1,0 +1,35 @@
+"""Who may call which method of the node port. A method that is not listed needs an administrator."""
+
+from __future__ import annotations
+
+from enum import Enum
+
+from tenfold.cluster.wire.services import Method
+
+
+class Level(Enum):
+    """The least that a caller must be. The values complete the sentence "this method needs ..."."""
+
+    CLIENT = "a valid credential"  # The handler checks a named credential's rights on each resource.
+    ADMIN = "admin rights"
+    SECRET = "the cluster's secret or its join token"
+    OWNER = "the cluster's join token"
+    NODE = "the certificate of a node"
+
+
+LEVELS = {
+    "Node/Call": Level.CLIENT,
+    "Node/Calls": Level.CLIENT,
+    "Node/Watch": Level.CLIENT,
+    "Node/WatchMap": Level.CLIENT,
+    "Node/Status": Level.CLIENT,
+    "Node/Join": Level.NODE,
+    "Peer": Level.NODE,
+    "Trust": Level.OWNER,
+    "Trust/ReadSecrets": Level.SECRET,
+}
+"""The level of a method, or of all other methods of a service."""
+
+
+def level_of(method: Method) -> Level:
+    return LEVELS.get(f"{method.service}/{method.name}") or LEVELS.get(method.service, Level.ADMIN)

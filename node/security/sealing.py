@@ -1,0 +1,35 @@
+"""Encrypt the cluster's secrets for the shard map, which every client can read.
+
+The map carries a rotation to all nodes, including those that are down at the time. The key is derived from the CA's
+private key, so only nodes can decrypt it (AES-GCM).
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+
+import msgspec
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.security.host_directory import Secrets
+from tenfold.proto.gen.meta_pb2 import SealedSecrets
+
+NONCE_BYTES = 12
+
+
+def seal(secrets: Secrets, authority: KeyPair) -> SealedSecrets:
+    nonce = os.urandom(NONCE_BYTES)
+    ciphertext = _cipher(authority).encrypt(nonce, msgspec.json.encode(secrets), None)
+    return SealedSecrets(version=secrets.version, ciphertext=nonce + ciphertext)
+
+
+def unseal(sealed: SealedSecrets, authority: KeyPair) -> Secrets:
+    """Decrypt what `seal` returned. Raises InvalidTag if it was sealed for another CA."""
+    nonce, ciphertext = sealed.ciphertext[:NONCE_BYTES], sealed.ciphertext[NONCE_BYTES:]
+    return msgspec.json.decode(_cipher(authority).decrypt(nonce, ciphertext, None), type=Secrets)
+
+
+def _cipher(authority: KeyPair) -> AESGCM:
+    return AESGCM(hmac.digest(authority.key, b"secrets in the shard map", "sha256"))

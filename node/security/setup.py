@@ -1,0 +1,50 @@
+"""Build a node's security and the server of its node port from its configuration."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.limits import Limits
+from tenfold.cluster.ports import Handlers
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.security.addresses import is_loopback
+from tenfold.cluster.security.host_directory import TrustFiles
+from tenfold.cluster.types import Transport
+from tenfold.node.config import NodeConfig
+from tenfold.node.security.certificate import NodeCertificate
+from tenfold.node.security.node_security import HostSecurity, NodeSecurity
+from tenfold.node.transport.server import Server
+from tenfold.node.transport.tls_port import ServerTls
+
+
+def create_security(config: NodeConfig, directory: Path) -> NodeSecurity:
+    """Return the security of the node in `directory`. Raises InvalidArgument if it would be open to the network."""
+    settings = config.doors or ProtocolSettings(only=[])  # `doors` is the key of the protocol settings in node.json.
+    if config.tls is None:
+        return NodeSecurity(settings, nodes_use_unix_socket=config.transport is Transport.SOCKET)
+    files = TrustFiles(directory)
+    try:
+        certificate = NodeCertificate(
+            files.read_authority(), config.node, [config.host, *config.aliases], config.tls.certificate_lifetime_s
+        )
+    except ValueError as error:
+        raise invalid("dir", f"{files.root.resolve()}: no certificate can be issued: {error}") from None
+    security = HostSecurity(settings, files, certificate, config.address)
+    is_exposed = not (is_loopback(config.listen_host) and is_loopback(config.host))
+    if not security.secrets.token_secret or (is_exposed and not security.secrets.secret):
+        raise invalid(
+            "listen", f"{config.listen or config.address} needs authentication, but the cluster has no secret"
+        )
+    return security
+
+
+def create_server(handlers: Handlers, config: NodeConfig, security: NodeSecurity, limits: Limits) -> Server:
+    """Return a server whose callers `security` admits."""
+    tls = None
+    if isinstance(security, HostSecurity):
+        certificate = security.certificate
+        tls = ServerTls(certificate.authority.certificate, lambda: certificate.current, security.prove_authority)
+    server = Server(handlers, address=config.address, limits=limits, listen=config.listen, gatekeeper=security, tls=tls)
+    security.recheck_streams = server.recheck_streams
+    return server

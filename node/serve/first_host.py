@@ -1,0 +1,127 @@
+"""Create a cluster on its first host, and wait there until the other founders have enrolled."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from pathlib import Path
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.local.cluster_file import CLUSTER_ID_BYTES
+from tenfold.cluster.local.durable_files import make_directory
+from tenfold.cluster.local.layout import MASTER_KEYS
+from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.cluster.security.certificates import create_authority
+from tenfold.cluster.security.host_directory import HostDirectory, Secrets, TrustFiles
+from tenfold.node.config import NodeConfig
+from tenfold.node.security.node_security import HostSecurity
+from tenfold.node.security.setup import create_security, create_server
+from tenfold.node.serve.founding import Founder, Founding, check_request, enrollment_reply, write_founding
+from tenfold.node.serve.options import DEFAULT_REPLICAS, DEFAULT_SHARDS, ServeOptions
+from tenfold.node.serve.progress import report
+from tenfold.node.serve.trust_service import new_secret
+from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest
+
+FIRST_NODE = "n1"
+ANSWER_WITHIN_S = 2.0
+"""How long the complete list is handed out before the first node starts, which then takes that over."""
+
+
+def create_cluster(host: HostDirectory, options: ServeOptions) -> None:
+    """Write the CA, the secrets, the master keys and the founding record of a new cluster."""
+    settings = options.new_cluster
+    token_secret = options.chosen_token_secret() or new_secret()
+    founder = Founder(options.name or FIRST_NODE, options.advertise, options.zone, enrollment="")
+    founding = Founding(
+        cluster_id=secrets.token_hex(CLUSTER_ID_BYTES),
+        expect=settings.expect or 1,
+        shards=settings.shards or DEFAULT_SHARDS,
+        replication_factor=settings.replicas or DEFAULT_REPLICAS,
+        services=settings.services,
+        repair_after_s=settings.repair_after_s,
+        founders=[founder],
+    )
+    assert MasterKeys(host.root / MASTER_KEYS).names, "the first use creates the file"
+    files = TrustFiles(host.root / founder.node)
+    make_directory(files.root.parent, 0o700)
+    make_directory(files.root, 0o700)
+    write_founding(files, founding)
+    cluster_secrets = Secrets(version=1, token_secret=token_secret, secret="" if settings.no_auth else new_secret())
+    files.create(create_authority(founding.cluster_id), cluster_secrets)
+    report(f"created the cluster {founding.cluster_id}; `tenfold token --dir {host.root}` prints its join token")
+
+
+async def gather_founders(node_directory: Path, founding: Founding, options: ServeOptions) -> NodeConfig:
+    """Enroll hosts until the list is complete, and return this host's configuration."""
+    files = TrustFiles(node_directory)
+    if not founding.is_complete:
+        founding.founders[0].address = options.advertise
+        founding.founders[0].zone = options.zone
+        founding.expect = max(len(founding.founders), options.new_cluster.expect or founding.expect)
+        write_founding(files, founding)
+    if not founding.is_complete:
+        config = options.apply(founding.config_of(founding.founders[0]))
+        security = create_security(config, node_directory)
+        assert isinstance(security, HostSecurity)
+        service = _GatheringService(founding, security, node_directory)
+        server = create_server([("Trust", service)], config, security, DEFAULT)
+        await server.start()
+        renewal = asyncio.create_task(security.certificate.renew_forever())
+        try:
+            report(service.describe_progress())
+            await service.wait_until_answered()
+        finally:
+            renewal.cancel()
+            await server.stop(ANSWER_WITHIN_S)
+    return founding.config_of(founding.founders[0])
+
+
+class _GatheringService:
+    """The `Trust` service before the cluster has started."""
+
+    def __init__(self, founding: Founding, security: HostSecurity, node_directory: Path) -> None:
+        self._founding = founding
+        self._security = security
+        self._node_directory = node_directory
+        self._complete = asyncio.Event()
+        self._answered: set[str] = set()
+        self._all_answered = asyncio.Event()
+
+    def describe_progress(self) -> str:
+        return f"{len(self._founding.founders)} of {self._founding.expect} hosts are here; the cluster starts with all"
+
+    async def wait_until_answered(self) -> None:
+        """Return when the list is complete, and the founders have it or have had some time to ask."""
+        await self._complete.wait()
+        try:
+            async with asyncio.timeout(ANSWER_WITHIN_S):
+                await self._all_answered.wait()
+        except TimeoutError:
+            pass
+
+    async def enroll(self, request: EnrollRequest, _context: object) -> EnrollReply:
+        founding = self._founding
+        check_request(request, founding.founders[0].address)
+        founder = founding.find(request.enrollment)
+        if not founding.is_complete and (founder is None or founder.address != request.address):
+            founding.add(request)
+            report(f"{request.address} has enrolled; {self.describe_progress()}")
+            founder = founding.find(request.enrollment)
+        write_founding(self._security.files, founding)  # This does nothing if the file is up to date.
+        if founder is None or not founding.is_complete:
+            raise self._not_started()
+        self._complete.set()
+        self._answered.add(founder.node)
+        if len(self._answered) == founding.expect - 1:
+            self._all_answered.set()
+        return enrollment_reply(founding.config_of(founder), self._security, self._node_directory)
+
+    async def read_secrets(self, _request: object, _context: object) -> None:
+        raise self._not_started()
+
+    async def rotate(self, _request: object, _context: object) -> None:
+        raise self._not_started()
+
+    def _not_started(self) -> TenfoldError:
+        return TenfoldError(Code.UNAVAILABLE, self.describe_progress())

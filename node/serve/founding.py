@@ -1,0 +1,143 @@
+"""The first host's record of the hosts with which a cluster starts, and the answer that an enrolled host gets.
+
+All founders must derive the same first shard map, so none starts before the list is complete and on disk.
+
+Invariant: only the directory that enrolled as a founder is told that it is one. A host that comes back with an empty
+directory has another enrollment id. It may have voted, so it joins like a node that lost its disk.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.local.durable_files import replace_file
+from tenfold.cluster.local.layout import MASTER_KEYS
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.security.addresses import is_loopback, is_wildcard, split_address
+from tenfold.cluster.security.host_directory import TrustFiles
+from tenfold.cluster.types import DEFAULTS_NEWEST, NODE_PATTERN
+from tenfold.node.config import FORMAT as NODE_FORMAT
+from tenfold.node.config import MemberConfig, NodeConfig
+from tenfold.node.security.node_security import HostSecurity
+from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest
+
+FORMAT = 1
+ENROLLMENT_PATTERN = re.compile(r"[0-9a-f]{32}")
+
+
+class Founder(msgspec.Struct):
+    """A host of the first shard map."""
+
+    node: str
+    address: str
+    zone: str
+    enrollment: str
+
+
+class Founding(msgspec.Struct):
+    """The contents of trust/founding. The first founder is the host that has the file."""
+
+    cluster_id: str
+    expect: int
+    shards: int
+    replication_factor: int
+    services: list[str] | None
+    repair_after_s: float | None
+    founders: list[Founder]
+    defaults: int = DEFAULTS_NEWEST
+    format: int = FORMAT
+
+    @property
+    def is_complete(self) -> bool:
+        return len(self.founders) >= self.expect
+
+    def find(self, enrollment: str) -> Founder | None:
+        return next((founder for founder in self.founders if founder.enrollment == enrollment), None)
+
+    def add(self, request: EnrollRequest) -> None:
+        """Add a host to an incomplete list. It replaces an earlier entry of the same directory, name or address."""
+        assert not self.is_complete
+        first, *others = self.founders
+        if first.node == request.node or first.address == request.address:
+            raise invalid("advertise", f"the first host, {first.node}, has the same name or address")
+        others = [
+            founder
+            for founder in others
+            if founder.enrollment != request.enrollment
+            and founder.node != request.node
+            and founder.address != request.address
+        ]
+        earlier = self.find(request.enrollment)
+        node = request.node or (earlier.node if earlier else choose_name(entry.node for entry in (first, *others)))
+        self.founders = [first, *others, Founder(node, request.address, request.zone, request.enrollment)]
+
+    def config_of(self, founder: Founder) -> NodeConfig:
+        """Return the cluster-wide part of a founder's node.json."""
+        return NodeConfig(
+            format=NODE_FORMAT,
+            cluster_id=self.cluster_id,
+            node=founder.node,
+            address=founder.address,
+            shards=self.shards,
+            replication_factor=self.replication_factor,
+            members=[MemberConfig(entry.node, entry.address, entry.zone) for entry in self.founders],
+            doors=ProtocolSettings(only=self.services),
+            repair_after_s=self.repair_after_s,
+            defaults=self.defaults,
+        )
+
+
+def read_founding(files: TrustFiles) -> Founding | None:
+    """Return the record, or None on any host but the first."""
+    try:
+        return msgspec.json.decode(files.founding_path.read_bytes(), type=Founding)
+    except FileNotFoundError:
+        return None
+    except msgspec.DecodeError as error:
+        raise invalid("dir", f"{files.founding_path}: {error}") from None
+
+
+def write_founding(files: TrustFiles, founding: Founding) -> None:
+    replace_file(files.founding_path, msgspec.json.encode(founding))
+
+
+def choose_name(taken: Iterable[str]) -> str:
+    """Return the first of n1, n2, ... that is not taken."""
+    names = set(taken)
+    return next(name for number in range(1, len(names) + 2) if (name := f"n{number}") not in names)
+
+
+def check_request(request: EnrollRequest, own_address: str) -> None:
+    """Raise InvalidArgument unless the fields are valid, and the cluster and the host could reach each other."""
+    if not ENROLLMENT_PATTERN.fullmatch(request.enrollment):
+        raise invalid("enrollment", "must be 16 bytes in hexadecimal")
+    for field, name in (("name", request.node), ("zone", request.zone)):
+        if name and not NODE_PATTERN.fullmatch(name):
+            raise invalid(field, f"{name!r} must match {NODE_PATTERN.pattern}")
+    try:
+        host, port = split_address(request.address)
+    except ValueError as error:
+        raise invalid("advertise", str(error)) from None
+    if is_wildcard(host) or not port:
+        raise invalid("advertise", f"other hosts cannot connect to {request.address}")
+    if is_loopback(host) != is_loopback(split_address(own_address)[0]):
+        raise invalid(
+            "advertise", f"of {request.address} and the cluster's {own_address}, only one is a loopback address"
+        )
+
+
+def enrollment_reply(config: NodeConfig, security: HostSecurity, node_directory: Path) -> EnrollReply:
+    """Return all that the host with this configuration needs from the node in `node_directory`."""
+    authority = security.certificate.authority
+    return EnrollReply(
+        config=msgspec.json.encode(config),
+        ca_certificate=authority.certificate,
+        ca_key=authority.key,
+        secrets=msgspec.json.encode(security.secrets),
+        master_keys=(node_directory / ".." / MASTER_KEYS).read_bytes(),
+    )

@@ -1,0 +1,154 @@
+"""Prepare a host's directory, and turn this process into its node.
+
+Every step can be interrupted and repeated, so the same command line serves the first start and all later ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import NoReturn
+
+import msgspec
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.local import node_command
+from tenfold.cluster.local.durable_files import make_directory, replace_file
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, TrustFiles
+from tenfold.node.config import NodeConfig, read_config
+from tenfold.node.serve.first_host import create_cluster, gather_founders
+from tenfold.node.serve.founding import read_founding
+from tenfold.node.serve.joining import Enrollment
+from tenfold.node.serve.options import METRICS, NewCluster, ServeOptions
+from tenfold.node.serve.progress import report
+
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+PROBE_TIMEOUT_S = 5.0
+
+
+def serve(host: HostDirectory, options: ServeOptions) -> NoReturn:
+    """Found or join a cluster if this directory has not yet, and then run the node until it is stopped."""
+    _check_intent(host, options)
+    make_directory(host.root, 0o700)
+    _lock(host)
+    for signal_number in STOP_SIGNALS:
+        signal.signal(signal_number, lambda *_: os._exit(0))  # Nothing needs cleaning up before the node runs.
+    node_directory = asyncio.run(_prepare(host, options))
+    _run_node(node_directory)
+
+
+def _check_intent(host: HostDirectory, options: ServeOptions) -> None:
+    """Raise InvalidArgument, before anything is written, if the options do not suit the directory."""
+    if Layout(host.root).exists():
+        raise invalid("dir", f"{host.root} contains a local cluster of `tenfold up`; choose another directory")
+    if not options.init and options.new_cluster != NewCluster():
+        raise invalid("init", "is needed for --expect, --shards, --replicas, --protocols, --repair-after and --no-auth")
+    if host.exists():
+        return
+    if not options.init and not options.join:
+        raise invalid("dir", f"{host.root} contains no node; use --init on the first host and --join on the others")
+    if stray := next(host.root.glob(f"*/{NODE_FILE}"), None):
+        raise invalid("dir", f"{stray.parent} has lost its folder `trust`; delete the directory and use --join")
+
+
+def _lock(host: HostDirectory) -> None:
+    """Lock the directory for as long as this process and its node run."""
+    descriptor = os.open(host.lock_path, os.O_CREAT | os.O_RDWR, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise TenfoldError(Code.ALREADY_EXISTS, f"a node is already running in {host.root}") from None
+    os.set_inheritable(descriptor, True)
+
+
+async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
+    """Write an up-to-date node.json, waiting for other hosts if necessary. Return the node's directory."""
+    async with _answering_probes(options):
+        if not host.exists() and not (options.join and await Enrollment(host, options).run()):
+            create_cluster(host, options)
+        directory = host.node_directory
+        _check_same_node(directory, options)
+        path = directory / NODE_FILE
+        if path.exists():
+            config = read_config(path.read_bytes(), path)
+            _check_settings_unchanged(config, options.new_cluster)
+        else:
+            founding = read_founding(TrustFiles(directory))
+            if founding is None or (directory / "incarnation").exists():
+                raise invalid("dir", f"{path} is missing; delete {directory} and use --join")
+            config = await gather_founders(directory, founding, options)
+    host.enrollment_path.unlink(missing_ok=True)  # If the node's directory is lost, this is a new host.
+    make_directory(directory)  # It exists, so this only makes that deletion durable.
+    replace_file(path, msgspec.json.encode(options.apply(config)))
+    report(f"starting {config.node} at {options.advertise}")
+    return directory
+
+
+def _check_same_node(directory: Path, options: ServeOptions) -> None:
+    """Raise InvalidArgument if the options name another node or cluster than the one in the directory."""
+    if options.name and options.name != directory.name:
+        raise invalid("name", f"{directory.parent} belongs to the node {directory.name}, which cannot be renamed")
+    ca_hash = options.token.ca_hash if options.token is not None else ""
+    if ca_hash and ca_hash != TrustFiles(directory).token().ca_hash:
+        raise invalid("token", f"belongs to another cluster than the node in {directory.parent}")
+
+
+def _check_settings_unchanged(config: NodeConfig, requested: NewCluster) -> None:
+    """Raise InvalidArgument if an option would change what was fixed when the cluster was created."""
+    if config.join:  # This host has joined, and does not store these settings.
+        return
+    for option, value, stored in (
+        ("shards", requested.shards, config.shards),
+        ("replicas", requested.replicas, config.replication_factor),
+        ("protocols", requested.services, config.doors and config.doors.only),
+        ("repair_after", requested.repair_after_s, config.repair_after_s),
+    ):
+        if value is not None and value != stored:
+            raise invalid(option, f"was fixed when the cluster was created, as {stored or 'the default'}")
+
+
+@asynccontextmanager
+async def _answering_probes(options: ServeOptions) -> AsyncIterator[None]:
+    """Answer on a fixed metrics port while the host waits: it is alive, but not ready."""
+    if METRICS not in options.ports:
+        yield
+        return
+    server = await asyncio.start_server(_answer_probe, split_address(options.listen)[0], options.ports[METRICS])
+    try:
+        yield
+    finally:
+        server.close()
+
+
+async def _answer_probe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            request = await reader.readuntil(b"\r\n\r\n")
+        status = b"200 OK" if request.startswith(b"GET /livez") else b"503 Service Unavailable"
+        writer.write(b"HTTP/1.1 %b\r\nConnection: close\r\n\r\nwaiting for other hosts\n" % status)
+    except (OSError, EOFError, asyncio.LimitOverrunError):
+        pass
+    finally:
+        writer.close()
+
+
+def _run_node(directory: Path) -> NoReturn:
+    """Replace this process with the node, whose arguments and environment contain no token.
+
+    The stop signals stay blocked until the node has a handler for them. Process 1 of a container must also reap the
+    processes that Postgres orphans, so it stays behind as the node's parent.
+    """
+    arguments = node_command.command(directory, die_with_parent=False)
+    environment = node_command.environment()
+    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    if os.getpid() == 1:
+        arguments = [sys.executable, "-I", str(Path(__file__).with_name("reaper.py")), *arguments]
+    os.execve(sys.executable, arguments, environment)

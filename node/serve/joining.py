@@ -1,0 +1,109 @@
+"""Enroll this host in a cluster: verify the cluster with the token, and store what it sends back."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+from collections.abc import Sequence
+
+import msgspec
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.local.durable_files import make_directory, replace_file
+from tenfold.cluster.local.layout import MASTER_KEYS
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, Secrets, TrustFiles
+from tenfold.cluster.security.token import TOKEN_VARIABLE
+from tenfold.cluster.types import node_name
+from tenfold.cluster.wire.secure import TokenDial
+from tenfold.node.config import NodeConfig
+from tenfold.node.serve.options import ServeOptions
+from tenfold.node.serve.progress import report
+from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest
+
+ATTEMPT_TIMEOUT_S = 10.0
+PAUSE_S = 0.25
+SEARCH_ROUNDS = 8
+"""How often a host that may create the cluster first tries the other hosts, in case the cluster exists."""
+FINAL_CODES = (Code.INVALID_ARGUMENT, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
+STAGING = ".enrolling"
+
+
+class Enrollment:
+    """One host's request to be let in."""
+
+    def __init__(self, host: HostDirectory, options: ServeOptions) -> None:
+        if options.token is None:
+            raise invalid("token", f"is needed to join; pass it, or use --token-file or {TOKEN_VARIABLE}")
+        self._host = host
+        self._options = options
+        self._dial = TokenDial(options.token)
+        self._seeds: Sequence[str] = [address for address in options.join if address != options.advertise]
+        self._problems: dict[str, str] = {}
+        self._found_cluster = False
+
+    async def run(self) -> bool:
+        """Retry until the host is enrolled, and return True. Raises TenfoldError if the cluster refuses it for good.
+
+        With `--init`, return False instead if no other host belongs to a cluster.
+        """
+        options = self._options
+        if not self._seeds and not options.init:
+            raise invalid("join", "names only this host's own address; use --init on the first host")
+        if not self._host.enrollment_path.exists():
+            replace_file(self._host.enrollment_path, secrets.token_hex(16).encode())
+        request = EnrollRequest(
+            enrollment=self._host.enrollment_path.read_text(),
+            node=options.name,
+            address=options.advertise,
+            zone=options.zone,
+        )
+        rounds = 0
+        while self._found_cluster or not options.init or (self._seeds and rounds < SEARCH_ROUNDS):
+            for address in self._seeds:
+                if reply := await self._attempt(address, request):
+                    self._store(reply)
+                    return True
+            rounds += 1
+            await asyncio.sleep(PAUSE_S)
+        return False
+
+    async def _attempt(self, address: str, request: EnrollRequest, may_redirect: bool = True) -> EnrollReply | None:
+        """Ask the node at `address`, and the metadata leader if it names one. Return None if a retry is needed."""
+        channel = self._dial(address)
+        try:
+            reply: EnrollReply = await channel.call("Trust", "Enroll", request, timeout_s=ATTEMPT_TIMEOUT_S)
+            return reply
+        except TenfoldError as error:
+            if error.code in FINAL_CODES:
+                raise
+            self._found_cluster = True
+            if may_redirect and (leader := str(error.details.get("leader", ""))):
+                return await self._attempt(leader, request, may_redirect=False)
+            problem = error.message
+        except (ChannelBroken, TimeoutError) as error:
+            problem = str(error).partition(";")[0] or "no answer"
+        finally:
+            await channel.close()
+        if self._problems.get(address) != problem:
+            self._problems[address] = problem
+            report(f"waiting for {address}: {problem}")
+        return None
+
+    def _store(self, reply: EnrollReply) -> None:
+        """Create the node's directory. It appears under its name only when it is complete."""
+        config = msgspec.json.decode(reply.config, type=NodeConfig)
+        staging = self._host.root / STAGING
+        shutil.rmtree(staging, ignore_errors=True)
+        make_directory(staging, 0o700)
+        directory = staging / node_name(config.node)
+        replace_file(self._host.root / MASTER_KEYS, reply.master_keys)
+        cluster_secrets = msgspec.json.decode(reply.secrets, type=Secrets)
+        TrustFiles(directory).create(KeyPair(reply.ca_certificate, reply.ca_key), cluster_secrets)
+        replace_file(directory / NODE_FILE, msgspec.json.encode(self._options.apply(config)))
+        directory.rename(self._host.root / config.node)
+        make_directory(self._host.root / config.node)  # It exists, so this only makes the new name durable.
+        staging.rmdir()
+        report(f"joined the cluster {config.cluster_id} as {config.node}")

@@ -1,0 +1,184 @@
+"""The validated options of `tenfold serve`, and how they become part of node.json."""
+
+from __future__ import annotations
+
+import codecs
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.local.cluster_file import check_repair_after, check_settings
+from tenfold.cluster.protocols import PROTOCOLS, USER
+from tenfold.cluster.security.addresses import PORT_MAX, check_host, is_loopback, is_wildcard, split_address
+from tenfold.cluster.security.token import TOKEN_VARIABLE, Token
+from tenfold.cluster.types import NODE_PATTERN
+from tenfold.node.config import CERTIFICATE_LIFETIME_S_MAX, CERTIFICATE_LIFETIME_S_MIN, NodeConfig, TlsConfig
+
+METRICS = "metrics"
+USUAL_PORTS = {
+    "aws": 4566,
+    "edge": 8080,
+    "elastic": 9200,
+    "kafka": 9092,
+    "postgres": 5432,
+    "redis": 6379,
+    METRICS: 7490,
+}
+"""The ports that a node tries first if it listens on all interfaces, as it does in a container."""
+DEFAULT_SHARDS = 12
+DEFAULT_REPLICAS = 3
+CHOSEN_TOKEN_CHARACTERS_MIN = 16
+TOKEN_FILE_BYTES_MAX = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class NewCluster:
+    """The options that count only when the first host creates the cluster. None means the default."""
+
+    expect: int | None = None
+    shards: int | None = None
+    replicas: int | None = None
+    services: list[str] | None = None
+    repair_after_s: float | None = None
+    no_auth: bool = False
+
+    def check(self) -> None:
+        """Raise InvalidArgument for the first value that is out of range."""
+        if self.expect is not None and not 1 <= self.expect <= DEFAULT.nodes_max:
+            raise invalid("expect", f"{self.expect} is not in 1..{DEFAULT.nodes_max}")
+        replicas = DEFAULT_REPLICAS if self.replicas is None else self.replicas
+        check_settings(DEFAULT.nodes_max, replicas, DEFAULT_SHARDS if self.shards is None else self.shards, zones=[])
+        check_repair_after(self.repair_after_s)
+
+
+@dataclass(frozen=True, slots=True)
+class ServeOptions:
+    """What one host was told on its command line."""
+
+    listen: str
+    advertise: str
+    init: bool = False
+    join: Sequence[str] = ()
+    token: Token | None = None
+    name: str = ""
+    zone: str = ""
+    aliases: list[str] = field(default_factory=list)
+    ports: dict[str, int] = field(default_factory=dict)
+    tls: TlsConfig = field(default_factory=TlsConfig)
+    new_cluster: NewCluster = NewCluster()
+
+    def check(self) -> None:
+        """Raise InvalidArgument, naming the option, for the first one that is invalid."""
+        listen_host = _host_of("listen", self.listen)
+        advertised_host = _host_of("advertise", self.advertise)
+        if is_wildcard(advertised_host):
+            raise invalid(
+                "advertise", f"is needed with --listen {self.listen}: give the host:port that others can reach"
+            )
+        for address in self.join:
+            _host_of("join", address)
+        for option, name in (("name", self.name), ("zone", self.zone)):
+            if name and not NODE_PATTERN.fullmatch(name):
+                raise invalid(option, f"{name!r} must match {NODE_PATTERN.pattern}")
+        if self.new_cluster.no_auth and not (is_loopback(listen_host) and is_loopback(advertised_host)):
+            raise invalid(
+                "no_auth", "is allowed only on loopback addresses; other hosts could read and change all data"
+            )
+        self.new_cluster.check()
+        self._check_tls()
+
+    def _check_tls(self) -> None:
+        for host in self.aliases:
+            try:
+                check_host(host)
+            except ValueError as error:
+                raise invalid("alias", str(error)) from None
+        lifetime_s = self.tls.certificate_lifetime_s
+        if not CERTIFICATE_LIFETIME_S_MIN <= lifetime_s <= CERTIFICATE_LIFETIME_S_MAX:
+            raise invalid(
+                "certificate_lifetime", f"{lifetime_s:g} s, must be {CERTIFICATE_LIFETIME_S_MIN:g} s to 10 years"
+            )
+
+    def apply(self, config: NodeConfig) -> NodeConfig:
+        """Return `config` with this host's own settings. They may differ from one start to the next."""
+        return msgspec.structs.replace(
+            config,
+            address=self.advertise,
+            listen=self.listen,
+            zone=self.zone,
+            tls=self.tls,
+            aliases=self.aliases,
+            ports=self.ports,
+            preferred_ports=USUAL_PORTS if is_wildcard(split_address(self.listen)[0]) else {},
+            join=list(dict.fromkeys([*config.join, *self.join])) if config.join else [],
+        )
+
+    def chosen_token_secret(self) -> str:
+        """Return the secret of the token that the user chose for a new cluster, or "" if there is none."""
+        if self.token is None:
+            return ""
+        if self.token.ca_hash:
+            raise invalid(
+                "token",
+                "belongs to an existing cluster, so --init would start a second one; "
+                f"use --join, or unset {TOKEN_VARIABLE}",
+            )
+        if self.token.name != USER or len(self.token.secret) < CHOSEN_TOKEN_CHARACTERS_MIN:
+            raise invalid(
+                "token",
+                f"must be at least {CHOSEN_TOKEN_CHARACTERS_MIN} random characters without a colon; "
+                "`openssl rand -hex 16` makes one",
+            )
+        return self.token.secret
+
+
+def _host_of(option: str, address: str) -> str:
+    try:
+        host, port = split_address(address)
+    except ValueError as error:
+        raise invalid(option, str(error)) from None
+    if not port:
+        raise invalid(option, f"{address!r} needs a port from 1 to {PORT_MAX}")
+    return host
+
+
+def parse_ports(assignments: Sequence[str], metrics_port: int | None) -> dict[str, int]:
+    """Parse the values of `--port`, such as `redis=6379`, and add the metrics port."""
+    ports = {} if metrics_port is None else {METRICS: metrics_port}
+    for assignment in (part.strip() for text in assignments for part in text.split(",")):
+        protocol, _, port = assignment.partition("=")
+        if protocol not in PROTOCOLS:
+            raise invalid("port", f"{assignment!r} must be PROTOCOL=PORT, with one of {', '.join(PROTOCOLS)}")
+        if not (port.isascii() and port.isdecimal() and 1 <= int(port[:6]) <= PORT_MAX):
+            raise invalid("port", f"{assignment!r} needs a port from 1 to {PORT_MAX}")
+        ports[protocol] = int(port)
+    if len(set(ports.values())) < len(ports):
+        raise invalid("port", "two protocols have the same port")
+    return ports
+
+
+def read_token(option: str | None, path: Path | None) -> Token | None:
+    """Return the token from `--token`, `--token-file` or the environment, or None if there is none."""
+    if option is not None and path is not None:
+        raise invalid("token_file", "cannot be combined with --token")
+    if path is not None:
+        return Token.parse(_read_token_file(path))
+    if option is not None:
+        return Token.parse(option)
+    return Token.parse(os.environ[TOKEN_VARIABLE]) if os.environ.get(TOKEN_VARIABLE) else None
+
+
+def _read_token_file(path: Path) -> str:
+    """Return the text of a file in UTF-8, or in UTF-16 as PowerShell's `>` writes it."""
+    try:
+        with path.open("rb") as file:
+            content = file.read(TOKEN_FILE_BYTES_MAX)
+    except OSError as error:
+        raise invalid("token_file", f"{path}: {error.strerror}") from None
+    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")

@@ -1,0 +1,97 @@
+"""Rotate the join token or the cluster's secret, and wait until the running nodes refuse the old one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.local.admin import AdminClient
+from tenfold.cluster.local.launcher import Launcher
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.security.certificates import PEER_NAME, issue_certificate
+from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
+from tenfold.cluster.wire.channel import GrpcChannel
+from tenfold.cluster.wire.credentials import Credentials, Tls
+from tenfold.node.serve.trust_service import new_secret
+from tenfold.proto.gen.trust_pb2 import ReadSecretsRequest, RotateRequest, SecretsReply
+
+CALL_TIMEOUT_S = 3.0
+SPREAD_TIMEOUT_S = 10.0
+POLL_S = 0.05
+CERTIFICATE_LIFETIME_S = 3600.0
+
+
+class Rotation(NamedTuple):
+    """The result of a rotation. The nodes in `unconfirmed` did not report that they use the new values."""
+
+    token: str
+    secret: str
+    unconfirmed: list[str]
+
+
+async def rotate_on_hosts(host: HostDirectory, *, token: bool, secret: bool) -> Rotation:
+    """Rotate through the node in this directory.
+
+    The calls use a certificate instead of the token, so that a retry still gets in after the token has changed.
+    """
+    authority = TrustFiles(host.node_directory).read_authority()
+    own = issue_certificate(authority, host.node_directory.name, [], CERTIFICATE_LIFETIME_S)
+    credentials = Credentials(Tls(authority.certificate, PEER_NAME, own), unix_socket=False)
+    nodes = NodeClient(lambda address: GrpcChannel(address, credentials=credentials))
+    try:
+        shard_map = await nodes.shard_map(host.address(), CALL_TIMEOUT_S)
+        if shard_map is None:
+            raise TenfoldError(Code.UNREACHABLE, f"the node at {host.address()} does not answer; start it first")
+        addresses = {member.node: member.address for member in shard_map.members}
+        leader = AdminClient(nodes, lambda: list(addresses.values()))
+        # Version 0 never matches, so this only reads the leader's version.
+        before: SecretsReply = await leader.call("Rotate", RotateRequest(), service="Trust")
+        request = RotateRequest(token=token, secret=secret, version=before.version)
+        after: SecretsReply = await leader.call("Rotate", request, service="Trust")
+        if (token and after.token == before.token) or (secret and after.secret == before.secret):
+            raise TenfoldError(Code.CONDITION_FAILED, "another rotation ran at the same time; try again")
+        return Rotation(after.token, after.secret, await _find_unconfirmed(nodes, addresses, after))
+    finally:
+        await nodes.close()
+
+
+async def rotate_local_secret(layout: Layout) -> Rotation:
+    """Write a new secret into the files of a local cluster, and have its running nodes adopt it."""
+    async with directory_lock(layout.lock_path):
+        cluster = layout.read()
+        if cluster.doors is None or not cluster.doors.secret:
+            raise invalid("rotate_secret", "this cluster runs without authentication, so it has no secret")
+        secret = cluster.doors.secret = new_secret()
+        layout.write(cluster, keep=[node for node in cluster.names if not layout.has_served(node)])
+        running = Launcher(layout).processes(cluster.names)
+        nodes = NodeClient()
+        try:
+            addresses = {node: cluster.entry(node).address for node in running}
+            return Rotation(secret, secret, await _find_unconfirmed(nodes, addresses, SecretsReply(secret=secret)))
+        finally:
+            await nodes.close()
+
+
+async def _find_unconfirmed(nodes: NodeClient, addresses: Mapping[str, str], expected: SecretsReply) -> list[str]:
+    """Wait until each node that answers has the expected secrets. Return the other nodes."""
+
+    async def confirm(address: str) -> bool:
+        try:
+            async with asyncio.timeout(SPREAD_TIMEOUT_S):
+                while True:
+                    reply = await nodes.call(
+                        address, "ReadSecrets", ReadSecretsRequest(), CALL_TIMEOUT_S, service="Trust"
+                    )
+                    if reply == expected or reply.version > expected.version:
+                        return True
+                    await asyncio.sleep(POLL_S)
+        except (ChannelBroken, TimeoutError, TenfoldError):
+            return False
+
+    outcomes = await asyncio.gather(*map(confirm, addresses.values()))
+    return [node for node, is_confirmed in zip(addresses, outcomes, strict=True) if not is_confirmed]

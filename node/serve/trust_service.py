@@ -1,0 +1,171 @@
+"""The `Trust` service of a running node: it enrolls hosts, and reads and rotates the secrets."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets as random_secrets
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.local.durable_files import replace_file
+from tenfold.cluster.ports import Spawn
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.security.host_directory import NODE_FILE, Secrets
+from tenfold.cluster.security.identity import Kind
+from tenfold.cluster.security.token import Token, hash_certificate
+from tenfold.node.app import Node
+from tenfold.node.config import FORMAT as NODE_FORMAT
+from tenfold.node.config import NodeConfig, read_config
+from tenfold.node.security.node_security import HostSecurity, NodeSecurity
+from tenfold.node.serve.founding import check_request, choose_name, enrollment_reply, read_founding
+from tenfold.node.transport.context import Context
+from tenfold.proto.gen import meta_pb2
+from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest, ReadSecretsRequest, RotateRequest, SecretsReply
+
+SECRET_BYTES = 16
+
+log = structlog.get_logger("security")
+
+
+def new_secret() -> str:
+    return random_secrets.token_hex(SECRET_BYTES)
+
+
+class TrustService:
+    """The handlers of the node in `directory`. node/security/policy.py says who may call them."""
+
+    def __init__(self, security: NodeSecurity, directory: Path) -> None:
+        self._security = security
+        self._directory = directory
+        self._node: Node | None = None
+        self._enrolling = asyncio.Lock()  # Two hosts must not be given the same name.
+
+    def start(self, node: Node, spawn: Spawn) -> None:
+        """Start to answer, to renew the certificate and to follow rotations."""
+        self._node = node
+        if self._security.certificate is not None:
+            spawn(self._security.certificate.renew_forever(), "renew the certificate")
+        if isinstance(self._security, HostSecurity):
+            self._record_first_run(node.config)
+            spawn(self._follow_rotations(node, self._security), "follow rotations")
+
+    def _record_first_run(self, config: NodeConfig) -> None:
+        """Set `born` in node.json, so that the node counts as having lost its disk if its log is ever missing."""
+        if not config.born:
+            path = self._directory / NODE_FILE
+            stored = read_config(path.read_bytes(), path)
+            replace_file(path, msgspec.json.encode(msgspec.structs.replace(stored, born=True)))
+
+    def _require_host(self) -> tuple[Node, HostSecurity]:
+        if not isinstance(self._security, HostSecurity):
+            raise invalid("join", "this is a local cluster of `tenfold up`; start the first host with `serve --init`")
+        if self._node is None:
+            raise TenfoldError(Code.UNAVAILABLE, "the node is starting")
+        return self._node, self._security
+
+    # -- Enrolling -----------------------------------------------------------------------------------------------------
+
+    async def enroll(self, request: EnrollRequest, _context: Context) -> EnrollReply:
+        """Tell a founder its configuration, or make any other host a member and tell it where to join."""
+        node, security = self._require_host()
+        check_request(request, node.address)
+        founding = read_founding(security.files)
+        if founding is not None and (founder := founding.find(request.enrollment)) is not None:
+            return enrollment_reply(founding.config_of(founder), security, self._directory)
+        async with self._enrolling:
+            shard_map = node.meta.leader_map()
+            name = _name_for(request, node, shard_map)
+            if all(member.node != name for member in shard_map.members):
+                member = meta_pb2.Member(node=name, address=request.address, zone=request.zone)
+                await node.meta.propose(meta_pb2.MetaCommand(join=meta_pb2.JoinMember(member=member)))
+        log.info("host enrolled", member=name, address=request.address)
+        config = NodeConfig(
+            format=NODE_FORMAT,
+            cluster_id=node.config.cluster_id,
+            node=name,
+            address=request.address,
+            join=[address for member, address in node.map.addresses().items() if member != name],
+            doors=ProtocolSettings(only=security.settings.only),
+            repair_after_s=node.config.repair_after_s,
+        )
+        return enrollment_reply(config, security, self._directory)
+
+    # -- Secrets -------------------------------------------------------------------------------------------------------
+
+    async def read_secrets(self, _request: ReadSecretsRequest, context: Context) -> SecretsReply:
+        """Return the secrets. A caller never learns one that is more powerful or newer than its own."""
+        security = self._security
+        is_owner = context.identity is not None and context.identity.kind is not Kind.SECRET
+        if isinstance(security, HostSecurity):
+            reply = _describe_secrets(security)
+            reply.token = reply.token if is_owner else ""
+            return reply
+        if is_owner:
+            path = self._directory / NODE_FILE
+            stored = read_config(path.read_bytes(), path).doors
+            if stored is not None and stored.secret and security.settings.secret:
+                security.set_secret(stored.secret)
+        return SecretsReply(secret=security.settings.secret)
+
+    async def rotate(self, request: RotateRequest, _context: Context) -> SecretsReply:
+        """Replace the token, the secret or both. The rotation is committed once a majority has it."""
+        from tenfold.node.security.sealing import seal  # Imported late, since local clusters do not need it.
+
+        node, security = self._require_host()
+        _adopt_rotation(node.meta.leader_map(), security)
+        old = security.secrets
+        if request.secret and not old.secret:
+            raise invalid("rotate_secret", "this cluster was created with --no-auth, so it has no secret")
+        if request.version == old.version:
+            rotated = Secrets(
+                version=old.version + 1,
+                token_secret=new_secret() if request.token else old.token_secret,
+                secret=new_secret() if request.secret else old.secret,
+            )
+            await node.meta.propose(meta_pb2.MetaCommand(set_secrets=seal(rotated, security.certificate.authority)))
+            _adopt_rotation(node.meta.map or node.map.current, security)
+        return _describe_secrets(security)
+
+    async def _follow_rotations(self, node: Node, security: HostSecurity) -> None:
+        while True:
+            _adopt_rotation(node.map.current, security)
+            await node.map.changed()
+
+
+def _name_for(request: EnrollRequest, node: Node, shard_map: meta_pb2.ShardMap) -> str:
+    """Return the name of an enrolling host: the one it asks for, that of the member at its address, or a new one.
+
+    Raises OVERLOADED, which the host retries, while a node of that name is running.
+    """
+    addresses = {member.node: node.map.latest_address(member).address for member in shard_map.members}
+    at_address = next((name for name, address in addresses.items() if address == request.address), "")
+    if request.node in shard_map.removed:
+        raise invalid("name", f"{request.node} was removed from the cluster, and a name is not used again")
+    if request.node and at_address and request.node != at_address:
+        raise invalid("advertise", f"{request.address} is the address of the member {at_address}")
+    name = request.node or at_address or choose_name([*addresses, *shard_map.removed])
+    if name == node.config.node or name in node.peers.up():
+        raise TenfoldError(Code.OVERLOADED, f"the member {name} is still running at {addresses[name]}")
+    return name
+
+
+def _adopt_rotation(shard_map: meta_pb2.ShardMap, security: HostSecurity) -> None:
+    """Start to use the secrets in the map, if they are newer than this node's."""
+    if shard_map.secrets.version <= security.secrets.version:
+        return
+    from tenfold.node.security.sealing import unseal
+
+    try:
+        security.adopt(unseal(shard_map.secrets, security.certificate.authority))
+    except OSError as error:  # The next start takes them from the map again.
+        log.warning("rotated secrets not stored", error=str(error))
+    log.info("secrets rotated", version=shard_map.secrets.version)
+
+
+def _describe_secrets(security: HostSecurity) -> SecretsReply:
+    secrets = security.secrets
+    token = Token(secrets.token_secret, ca_hash=hash_certificate(security.certificate.authority.certificate))
+    return SecretsReply(version=secrets.version, secret=secrets.secret, token=str(token))

@@ -1,0 +1,48 @@
+"""What the transport knows about a caller, and the interface through which it has the caller admitted."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+from urllib.parse import unquote
+
+from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.security.identity import Identity
+from tenfold.cluster.security.local_user import is_own_user
+from tenfold.cluster.wire.credentials import AUTHORIZATION_KEY
+from tenfold.cluster.wire.services import Method
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """The evidence about one call or stream."""
+
+    authorization: str | None = field(default=None, repr=False)
+    """The value of the `authorization` header, if there is one."""
+    certified_node: str = ""
+    """The name in the caller's certificate, which TLS has verified."""
+    is_own_user: bool = False
+    """Whether the kernel says that the caller runs as this process's user."""
+
+
+class Gatekeeper(Protocol):
+    """Decides who may call what."""
+
+    async def admit(self, caller: Caller, method: Method) -> Identity:
+        """Return who the caller is. Raises TenfoldError if it may not call `method`."""
+
+
+def describe_grpc_caller(grpc_context: Any, plaintext_address: tuple[str, int] | None) -> Caller:
+    """Collect the evidence about a gRPC call. `plaintext_address` is where the server listens, or None with TLS."""
+    for key, value in grpc_context.invocation_metadata() or ():
+        if key == AUTHORIZATION_KEY:
+            return Caller(authorization=value)
+    if plaintext_address is None:
+        names = grpc_context.auth_context().get("x509_common_name")
+        return Caller(certified_node=names[0].decode() if names else "")
+    try:
+        peername = split_address(unquote(grpc_context.peer()).partition(":")[2])  # "ipv4:127.0.0.1:50712"
+    except ValueError:
+        return Caller()
+    host, port = plaintext_address
+    return Caller(is_own_user=is_own_user(peername, (peername[0] if host == "localhost" else host, port)))

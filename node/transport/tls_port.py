@@ -1,0 +1,186 @@
+"""The node port with TLS: one TCP port for other nodes, for clients, and for fetching the CA's certificate.
+
+gRPC's Python server either requires a certificate from every caller or asks none for one. So gRPC listens on two Unix
+sockets, one of each kind, and this module relays each TCP connection to one of them, still encrypted. It chooses by the
+server name in the TLS ClientHello. That choice grants nothing: gRPC performs the handshake and verifies the caller.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import socket
+from collections.abc import Callable
+from typing import Any, NamedTuple, cast
+
+import grpc
+
+from tenfold.cluster.security.certificates import PEER_NAME, KeyPair
+from tenfold.cluster.security.discovery import CA_PATH, PROOF_PATH, format_reply
+
+TLS_HANDSHAKE_RECORD = 0x16
+TLS_HEADER_BYTES = 5  # the record's type, version and length
+GREETING_BYTES_MAX = 20_000  # above the largest TLS record
+GREETING_TIMEOUT_S = 10.0
+BACKLOG = 1024
+
+
+class ServerTls(NamedTuple):
+    """What the port needs for TLS. `own` returns the current certificate, and `proof` that of the CA."""
+
+    ca_pem: bytes
+    own: Callable[[], KeyPair]
+    proof: Callable[[], str]
+
+
+class TlsPort:
+    """Accepts at most `connections_max` TCP connections, and relays them to `grpc_server`, which has not started."""
+
+    def __init__(self, grpc_server: Any, tls: ServerTls, connections_max: int) -> None:
+        self.tls = tls
+        self.connections: set[_Greeting] = set()
+        self.connections_max = connections_max
+        self.peer_socket = _add_listener(grpc_server, tls, require_certificate=True)
+        self.client_socket = _add_listener(grpc_server, tls, require_certificate=False)
+        self._server: asyncio.Server | None = None
+
+    async def start(self, listener: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        self._server = await loop.create_server(lambda: _Greeting(self), sock=listener, backlog=BACKLOG)
+
+    def stop_accepting(self) -> None:
+        if self._server is not None:
+            self._server.close()
+
+    def close_connections(self) -> None:
+        for connection in list(self.connections):
+            connection.close()
+
+
+def _add_listener(grpc_server: Any, tls: ServerTls, *, require_certificate: bool) -> str:
+    """Make gRPC serve TLS on a new abstract Unix socket, always with the current certificate. Return its name."""
+    presented = tls.own()
+
+    def configuration() -> Any:
+        return grpc.ssl_server_certificate_configuration([(presented.key, presented.certificate)], tls.ca_pem)
+
+    def fetch_if_renewed() -> Any:  # gRPC calls this before each handshake.
+        nonlocal presented
+        if presented is tls.own():
+            return None
+        presented = tls.own()
+        return configuration()
+
+    name = f"tenfold-tls-{secrets.token_hex(16)}"
+    credentials = grpc.dynamic_ssl_server_credentials(configuration(), fetch_if_renewed, require_certificate)
+    grpc_server.add_secure_port(f"unix-abstract:{name}", credentials)
+    return f"\0{name}"
+
+
+def _connect_unix(name: str) -> socket.socket:
+    """Connect to an abstract Unix socket, which uvloop cannot do. This never waits. Raises OSError."""
+    connection = socket.socket(socket.AF_UNIX)
+    try:
+        connection.setblocking(False)
+        connection.connect(name)
+    except OSError:
+        connection.close()
+        raise
+    return connection
+
+
+class _Relay(asyncio.Protocol):
+    """One side of a relayed connection. It writes what it reads to the other side, and shares its flow control."""
+
+    def __init__(self, other: asyncio.Transport | None = None) -> None:
+        self.other = other
+
+    def data_received(self, data: bytes) -> None:
+        assert self.other is not None
+        if not self.other.is_closing():
+            self.other.write(data)
+
+    def pause_writing(self) -> None:
+        if self.other is not None and not self.other.is_closing():
+            self.other.pause_reading()
+
+    def resume_writing(self) -> None:
+        if self.other is not None and not self.other.is_closing():
+            self.other.resume_reading()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self.other is not None:
+            self.other.close()
+            # A closing transport first sends what it holds, which a peer that has vanished never takes.
+            if self.other.get_write_buffer_size():
+                asyncio.get_running_loop().call_later(GREETING_TIMEOUT_S, self.other.abort)
+
+
+class _Greeting(_Relay):
+    """The TCP side of a connection. It reads the caller's first message, and then decides what the connection is."""
+
+    def __init__(self, port: TlsPort) -> None:
+        super().__init__()
+        self._port = port
+        self._greeting = b""
+        self._connecting: asyncio.Task[None] | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._timeout = asyncio.get_running_loop().call_later(GREETING_TIMEOUT_S, self._transport.abort)
+        self._port.connections.add(self)
+        if len(self._port.connections) > self._port.connections_max:
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if self.other is not None:
+            super().data_received(data)
+            return
+        self._greeting += data
+        if len(self._greeting) > GREETING_BYTES_MAX:
+            self._transport.abort()
+        elif self._greeting[0] == TLS_HANDSHAKE_RECORD:
+            self._relay_once_hello_is_complete()
+        elif not b"GET ".startswith(self._greeting[:4]):
+            self._transport.abort()  # plaintext gRPC, for example
+        elif b"\r\n\r\n" in self._greeting:
+            self._answer_http(self._greeting.split(b" ", 2)[1])
+
+    def _relay_once_hello_is_complete(self) -> None:
+        record_bytes = TLS_HEADER_BYTES + int.from_bytes(self._greeting[3:TLS_HEADER_BYTES])
+        if len(self._greeting) >= record_bytes and self._connecting is None:
+            self._transport.pause_reading()
+            is_peer = PEER_NAME.encode() in self._greeting
+            target = self._port.peer_socket if is_peer else self._port.client_socket
+            self._connecting = asyncio.create_task(self._connect(target), name="relay to gRPC")
+
+    async def _connect(self, target: str) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            inner, _ = await loop.create_unix_connection(lambda: _Relay(self._transport), sock=_connect_unix(target))
+        except OSError:
+            self._transport.abort()
+            return
+        if self._transport.is_closing():
+            inner.abort()
+            return
+        self._timeout.cancel()
+        self.other = inner
+        inner.write(self._greeting)
+        self._greeting = b""
+        self._transport.resume_reading()
+
+    def _answer_http(self, path: bytes) -> None:
+        """Hand out the CA's certificate. Any other request gets no answer."""
+        if path in (CA_PATH, PROOF_PATH):
+            tls = self._port.tls
+            self._transport.write(format_reply(tls.ca_pem, tls.proof() if path == PROOF_PATH else ""))
+        self._transport.close()
+
+    def close(self) -> None:
+        self._transport.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._timeout.cancel()
+        self._port.connections.discard(self)
+        super().connection_lost(exc)
