@@ -21,8 +21,20 @@ from tenfold.client.core.arguments import as_bytes, as_int
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.edge import config
+from tenfold.client.edge.certificates import CertificateInfo, as_pem, describe, server_context
 from tenfold.client.edge.checks import repeated_policies
-from tenfold.client.edge.spec import KINDS, PREFIX, PURGE_S, Bucket, Config, Consumer, Policy, Service, User
+from tenfold.client.edge.spec import (
+    KINDS,
+    PREFIX,
+    PURGE_S,
+    Bucket,
+    Certificate,
+    Config,
+    Consumer,
+    Policy,
+    Service,
+    User,
+)
 from tenfold.client.edge.spec import Route as RouteSpec
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Delete, Put
@@ -40,6 +52,8 @@ SCRYPT_COST = 2**14
 """This and the next two parameters must match those with which the nodes verify a password."""
 SCRYPT_BLOCK_SIZE = 8
 SCRYPT_PARALLELISM = 1
+
+CERTIFICATES = f"{PREFIX}certificate/"
 
 StoredEntries = dict[str, dict[str, Any]]
 """Entries by kind and name. Each has the type that `KINDS` gives, or is None if it cannot be decoded."""
@@ -284,6 +298,31 @@ class Edge:
         await self._write(deletes, deadline_s)
         return len(deletes)
 
+    async def add_certificate(
+        self, certificate: str | bytes, key: str | bytes, *, deadline_s: float | None = None
+    ) -> list[CertificateInfo]:
+        """Serve the host names of a certificate over TLS, and return them. Both arguments are the content of PEM files.
+
+        Raises InvalidArgument unless `key` is the unencrypted private key of the first certificate.
+        """
+        stored = Certificate(chain=as_pem(certificate), key=as_pem(key))
+        hosts = describe(stored.chain)
+        server_context(stored)
+        await self._write([Put(CERTIFICATES + entry.host, _encode(stored)) for entry in hosts], deadline_s)
+        return hosts
+
+    async def certificates(self, *, deadline_s: float | None = None) -> list[CertificateInfo]:
+        """Return the host names that have a certificate of their own."""
+        entries = []
+        async for entry in self._kv.scan(prefix=CERTIFICATES, deadline_s=deadline_s):
+            names = describe(msgspec.json.decode(entry.value, type=Certificate).chain)
+            entries += [name for name in names if CERTIFICATES + name.host == entry.key.decode()]
+        return entries
+
+    async def remove_certificate(self, host: str, *, deadline_s: float | None = None) -> bool:
+        """Remove the certificate of a host name, and return whether it had one."""
+        return await self._kv.delete(CERTIFICATES + host.lower(), deadline_s=deadline_s)
+
     async def status(self, *, deadline_s: float | None = None) -> list[dict[str, Any]]:
         """Return the gateway status of each node that has served a request, with active requests and problems."""
         (secret,) = self._context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_SECRET"])
@@ -415,3 +454,6 @@ class SyncEdge(SyncWrapper[Edge]):
     user = blocking(Edge.user)
     consumers = blocking(Edge.consumers)
     revoke = blocking(Edge.revoke)
+    add_certificate = blocking(Edge.add_certificate)
+    certificates = blocking(Edge.certificates)
+    remove_certificate = blocking(Edge.remove_certificate)

@@ -273,6 +273,13 @@ class User(Spec):
     roles: frozenset[str] = frozenset()
 
 
+class Certificate(Spec):
+    """A TLS certificate followed by its chain, and its private key, both in PEM format."""
+
+    chain: str
+    key: str
+
+
 class Region(Spec):
     """Nodes that are near each other, and the client networks near them, such as 10.1.0.0/16."""
 

@@ -235,10 +235,10 @@ def request_scope(exchange: Exchange) -> tuple[object, ...]:
     scope: tuple[object, ...] = (exchange.route.name, exchange.target)
     if exchange.unsigned_target:  # marked, so that a later route of this name cannot serve it without a signature
         scope = (exchange.route.name, exchange.unsigned_target, "presigned")
-    if exchange.special_headers.keys().isdisjoint(PROXY_HEADERS):
+    if exchange.client.scheme == b"http" and exchange.special_headers.keys().isdisjoint(PROXY_HEADERS):
         return scope
     hosts = {strip_port(exchange.proxy_header(b"x-forwarded-host"))}
-    schemes = {exchange.proxy_header(b"x-forwarded-proto")}
+    schemes = {exchange.proxy_header(b"x-forwarded-proto") or exchange.client.scheme}
     for name, value in FORWARDED_URL_PART.findall(exchange.proxy_header(b"forwarded")):
         if name.lower() == b"host":
             hosts.add(strip_port(value))

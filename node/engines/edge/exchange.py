@@ -63,6 +63,7 @@ class ClientSide(Protocol):
 
     transport: asyncio.Transport
     peer: bytes  # the client's IP address
+    scheme: bytes  # http or https
     output: list[bytes]  # what `flush` will write
     headers: Headers  # of the request that was parsed last
     special_headers: dict[bytes, bytes]  # those of its headers that the edge itself interprets

@@ -134,6 +134,6 @@ def redirect_to_nearest(exchange: Exchange, position: int) -> bool:
     host, port = node.host_and_port
     is_same_machine = local_address.startswith(f"{host}:")  # then the host name that the client used still works
     name = strip_port(exchange.host) if exchange.host and is_same_machine else host.encode()
-    location = b"http://%b:%d%b" % (name, port, exchange.target)
+    location = b"%b://%b:%d%b" % (exchange.client.scheme, name, port, exchange.target)
     exchange.reply(307, [(b"location", location), (b"cache-control", b"no-store")])
     return False

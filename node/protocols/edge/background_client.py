@@ -41,6 +41,7 @@ class BackgroundClient(ClientConnection):
         super().__init__(proxy)
         self.transport = DiscardingTransport(self._unregister)
         self.peer = original.client.peer
+        self.scheme = original.client.scheme
         self.idle_since = monotonic()
         self.headers = headers
         self.special_headers = dict(original.special_headers)

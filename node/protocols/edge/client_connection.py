@@ -62,6 +62,7 @@ class ClientConnection(MessageReader):
     peer: bytes  # the client's IP address
     idle_since: float
 
+    scheme = b"http"
     incoming: Exchange | None = None  # the request whose body is arriving
     upgrade_buffer: list[bytes] | None = None  # what followed a WebSocket request that the server has yet to accept
     partial_line = b""  # the start of a request line
@@ -90,6 +91,8 @@ class ClientConnection(MessageReader):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.peer = transport.get_extra_info("peername")[0].encode()
+        if transport.get_extra_info("ssl_object") is not None:
+            self.scheme = b"https"
         self.idle_since = monotonic()
         self.proxy.clients.add(self)
 
@@ -260,7 +263,7 @@ class ClientConnection(MessageReader):
         """Encode the FORWARDING_HEADERS. Values that the client sent are kept only if it is a proxy on loopback."""
         peer = self.peer
         quoted_peer = b'"[%b]"' % peer if b":" in peer else peer
-        this_hop = (peer, b"http", host, b'for=%b;host="%b";proto=http' % (quoted_peer, host))
+        this_hop = (peer, self.scheme, host, b'for=%b;host="%b";proto=%b' % (quoted_peer, host, self.scheme))
         is_from_node = EDGE_HOP in self.headers  # that node has already described the client
         encoded = b"%b: %b\r\n" % EDGE_HOP
         for name, local_value in zip(FORWARDING_HEADERS, this_hop, strict=True):
@@ -359,7 +362,8 @@ class ClientConnection(MessageReader):
         if not self.is_lingering and not self.transport.is_closing():
             self.is_lingering = True
             self.idle_since = monotonic()
-            self.transport.write_eof()
+            if self.transport.can_write_eof():  # TLS has no half-close.
+                self.transport.write_eof()
             self.transport.resume_reading()
 
 

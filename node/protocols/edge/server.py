@@ -12,11 +12,13 @@ import structlog
 
 from tenfold.client.client import Client
 from tenfold.node.engines.edge.table import StoredValues, Table
+from tenfold.node.protocols.edge.certificates import Certificates
 from tenfold.node.protocols.edge.client_connection import ClientConnection
 from tenfold.node.protocols.edge.monitor import run_monitor
 from tenfold.node.protocols.edge.proxy import Proxy
 from tenfold.node.protocols.edge.tcp_ports import serve_port
-from tenfold.node.protocols.endpoints.listeners import Listener, listen
+from tenfold.node.protocols.endpoints.listeners import Listener, listen, tls_of
+from tenfold.node.protocols.endpoints.tls import EndpointTls
 
 DRAIN_TIMEOUT_S = 8.0
 DRAIN_POLL_S = 0.05
@@ -43,10 +45,15 @@ class EdgeServer(Proxy):
         self.listeners: list[Listener] = []
         self._port_tasks: dict[int, asyncio.Task[None]] = {}
         self._is_rebuild_scheduled = False
+        self.certificates = Certificates()
+        self._tls = EndpointTls("edge", self.certificates.context)
+        if cluster_tls := tls_of(sockets[0]):
+            self.certificates.cluster_context = cluster_tls.context
+            self._tls.is_required = cluster_tls.is_required
 
     async def start(self) -> None:
         """Start accepting clients."""
-        self.listeners = [await listen(sock, lambda: ClientConnection(self)) for sock in self.sockets]
+        self.listeners = [await listen(sock, lambda: ClientConnection(self), self._tls) for sock in self.sockets]
         self.spawn(run_monitor(self))
 
     def schedule_rebuild(self) -> None:
@@ -60,7 +67,8 @@ class EdgeServer(Proxy):
         self._is_rebuild_scheduled = False
         previous = self.table
         self.table = Table(self.stored_values, self.servers, self.policies, self.secret, previous)
-        self.table.host_names |= self.machine_names
+        self.certificates.update(self.stored_values)
+        self.table.host_names |= self.machine_names | frozenset(self.certificates.by_host)
         new_problems = {
             entry: problem for entry, problem in self.table.problems.items() if previous.problems.get(entry) != problem
         }
@@ -110,7 +118,7 @@ class EdgeServer(Proxy):
         loop = asyncio.get_running_loop()
         for connection in connections:
             with suppress(OSError):
-                await loop.connect_accepted_socket(lambda: ClientConnection(self), connection)
+                await loop.connect_accepted_socket(self._tls.wrap(lambda: ClientConnection(self)), connection)
 
     async def _drain_clients(self) -> None:
         """Wait until all client connections have closed, for at most `DRAIN_TIMEOUT_S`.

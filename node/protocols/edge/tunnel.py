@@ -25,6 +25,8 @@ class TunnelEnd(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Pass a half-close on. Return False, which closes the transport, once both directions have ended."""
         self.has_seen_eof = True
+        if not self.opposite.can_write_eof():  # TLS has no half-close.
+            return False
         if self.opposite.is_closing() or cast(TunnelEnd, self.opposite.get_protocol()).has_seen_eof:
             return False
         self.opposite.write_eof()

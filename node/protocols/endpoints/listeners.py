@@ -12,6 +12,7 @@ import socket
 from collections.abc import Callable
 
 from tenfold.node.protocols.endpoints.connection_limit import HangUp, ProtocolFactory, with_connection_limit
+from tenfold.node.protocols.endpoints.tls import EndpointTls
 
 BACKLOG = 1024
 
@@ -22,6 +23,7 @@ class OwnSocket(socket.socket):
     """The listening socket on a node's own port. `listen` serves `shared` along with it."""
 
     shared: SharedPort | None = None
+    tls: EndpointTls | None = None
 
 
 class Listener:
@@ -37,8 +39,18 @@ class Listener:
             self._shared.close()
 
 
-async def listen(sock: socket.socket, factory: ProtocolFactory) -> Listener:
-    """Serve `sock`, and the shared port that belongs to it, within the node's connection limit."""
+def tls_of(sock: socket.socket) -> EndpointTls | None:
+    """Return how the cluster's settings have a listening socket treat TLS."""
+    return sock.tls if isinstance(sock, OwnSocket) else None
+
+
+async def listen(sock: socket.socket, factory: ProtocolFactory, tls: EndpointTls | None = None) -> Listener:
+    """Serve `sock`, and the shared port that belongs to it, within the node's connection limit.
+
+    `tls` replaces the socket's own setting.
+    """
+    if tls := tls or tls_of(sock):
+        factory = tls.wrap(factory)
     server = await asyncio.get_running_loop().create_server(with_connection_limit(factory), sock=sock, backlog=BACKLOG)
     shared = sock.shared if isinstance(sock, OwnSocket) else None
     if shared is not None:

@@ -59,6 +59,8 @@ class ClientConnection(ForwardingConnection):
         self._proxy = proxy
         self._handoff_data = handoff_data
         self._was_handed_off = False
+        self._is_encrypted = False
+        """The state of a TLS session is in this process, so its socket cannot be handed off."""
         self._buffer = b""
         """What the client has sent before it has a server."""
         self._startup_task: asyncio.Task[None] | None = None
@@ -67,6 +69,7 @@ class ClientConnection(ForwardingConnection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self._is_encrypted = transport.get_extra_info("ssl_object") is not None
         if self._handoff_data:
             self.data_received(self._handoff_data)
 
@@ -87,7 +90,7 @@ class ClientConnection(ForwardingConnection):
             self._startup_task.cancel()
         if self._interceptor is not None:
             self._interceptor.close()
-        if not self._was_handed_off:
+        if not (self._was_handed_off or self._is_encrypted):
             hang_up(self.transport.get_extra_info("socket").fileno())
         if self.on_close is not None:
             self.on_close()
@@ -211,7 +214,8 @@ class ClientConnection(ForwardingConnection):
         version = startup_message[LENGTH_BYTES:STARTUP_HEADER_BYTES]
         parameters = messages.parse_startup_message(startup_message)
         while True:
-            if not asks_for_standby(parameters) and await self._try_handoff(startup_message):
+            may_move = not (self._is_encrypted or asks_for_standby(parameters))
+            if may_move and await self._try_handoff(startup_message):
                 return None
             if server := await self._connect_unless_primary_changes(version, parameters):
                 return server

@@ -251,7 +251,8 @@ class RespStream(asyncio.Protocol):
         """Send a protocol error, stop reading, and close the connection after LINGER_S."""
         self.ended = True
         self.transport.write(b"-ERR Protocol error: %b\r\n" % reason)
-        self.transport.write_eof()  # A connection pool would otherwise use the connection again.
+        if self.transport.can_write_eof():  # TLS has no half-close.
+            self.transport.write_eof()  # A connection pool would otherwise use the connection again.
         asyncio.get_running_loop().call_later(LINGER_S, self.transport.close)
 
     # Execution

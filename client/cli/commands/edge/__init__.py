@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import command, method_command
+from tenfold.client.cli.commands.edge import certificates
 from tenfold.client.cli.commands.edge.workers import serve
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.edge import Edge
@@ -166,3 +167,6 @@ async def show(client: Client, output: Output) -> None:
 
     document = await client.edge.show()
     output.result(document, yaml.safe_dump(document, sort_keys=False, allow_unicode=True).rstrip())
+
+
+certificates.add_commands(app)

@@ -1,0 +1,66 @@
+"""Chooses the certificate for a client of the edge by the host name in its handshake (SNI, RFC 6066)."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+
+import msgspec
+import structlog
+
+from tenfold.client.edge.certificates import server_context
+from tenfold.client.edge.spec import PREFIX, Certificate
+from tenfold.cluster.errors import InvalidArgument
+from tenfold.node.engines.edge.table import StoredValues
+
+KEY_PREFIX = f"{PREFIX}certificate/".encode()
+
+log = structlog.get_logger("edge")
+
+
+class Certificates:
+    """The users' certificates by host name. Any other name gets the cluster's certificate, if it has one."""
+
+    def __init__(self) -> None:
+        self.cluster_context: Callable[[], ssl.SSLContext | None] = lambda: None
+        self.by_host: dict[str, ssl.SSLContext] = {}
+        self._by_value: dict[bytes, ssl.SSLContext | None] = {}
+        self._selector: ssl.SSLContext | None = None
+
+    def update(self, values: StoredValues) -> None:
+        """Load the certificates among the stored values. One that is unusable is logged and left out."""
+        stored = {key: value for key, (value, _) in values.items() if key.startswith(KEY_PREFIX)}
+        known = self._by_value
+        self._by_value = {value: known[value] if value in known else _load(value) for value in set(stored.values())}
+        self.by_host = {
+            key.removeprefix(KEY_PREFIX).decode(errors="replace"): context
+            for key, value in stored.items()
+            if (context := self._by_value[value]) is not None
+        }
+
+    def context(self) -> ssl.SSLContext | None:
+        """Return the context with which a handshake begins, or None if there is no certificate at all."""
+        if not self.by_host:
+            return self.cluster_context()
+        if self._selector is None:
+            self._selector = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            self._selector.sni_callback = self._select
+        return self._selector
+
+    def _select(self, connection: ssl.SSLObject | ssl.SSLSocket, host: str | None, _: object) -> int | None:
+        """Give a connection the context for its host. Return a TLS alert if there is none."""
+        name = (host or "").lower()
+        wildcard = "*." + name.partition(".")[2]
+        context = self.by_host.get(name) or self.by_host.get(wildcard) or self.cluster_context()
+        if context is None:
+            return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
+        connection.context = context
+        return None
+
+
+def _load(value: bytes) -> ssl.SSLContext | None:
+    try:
+        return server_context(msgspec.json.decode(value, type=Certificate))
+    except (msgspec.DecodeError, InvalidArgument) as error:
+        log.warning("unusable certificate", error=str(error))
+        return None

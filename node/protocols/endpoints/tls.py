@@ -1,0 +1,166 @@
+"""TLS for the clients of a protocol, on the same port as plaintext.
+
+The first bytes of a connection show whether it is TLS. They are only peeked at, so the protocol or the TLS library
+then gets the whole stream. Where TLS is required, plaintext is answered with an error that its client can show. The
+exception is a node's calls to its own endpoints, which never leave the process.
+
+A cluster without TLS has no context, and its connections go straight to their protocol.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from tenfold.cluster.formats import postgres_messages
+from tenfold.node.protocols.endpoints.connection_limit import ProtocolFactory
+
+HANDSHAKE_RECORD = b"\x16"
+"""The first byte of every TLS connection. No plaintext protocol here starts with it."""
+FIRST_BYTES_TIMEOUT_S = 60.0
+REFUSAL_TIMEOUT_S = 2.0
+INCOMPLETE_PAUSE_S = 0.01
+READ_BYTES = 1 << 16
+
+POSTGRES_HEADER_BYTES = 8
+POSTGRES_SSL_REQUEST = b"\0\0\0\x08\x04\xd2\x16\x2f"
+POSTGRES_GSS_REQUEST = b"\0\0\0\x08\x04\xd2\x16\x30"
+POSTGRES_CANCEL_CODE = b"\x04\xd2\x16\x2e"
+
+REQUIRES_TLS = b"this endpoint requires TLS; `tenfold env` prints its URL and the CA file"
+HTTP_REFUSAL = b"HTTP/1.1 400 Bad Request\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%b\n" % (
+    len(REQUIRES_TLS) + 1,
+    REQUIRES_TLS,
+)
+REFUSALS = {
+    "redis": b"-ERR %b\r\n" % REQUIRES_TLS,
+    "postgres": postgres_messages.encode(postgres_messages.ERROR, b"SFATAL\0VFATAL\0C28000\0M%b\0\0" % REQUIRES_TLS),
+    "kafka": b"",  # It has no error that could answer any request.
+}
+"""The answer to plaintext, for the protocols that are not HTTP."""
+
+
+@dataclass
+class EndpointTls:
+    """How one protocol's port treats TLS. `context` returns None while it offers none."""
+
+    protocol: str
+    context: Callable[[], ssl.SSLContext | None]
+    is_required: bool = False
+    _openings: set[asyncio.Task[None]] = field(default_factory=set, init=False)
+
+    def wrap(self, factory: ProtocolFactory) -> ProtocolFactory:
+        """Return a factory that gives `factory` each connection after its TLS handshake, or as permitted plaintext."""
+        return lambda: factory() if self.context() is None else _TakeSocket(partial(self._begin, factory))
+
+    def _begin(self, factory: ProtocolFactory, connection: socket.socket) -> None:
+        task = asyncio.ensure_future(self._open(factory, connection))
+        self._openings.add(task)
+        task.add_done_callback(self._openings.discard)
+
+    async def _open(self, factory: ProtocolFactory, connection: socket.socket) -> None:
+        loop = asyncio.get_running_loop()
+        with connection, suppress(OSError):  # That includes a timeout and a failed handshake.
+            async with asyncio.timeout(FIRST_BYTES_TIMEOUT_S):
+                start = await self._first_bytes(connection)
+            is_tls = start.startswith(HANDSHAKE_RECORD)
+            if is_tls or self._allows_plaintext(connection, start):
+                context = self.context() if is_tls else None
+                accepted = socket.socket(fileno=connection.detach())  # From here on, the loop closes it.
+                await loop.connect_accepted_socket(factory, accepted, ssl=context)
+            else:
+                await _refuse(connection, REFUSALS.get(self.protocol, HTTP_REFUSAL))
+
+    async def _first_bytes(self, connection: socket.socket) -> bytes:
+        """Return the start of the stream without consuming it. A Postgres client first asks for encryption."""
+        if self.protocol != "postgres":
+            return await _peek(connection, 1)
+        has_declined_gss = False
+        while True:
+            header = await _peek(connection, POSTGRES_HEADER_BYTES)
+            if header == POSTGRES_SSL_REQUEST:
+                connection.recv(POSTGRES_HEADER_BYTES)
+                connection.send(b"S")
+                return HANDSHAKE_RECORD
+            if header != POSTGRES_GSS_REQUEST or has_declined_gss:
+                return header
+            connection.recv(POSTGRES_HEADER_BYTES)
+            connection.send(b"N")
+            has_declined_gss = True
+
+    def _allows_plaintext(self, connection: socket.socket, start: bytes) -> bool:
+        is_cancel_request = start.endswith(POSTGRES_CANCEL_CODE)  # libpq before 17 never encrypts it.
+        return not self.is_required or is_cancel_request or _is_from_this_process(connection)
+
+
+class _TakeSocket(asyncio.Protocol):
+    """Takes a connection away from the event loop before the loop has read from it."""
+
+    def __init__(self, on_socket: Callable[[socket.socket], None]) -> None:
+        self._on_socket = on_socket
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        with suppress(OSError):
+            connection = socket.socket(fileno=os.dup(transport.get_extra_info("socket").fileno()))
+            connection.setblocking(False)
+            self._on_socket(connection)
+        transport.close()
+
+
+async def _peek(connection: socket.socket, size: int) -> bytes:
+    """Return the first `size` bytes, and leave them in the socket. Raises OSError if the client sends nothing."""
+    loop = asyncio.get_running_loop()
+    while True:
+        try:
+            data = connection.recv(size, socket.MSG_PEEK)
+        except BlockingIOError:
+            readable = asyncio.Event()
+            loop.add_reader(connection, readable.set)
+            try:
+                await readable.wait()
+            finally:
+                loop.remove_reader(connection)
+            continue
+        if not data:
+            raise ConnectionResetError
+        if len(data) == size:
+            return data
+        await asyncio.sleep(INCOMPLETE_PAUSE_S)  # The socket stays readable, so waiting for that would spin.
+
+
+async def _refuse(connection: socket.socket, answer: bytes) -> None:
+    """Send an error, and read until the client closes. Closing with unread input would discard the error."""
+    connection.send(answer)
+    connection.shutdown(socket.SHUT_WR)
+    async with asyncio.timeout(REFUSAL_TIMEOUT_S):
+        while await asyncio.get_running_loop().sock_recv(connection, READ_BYTES):
+            pass
+
+
+def _is_from_this_process(connection: socket.socket) -> bool:
+    """Return whether the other end of a TCP connection is one of this process's own sockets."""
+    local_end, remote_end = _ends_of(connection)
+    if remote_end[0] != local_end[0] and not remote_end[0].startswith("127."):
+        return False
+    for descriptor in reversed(os.listdir("/proc/self/fd")):
+        with suppress(OSError):  # It is no connected socket.
+            candidate = socket.socket(fileno=int(descriptor))
+            try:
+                is_tcp = candidate.family in (socket.AF_INET, socket.AF_INET6) and candidate.type == socket.SOCK_STREAM
+                if is_tcp and _ends_of(candidate) == (remote_end, local_end):
+                    return True
+            finally:
+                candidate.detach()
+    return False
+
+
+def _ends_of(connection: socket.socket) -> tuple[tuple[str, int], tuple[str, int]]:
+    """Return the local and the remote address, with an IPv4 address in its own form also on an IPv6 socket."""
+    local, remote = connection.getsockname(), connection.getpeername()
+    return (local[0].removeprefix("::ffff:"), local[1]), (remote[0].removeprefix("::ffff:"), remote[1])
