@@ -239,4 +239,11 @@ CHECKS = {
 }
 """The check that covers each package under node/."""
 
-WITHOUT_DATA = {"engines/reset", "protocols/aws", "protocols/endpoints", "protocols/http", "protocols/metrics"}
+WITHOUT_DATA = {
+    "engines/access",
+    "engines/reset",
+    "protocols/aws",
+    "protocols/endpoints",
+    "protocols/http",
+    "protocols/metrics",
+}

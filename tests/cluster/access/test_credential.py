@@ -1,0 +1,105 @@
+"""Grants, the decisions of a credential, and the rights on keys."""
+
+from itertools import product
+
+import pytest
+
+from tenfold import InvalidArgument, PermissionDenied
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right, check_credential_name, parse_grant
+from tenfold.cluster.access.keys import common_prefix, require_key
+from tenfold.cluster.access.operations import EXCEPTIONS, right_for
+
+
+def credential(*grants):
+    return Credential("app", "secret", map(parse_grant, grants))
+
+
+def test_a_protocol_stands_for_its_service_and_a_prefix_may_have_colons():
+    assert str(parse_grant("WRITE:Redis:app:sessions:")) == "write:cache:app:sessions:"
+    assert str(parse_grant("read:s3")) == "read:blob"
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("kv:read", "must be RIGHT:SERVICE"),
+        ("read", "is not a service"),
+        ("read:keys", "choose from kv"),
+        ("read:postgres", "its own roles"),
+        ("read:kv:app/*", "not a pattern"),
+        ("read:kv:a\nb", "printable"),
+        ("read:kv:" + "a" * 1025, "at most 1024"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_a_malformed_grant_is_refused(text, problem):
+    with pytest.raises(InvalidArgument, match=problem):
+        parse_grant(text)
+
+
+@pytest.mark.parametrize("name", ["", "tenfold", "default", "tenfold-node", "a:b", "-a", "a\n", "a" * 65])
+def test_a_name_that_is_reserved_or_would_need_escaping_is_refused(name):
+    with pytest.raises(InvalidArgument, match="name: "):
+        check_credential_name(name)
+
+
+def test_a_grant_covers_lower_rights_on_its_own_prefix_of_its_own_service():
+    app = credential("write:kv:app/", "read:all:public/")
+    assert app.allows(Right.READ, "kv", b"app/\xff") and app.allows(Right.WRITE, "kv", "app/")
+    assert app.allows(Right.READ, "queue", "public/a")
+    assert not app.allows(Right.ADMIN, "kv", "app/a")
+    assert not app.allows(Right.WRITE, "kv", "app") and not app.allows(Right.READ, "kv")
+    assert not app.allows(Right.READ, "lock", "app/a") and not app.allows(Right.WRITE, "kv", "public/a")
+
+
+def test_only_admin_on_everything_administers_the_cluster():
+    assert credential("admin:all").is_admin
+    assert not credential("admin:all:app", "write:all", "admin:kv").is_admin
+
+
+def test_revoking_takes_all_rights_and_calls_the_remaining_listeners():
+    app = credential("admin:all")
+    calls = []
+    with app.on_revoked(lambda: calls.append("removed")):
+        app.add_listener(lambda: calls.append("kept"))
+    app.revoke()
+    assert calls == ["kept"] and not app.is_admin
+    with pytest.raises(PermissionDenied, match="no longer valid"):
+        app.require(Right.READ, "kv", "a")
+
+
+@pytest.mark.parametrize(
+    ("right", "key", "enough"),
+    [
+        (Right.READ, b"{edge}/certificate/a", "admin:edge"),
+        (Right.WRITE, b"{edge}/route/a", "admin:edge"),
+        (Right.WRITE, b"{edge}/purge/a", "write:edge"),
+        (Right.WRITE, b"{edge}/port/1", "admin:all"),
+        (Right.READ, b"{cache}/0", "read:cache:app"),
+        (Right.WRITE, b"{cache}/0", "admin:all"),
+        (Right.WRITE, b"{search}/index", "admin:all"),
+        (Right.READ, b"{search-cursors}/a", "admin:all"),
+        (Right.WRITE, b"{postgres}/state", "admin:all"),
+    ],
+)
+def test_a_grant_on_keys_excludes_the_settings_of_other_services(right, key, enough):
+    require_key(credential(enough), right, key)
+    with pytest.raises(PermissionDenied):
+        require_key(credential("admin:kv", "read:edge", "admin:search"), right, key)
+
+
+def test_every_key_of_a_range_has_its_common_prefix():
+    keys = [bytes(key) for length in range(4) for key in product(b"\0ab\xff", repeat=length)]
+    for start, end in product(keys[:30], keys):
+        prefix = common_prefix(start, end)
+        assert all(key.startswith(prefix) for key in keys if start <= key and (key < end or not end)), (start, end)
+    assert common_prefix(b"app/7", b"app0") == b"app/"
+    assert common_prefix(b"app/", b"app1") == b"app"
+
+
+def test_the_right_of_an_operation_follows_from_the_catalogue():
+    rights = [right_for("sqs", name) for name in ("GetQueueUrl", "ReceiveMessage", "PurgeQueue", "Invented")]
+    assert rights == [Right.READ, Right.WRITE, Right.ADMIN, None]
+    for protocol, exceptions in EXCEPTIONS.items():
+        assert {operation: right_for(protocol, operation) for operation in exceptions} == exceptions

@@ -1,0 +1,196 @@
+"""The guard of the node port, given low-level requests that no client method would build."""
+
+import json
+
+import pytest
+
+from tenfold import Code, PermissionDenied
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import parse_grant
+from tenfold.node.access.machine_rights import check_watch
+from tenfold.node.access.native import NativeGuard
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
+from tenfold.proto.gen.items_pb2 import ItemOp, ItemQuery
+from tenfold.proto.gen.kv_pb2 import KvAnswer, KvCommand, KvOp, KvQuery
+from tenfold.proto.gen.lock_pb2 import LockCommand, LockQuery
+from tenfold.proto.gen.node_pb2 import OPEN_SESSION, QUERY, CallReply, CallRequest, SubReply, SubRequest, WatchRequest
+from tenfold.proto.gen.queue_pb2 import QueueOp, QueueQuery, QueueSettings
+from tenfold.proto.gen.stream_group_pb2 import GroupOp
+from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamQuery
+from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp, TxnQuery
+
+TABLE_IDS = {"mine": "aa", "other": "bb"}
+
+
+def credential(*grants, session_key=b"key"):
+    return Credential("app", "secret", map(parse_grant, grants), session_key)
+
+
+def command(service, message, **fields):
+    return SubRequest(capability=service, body=message.SerializeToString(), **fields)
+
+
+def query(service, message):
+    return command(service, message, mode=QUERY)
+
+
+def store_op(store, message, key="key", **fields):
+    op = TxnOp(layer=store, key=key.encode(), body=message.SerializeToString())
+    return command("txn", TxnCommand(ops=[Txn(ops=[op], **fields)]))
+
+
+def store_query(store, message, key="key"):
+    return query("txn", TxnQuery(op=TxnOp(layer=store, key=key.encode(), body=message.SerializeToString())))
+
+
+def describe_table(name, table_id):
+    document = json.dumps({"TableName": name, "TableId": table_id}).encode()
+    return store_op("items", ItemOp(table="#tables", document=document), name)
+
+
+def put(name):
+    return KvCommand(ops=[KvOp(key=name.encode())])
+
+
+async def send(sender, *subs, reply=None):
+    """Return the requests that reach the shards, and the replies."""
+    served = []
+
+    async def serve(request):
+        served.extend(request.requests)
+        return CallReply(replies=[reply or SubReply() for _ in request.requests])
+
+    async def read_tables():
+        return [(table_id, name) for name, table_id in TABLE_IDS.items()]
+
+    guard = NativeGuard()
+    guard.tables.read = read_tables
+    return served, (await guard.call(sender, CallRequest(requests=subs), serve)).replies
+
+
+REQUESTS = {
+    "put": lambda name: command("kv", put(name)),
+    "get": lambda name: query("kv", KvQuery(get={"keys": [b"mine", name.encode()]})),
+    "scan": lambda name: query("kv", KvQuery(scan={"start": b"mine", "end": name.encode() + b"z"})),
+    "compare": lambda name: command("kv", KvCommand(transaction={"compares": [{"key": name.encode()}]})),
+    "else": lambda name: command("kv", KvCommand(transaction={"else_ops": put(name).ops})),
+    "put in a transaction": lambda name: store_op("kv", put(name), "mine"),
+    "fence": lambda name: command("kv", put("mine"), fences=[{"name": name}]),
+    "joined acquire": lambda name: command("lock", LockCommand(join={"acquires": [{"name": name}]})),
+    "force release": lambda name: command("lock", LockCommand(force_release={"name": name})),
+    "list locks": lambda name: query("lock", LockQuery(list={"prefix": name})),
+    "send": lambda name: store_op("queue", QueueOp(queue=name), "mine"),
+    "redrive": lambda name: store_op("queue", QueueOp(kind=QueueOp.REDRIVE, queue="mine", other=name)),
+    "forged source": lambda name: store_op("queue", QueueOp(queue="mine", history={"source": name})),
+    "dead letters": lambda name: store_op(
+        "queue", QueueOp(kind=QueueOp.SET, queue="mine", about=QueueSettings(dead=name).SerializeToString())
+    ),
+    "peek": lambda name: store_query("queue", QueueQuery(queue=name, prefix="mine")),
+    "copy": lambda name: store_op("blob", BlobOp(kind=BlobOp.COPY, bucket="mine", source={"bucket": name})),
+    "delete objects": lambda name: store_op("blob", BlobOp(kind=BlobOp.DELETE, bucket=name, targets=[{"key": "a"}])),
+    "notify a queue": lambda name: store_op("blob", BlobOp(bucket="mine", settings={"notices": [{"queue": name}]})),
+    "notify a topic": lambda name: store_op("blob", BlobOp(bucket="mine", settings={"notices": [{"topic": name}]})),
+    "list objects": lambda name: store_query("blob", BlobQuery(kind=BlobQuery.LIST, bucket=name)),
+    "put an item": lambda name: store_op("items", ItemOp(table=TABLE_IDS[name])),
+    "forged index": lambda name: store_op("items", ItemOp(table="aa", indexes=[{"table": TABLE_IDS[name]}])),
+    "forged stream": lambda name: store_op(
+        "items", ItemOp(kind=ItemOp.SET, table="aa", settings={"stream": f"{TABLE_IDS[name]}/1"})
+    ),
+    "read an index": lambda name: store_query("items", ItemQuery(table=f"{TABLE_IDS[name]}/index")),
+    "read a description": lambda name: store_query("items", ItemQuery(table="#tables"), name),
+    "create a table": lambda name: describe_table(name, "cc"),
+    "claim an id": lambda name: describe_table("mine2", TABLE_IDS[name]),
+    "append": lambda name: command("stream", StreamCommand(ops=[StreamOp(topic=name)])),
+    "read a topic": lambda name: query("stream", StreamQuery(topic=name)),
+    "read offsets": lambda name: query("stream", StreamQuery(kind=StreamQuery.OFFSETS, topic="mine", name=name)),
+    "join a group": lambda name: store_op("stream", GroupOp(topics=[{"topic": "mine"}]), name),
+    "subscribe": lambda name: store_op("stream", GroupOp(topics=[{"topic": name}]), "mine"),
+}
+
+
+@pytest.mark.parametrize("name", REQUESTS)
+async def test_a_request_is_allowed_only_within_the_prefix(name):
+    served, replies = await send(credential("admin:all:mine"), REQUESTS[name]("other"), REQUESTS[name]("mine"))
+    assert [reply.code for reply in replies] == [Code.PERMISSION_DENIED, Code.OK]
+    assert len(served) == 1
+
+
+async def test_reading_everything_allows_no_change():
+    changes = {name: build("mine") for name, build in REQUESTS.items() if build("mine").mode != QUERY}
+    _, replies = await send(credential("read:all"), *changes.values())
+    allowed = [name for name, reply in zip(changes, replies, strict=True) if not reply.code]
+    assert allowed == ["compare", "join a group", "subscribe"]
+
+
+async def test_what_concerns_all_services_needs_an_administrator_of_the_cluster():
+    services = [f"admin:{name}" for name in ("kv", "lock", "queue", "stream", "blob", "items", "cache", "search")]
+    served, _ = await send(
+        credential(*services),
+        store_query("access", KvQuery()),
+        store_op("access", KvQuery()),
+        store_query("search", KvQuery()),
+        query("meta", KvQuery()),
+        query("redis", KvQuery()),
+        query("txn", TxnQuery(kind=TxnQuery.LEFT)),
+        command("txn", TxnCommand(ops=[Txn(step=Txn.SENT, numbers=[1])])),
+        store_op("queue", QueueOp(queue="a"), step=Txn.SEND, id=bytes(16)),
+        store_op("queue", QueueOp(kind=99, queue="a")),
+        store_op("blob", BlobOp(kind=BlobOp.FLOOR)),
+        store_query("blob", BlobQuery(kind=BlobQuery.SEALED)),
+        store_op("stream", GroupOp(kind=GroupOp.APPEND)),
+        SubRequest(capability="kv", body=b"\xff"),
+    )
+    assert served == []
+
+
+async def test_a_writer_of_all_items_cannot_change_a_description():
+    served, _ = await send(
+        credential("write:items"), store_op("items", ItemOp(table="aa", indexes=[{"table": "#tables"}]))
+    )
+    assert served == []
+
+
+async def test_a_shard_gets_only_the_key_that_was_checked():
+    """Protobuf keeps the last of two values for a field, but the fast decoder of puts would see both."""
+    two_keys = KvOp(key=b"other").SerializeToString() + KvOp(key=b"mine").SerializeToString()
+    (served,), _ = await send(credential("write:kv:mine"), SubRequest(capability="kv", body=b"\n\r" + two_keys))
+    assert b"other" not in served.body
+
+
+async def test_a_scan_of_all_keys_leaves_out_settings():
+    page = KvAnswer(items=[{"key": b"a"}, {"key": b"{edge}/certificate/a"}], count=2)
+    scan = query("kv", KvQuery(scan={}))
+    _, (reply,) = await send(credential("read:kv"), scan, reply=SubReply(body=page.SerializeToString()))
+    assert KvAnswer.FromString(reply.body) == KvAnswer(items=[{"key": b"a"}], count=1)
+
+
+async def test_a_credential_reaches_only_its_own_sessions_and_tokens():
+    first, second = (credential("write:all", session_key=key) for key in (b"1", b"2"))
+    _, (opened,) = await send(first, SubRequest(capability="kv", mode=OPEN_SESSION), reply=SubReply(session=7))
+
+    async def session_reached(sender, session):
+        (served,), _ = await send(sender, command("kv", put("a"), session=session))
+        return served.session
+
+    assert await session_reached(first, opened.session) == 7
+    for sender, session in ((second, opened.session), (first, 8), (first, opened.session + 1)):
+        assert await session_reached(sender, session) > 1 << 32
+
+    tokens = {b"token"}
+    for sender in (first, second):
+        lookup = query("txn", TxnQuery(kind=TxnQuery.STATE, op={"key": b"token"}))
+        (run, state), _ = await send(sender, store_op("kv", put("a"), token=b"token"), lookup)
+        tokens |= {TxnCommand.FromString(run.body).ops[0].token, TxnQuery.FromString(state.body).op.key}
+    assert len(tokens) == 3
+
+
+@pytest.mark.parametrize(
+    ("service", "start", "allowed_end"),
+    [("kv", b"mine", b"minf"), ("lock", b"nmine", b"nmine\0"), ("lock", b"a12345678", b"a12345678\xff")],
+)
+def test_a_watch_stays_within_a_prefix_or_a_lease(service, start, allowed_end):
+    app = credential("write:all:mine")
+    check_watch(app, WatchRequest(capability=service, start=start, end=allowed_end))
+    for end in (b"", b"z"):
+        with pytest.raises(PermissionDenied):
+            check_watch(app, WatchRequest(capability=service, start=start, end=end))
