@@ -1,0 +1,100 @@
+"""Durable SETs from 16 connections, one at a time and in pipelines, against Redis with fsync and WAIT.
+
+    python -m tenfold.bench.redis_writes [SECONDS]
+
+The connections are spread over three nodes, and every SET has a new key. Redis has one replica, both sync every write,
+and each request ends with `WAIT 1 0`. Besides the rate, the table has the servers' CPU time per SET, which depends
+less on what else the machine is doing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from itertools import cycle, islice
+
+from tenfold.bench.cluster import KEY_BYTES, VALUE_BYTES, BenchCluster
+from tenfold.bench.load import Phase, ProcessUsage, measure_window
+from tenfold.bench.peers.redis import RedisServers, describe_missing
+from tenfold.bench.peers.servers import HOST, enter_temporary_directory
+from tenfold.client.cache import pack
+from tenfold.client.cache.settings import MAIN_DATABASE, WRITE_THROUGH_DATABASE
+from tenfold.cluster.protocols import USER
+
+CONNECTIONS = 16
+PIPELINE_LENGTHS = (1, 100)
+WINDOW_S = 4.0
+OK_REPLY = b"+OK\r\n"
+KEY_PLACEHOLDER = b"K" * KEY_BYTES
+SET_START, _, SET_END = pack((b"SET", KEY_PLACEHOLDER, b"v" * VALUE_BYTES)).partition(KEY_PLACEHOLDER)
+
+
+async def measure_sets(
+    ports: Sequence[int], greeting: Sequence[bytes], usage: ProcessUsage, length: int, seconds: float, *, wait: bool
+) -> Phase:
+    """Send pipelines of `length` SETs. Each connection starts with the encoded commands in `greeting`."""
+    connections = [await asyncio.open_connection(HOST, port) for port in islice(cycle(ports), CONNECTIONS)]
+    for reader, writer in connections:
+        writer.write(b"".join(greeting))
+        await reader.readexactly(len(OK_REPLY) * len(greeting))
+    idle = list(connections)
+    ending = pack((b"WAIT", b"1", b"0")) if wait else b""
+    expected = OK_REPLY * length + (b":1\r\n" if wait else b"")
+
+    async def send_pipeline() -> int:
+        reader, writer = idle.pop()
+        random_bytes = os.urandom(KEY_BYTES * length)
+        keys = [random_bytes[start : start + KEY_BYTES] for start in range(0, len(random_bytes), KEY_BYTES)]
+        writer.write(SET_START + (SET_END + SET_START).join(keys) + SET_END + ending)
+        replies = await reader.readexactly(len(expected))
+        if replies != expected:
+            raise RuntimeError(f"a write failed: {replies[:100]!r}")
+        idle.append((reader, writer))
+        return length
+
+    try:
+        return await measure_window(send_pipeline, CONNECTIONS, usage, seconds)
+    finally:
+        for _, writer in connections:
+            writer.close()
+
+
+async def compare(seconds: float) -> None:
+    """Print a row for each server and each length of pipeline."""
+    async with AsyncExitStack() as stack:
+        directory = enter_temporary_directory(stack)
+        cluster = await stack.enter_async_context(BenchCluster(nodes=3, replicas=3))
+        redis = await stack.enter_async_context(
+            RedisServers(directory, "--appendonly", "yes", "--appendfsync", "always", replicas=1)
+        )
+        protocols = cluster.local.cluster.doors
+        assert protocols is not None
+        runs = [cluster.local.layout.read_run(node) for node in cluster.local.nodes]
+        ports = [int(run.doors["redis"].rpartition(":")[2]) for run in runs if run is not None]
+        login = pack((b"AUTH", USER.encode(), protocols.secret.encode()))
+        print(f"{'SETs per request':<18}{'server':<28}{'SETs/s':>9}{'of Redis':>10}{'CPU us/SET':>12}")
+        for length in PIPELINE_LENGTHS:
+            baseline = await measure_sets(
+                [redis.primary_port], [], ProcessUsage(redis.pids), length, seconds, wait=True
+            )
+            phases = {"Redis": baseline}
+            for kind, db in (("durable", MAIN_DATABASE), ("write-through", WRITE_THROUGH_DATABASE)):
+                greeting = [login, pack((b"SELECT", b"%d" % db))]
+                phase = await measure_sets(ports, greeting, cluster.usage(), length, seconds, wait=False)
+                phases[f"Tenfold, {kind}"] = phase
+            for server, phase in phases.items():
+                ratio = phase.per_second / baseline.per_second
+                print(f"{length:<18}{server:<28}{phase.per_second:>9,.0f}{ratio:>10.2f}{phase.nodes_cpu_us:>12.1f}")
+
+
+def main() -> None:
+    if missing := describe_missing():
+        sys.exit(missing)
+    asyncio.run(compare(float(sys.argv[1]) if sys.argv[1:] else WINDOW_S))
+
+
+if __name__ == "__main__":
+    main()
