@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from tenfold.node.engines.cache.durable.forwarding import Forwarder
 from tenfold.node.engines.cache.durable.service import DurableService
+from tenfold.node.engines.cache.sharding.broadcast import publish_notifications
 from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.host import EngineHost
 
@@ -17,6 +20,7 @@ class CacheEngine(Router):
 
     def __init__(self, host: EngineHost) -> None:
         super().__init__(host)
+        self.memory.notifier.publish = partial(publish_notifications, self)
         self.durable = DurableService(self)
         """Executes requests for the durable databases whose shard this node leads."""
         self.forwarder = Forwarder(self, self.durable)

@@ -12,6 +12,9 @@ from tenfold.node.replication.state_machine.wipe import WipeBatch
 from tenfold.proto.gen.redis_pb2 import RedisWrites
 from tenfold.proto.gen.reset_pb2 import ShardWipe
 
+FEATURE_REDIS_7 = "redis groups, functions and notifications"
+"""Announced to the other nodes, because an earlier release would drop the groups and ignore the other two."""
+
 
 class RedisMachine:
     """Applies the puts and deletes that the leader of a durable database has logged."""

@@ -10,12 +10,14 @@ import asyncio
 import time
 
 from tenfold.node.engines.cache.commands.spec import Blocking, Command
-from tenfold.node.engines.cache.commands.streams import parse_id, parse_read
+from tenfold.node.engines.cache.commands.stream_groups import IN_XREADGROUP, no_group, parse_group_position
+from tenfold.node.engines.cache.commands.streams import ReadRequest, format_id, parse_read, parse_read_position
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace
-from tenfold.node.engines.cache.memory.values import TYPE_NAMES, Stream
+from tenfold.node.engines.cache.memory.stream import Stream
+from tenfold.node.engines.cache.memory.values import TYPE_NAMES
 from tenfold.node.engines.cache.reply import PendingReply
-from tenfold.node.engines.cache.resp import NULL_ARRAY_REPLY, NULL_REPLY, PairMap, encode
+from tenfold.node.engines.cache.resp import NULL_ARRAY_REPLY, NULL_REPLY, PairMap, concatenate, decode, encode
 from tenfold.node.engines.cache.sharding.waits import WAIT_S
 from tenfold.node.engines.cache.transactions.locks import group_keys_by_node
 from tenfold.node.protocols.redis.connection import Connection
@@ -44,7 +46,7 @@ def start(connection: Connection, command: Command, args: list[bytes]) -> Pendin
         return True
 
     async def run() -> bytes:
-        resolved_args = await _resolve_stream_positions(connection, args) if blocking.kind is Stream else args
+        resolved_args = await _resolve_stream_positions(connection, args) if command.name == "XREAD" else args
         if not connection.durable:
             reply = await _poll(connection, command, resolved_args, timeout_s or 0.0)
             return reply or NULL_ARRAY_REPLY[connection.context.proto]
@@ -61,7 +63,7 @@ def start(connection: Connection, command: Command, args: list[bytes]) -> Pendin
 
 async def _resolve_stream_positions(connection: Connection, args: list[bytes]) -> list[bytes]:
     """Replace each `$` of XREAD with the stream's newest id, so that no entry is missed between two attempts."""
-    request = parse_read(args[1:])
+    request = parse_read(args)
     ids = []
     for key, after in zip(request.keys, request.ids, strict=True):
         if after == b"$":
@@ -80,7 +82,10 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
     token = b"%d" % time.time_ns()  # The leaders wake the client with the lowest token first.
     is_first_try = True
     while True:
-        if command.blocking.kind is Stream:
+        wait_args = args
+        if command.name == "XREADGROUP":
+            reply, wait_args = await _read_groups(connection, parse_read(args))
+        elif command.name == "XREAD":
             reply = await _read_streams(connection, args)
         else:
             reply = await _pop_any(connection, command, args, skip_other_types=not is_first_try)
@@ -88,7 +93,7 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
             return reply
         is_first_try = False
         started_s = time.monotonic()
-        woken = await _wait_at_leaders(connection, command.blocking, args, token, until_s)
+        woken = await _wait_at_leaders(connection, command.blocking, wait_args, token, until_s)
         if not woken:
             await asyncio.sleep(max(0.0, min(started_s + RETRY_S, until_s) - time.monotonic()))
 
@@ -133,11 +138,11 @@ async def _pop(connection: Connection, command: Command, args: list[bytes], key:
 
 async def _read_streams(connection: Connection, args: list[bytes]) -> bytes | None:
     """Run XREAD as one XRANGE per stream. Returns None if no stream has a newer entry."""
-    request = parse_read(args[1:])
+    request = parse_read(args)
     reply = PairMap()
     for key, after in zip(request.keys, request.ids, strict=True):
         try:
-            position = b"%d-%d" % parse_id(after)
+            position = format_id(parse_read_position(after))
         except RedisError:
             await connection.query(b"XLEN", key)  # Redis reports a wrong type before a wrong id.
             raise
@@ -148,6 +153,45 @@ async def _read_streams(connection: Connection, args: list[bytes]) -> bytes | No
         if newer:
             reply.append((key, newer[: request.limit]))
     return encode(reply, connection.context.proto) if reply else None
+
+
+async def _read_groups(connection: Connection, request: ReadRequest) -> tuple[bytes | None, list[bytes]]:
+    """Run XREADGROUP on one stream after another, once all are known to have the group.
+
+    Returns the reply, or None if there is nothing to read, and the XREAD that waits for the group's next entries.
+    """
+    assert request.group is not None
+    positions = []
+    for key, after in zip(request.keys, request.ids, strict=True):
+        positions.append(await _group_position(connection, key, request.group))
+        parse_group_position(after)
+    args = [b"XREADGROUP", b"GROUP", request.group, request.consumer, b"COUNT", b"%d" % (request.limit or 0)]
+    if request.no_ack:
+        args.append(b"NOACK")
+    replies = []
+    for key, after in zip(request.keys, request.ids, strict=True):
+        if connection.ended:  # The entries would be pending for a consumer that never saw them.
+            raise ConnectionError
+        reply = await connection.engine.execute(connection.context, [*args, b"STREAMS", key, after])
+        if reply.startswith(b"-") and not replies:
+            decode(reply)  # This raises the error.
+        if not reply.startswith((b"-", NULL_ARRAY_REPLY[connection.context.proto])):
+            replies.append(reply)
+    return concatenate(replies) if replies else None, [b"XREAD", b"STREAMS", *request.keys, *positions]
+
+
+async def _group_position(connection: Connection, key: bytes, name: bytes) -> bytes:
+    """Return the id of the last entry that a group has delivered. Raises NOGROUP or WRONGTYPE."""
+    try:
+        groups = await connection.query(b"XINFO", b"GROUPS", key)
+    except RedisError as failure:
+        if str(failure) != "ERR no such key":
+            raise
+        groups = []
+    positions: dict[bytes, bytes] = {group[b"name"]: group[b"last-delivered-id"] for group in groups}
+    if name not in positions:
+        raise no_group(key, name, IN_XREADGROUP)
+    return positions[name]
 
 
 async def _wait_at_leaders(
@@ -161,7 +205,7 @@ async def _wait_at_leaders(
     for node, keys in keys_by_node.items():
         request = [b"_WAIT", *keys]
         if blocking.kind is Stream:
-            read = parse_read(args[1:])
+            read = parse_read(args)
             positions = dict(zip(read.keys, read.ids, strict=True))
             request = [b"_NEWS"]  # Like `_WAIT`, but for entries after a position (see `waits.wait_for_entries`).
             for key in keys:

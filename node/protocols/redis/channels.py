@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Protocol
 
 from tenfold.node.engines.cache.commands.glob import compile_glob
 from tenfold.node.engines.cache.reply import Context
-from tenfold.node.engines.cache.resp import encode
+from tenfold.node.engines.cache.resp import OK_REPLY, encode
 
-# The two kinds of subscription. Each is the prefix of its commands: SUBSCRIBE has none, and PSUBSCRIBE has a P.
+# The kinds of subscription. Each is the prefix of its commands: SUBSCRIBE has none, and PSUBSCRIBE has a P.
 CHANNEL = b""
 PATTERN = b"p"
+SHARD_CHANNEL = b"s"
 Subscription = tuple[bytes, bytes]
 """A kind, and a channel or pattern."""
 
@@ -26,14 +28,24 @@ class Channels:
     """The subscribers that are connected to this node."""
 
     def __init__(self) -> None:
-        self._subscribers: dict[bytes, dict[bytes, dict[Subscriber, None]]] = {CHANNEL: {}, PATTERN: {}}
+        self._subscribers: dict[bytes, dict[bytes, dict[Subscriber, None]]] = {
+            kind: {} for kind in (CHANNEL, PATTERN, SHARD_CHANNEL)
+        }
         """By kind, and then by channel or pattern. The innermost dicts are ordered sets."""
         self.subscriptions: dict[Subscriber, dict[Subscription, None]] = {}
+        self._shard_channel_counts: Counter[Subscriber] = Counter()
 
     def subscriptions_of(self, subscriber: Subscriber) -> dict[Subscription, None]:
         return self.subscriptions.get(subscriber, {})
 
+    def count_like(self, subscriber: Subscriber, kind: bytes) -> int:
+        """Return the number that confirms a change of subscription. Shard channels are counted apart from the rest."""
+        shard_channels = self._shard_channel_counts[subscriber]
+        return shard_channels if kind == SHARD_CHANNEL else len(self.subscriptions_of(subscriber)) - shard_channels
+
     def subscribe(self, subscriber: Subscriber, kind: bytes, name: bytes) -> None:
+        if kind == SHARD_CHANNEL and (kind, name) not in self.subscriptions_of(subscriber):
+            self._shard_channel_counts[subscriber] += 1
         self._subscribers[kind].setdefault(name, {})[subscriber] = None
         self.subscriptions.setdefault(subscriber, {})[kind, name] = None
 
@@ -42,11 +54,14 @@ class Channels:
         if (kind, name) not in self.subscriptions_of(subscriber):
             return
         del self.subscriptions[subscriber][kind, name]
+        if kind == SHARD_CHANNEL:
+            self._shard_channel_counts[subscriber] -= 1
         del self._subscribers[kind][name][subscriber]
         if not self._subscribers[kind][name]:
             del self._subscribers[kind][name]
         if not self.subscriptions[subscriber]:
             del self.subscriptions[subscriber]
+            self._shard_channel_counts.pop(subscriber, None)
 
     def unsubscribe_all(self, subscriber: Subscriber) -> None:
         for kind, name in list(self.subscriptions_of(subscriber)):
@@ -66,6 +81,19 @@ class Channels:
         for subscriber, words in receivers:
             subscriber.push(*words, channel, message)
         return encode(len(receivers), 2)
+
+    async def on_notify(self, context: Context, *words: bytes) -> bytes:
+        """Handle `_NOTIFY`: deliver keyspace notifications. `words` alternates between channels and messages."""
+        for channel, message in zip(words[::2], words[1::2], strict=True):
+            await self.on_publish(context, channel, message)
+        return OK_REPLY
+
+    async def on_shard_publish(self, context: Context, channel: bytes, message: bytes) -> bytes:
+        """Handle `_SPUBLISH`: like `_PUBLISH`, for a shard channel."""
+        subscribers = list(self._subscribers[SHARD_CHANNEL].get(channel, ()))
+        for subscriber in subscribers:
+            subscriber.push(b"smessage", channel, message)
+        return encode(len(subscribers), 2)
 
     async def on_count_receivers(self, context: Context, channel: bytes) -> bytes:
         """Handle `_RECEIVERS`: return how many clients of this node would receive a message on a channel."""

@@ -12,7 +12,7 @@ from tenfold.node.engines.cache.errors import error, printable, syntax_error, un
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, decode, encode
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
-from tenfold.node.protocols.redis.channels import CHANNEL, PATTERN
+from tenfold.node.protocols.redis.channels import CHANNEL, PATTERN, SHARD_CHANNEL
 from tenfold.node.protocols.redis.connection import Clients, Connection
 
 CLIENT_TYPES = frozenset((b"normal", b"pubsub", b"master", b"replica", b"slave"))
@@ -76,6 +76,7 @@ def _fields(connection: Connection) -> dict[bytes, bytes]:
         b"db": b"%d" % connection.context.db,
         b"sub": b"%d" % kinds.count(CHANNEL),
         b"psub": b"%d" % kinds.count(PATTERN),
+        b"ssub": b"%d" % kinds.count(SHARD_CHANNEL),
         b"multi": b"%d" % (-1 if connection.queued is None else len(connection.queued)),
         b"resp": b"%d" % connection.context.proto,
         b"lib-name": connection.library.get(b"LIB-NAME", b""),

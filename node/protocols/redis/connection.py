@@ -115,6 +115,15 @@ class Connection(RespStream):
         self._quitting = True
         self.closing = True
 
+    def reset(self) -> None:
+        """Return to the state of a new connection."""
+        self.channels.unsubscribe_all(self)
+        self.queued = None
+        self.watched = {}
+        self.name = b""
+        self.context = Context()
+        self.authenticated = not self.engine.secret
+
     def begin_blocking(self, reply: PendingReply) -> None:
         """Record that the client is blocked until `reply` arrives."""
         self._blocking_reply = reply

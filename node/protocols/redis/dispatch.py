@@ -33,6 +33,7 @@ from tenfold.node.protocols.redis import (
     blocking,
     client_commands,
     faults,
+    function_commands,
     keyspace_commands,
     pubsub,
     script_commands,
@@ -46,6 +47,7 @@ COMMAND_GROUPS = (
     ("channels", pubsub),
     ("clients", client_commands),
     ("commands", script_commands),
+    ("commands", function_commands),
     ("server", server_commands),
     ("shards", keyspace_commands),
     ("transactions", transactions),
@@ -60,9 +62,21 @@ CONNECTION_COMMANDS: Mapping[bytes, Command] = MappingProxyType(
     }
 )
 """The commands whose functions take the connection. One that returns a coroutine holds the connection meanwhile."""
-BEFORE_AUTH = frozenset((b"AUTH", b"HELLO", b"QUIT"))
-NEVER_QUEUED = frozenset((b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"QUIT"))
-WHILE_SUBSCRIBED = frozenset((b"SUBSCRIBE", b"UNSUBSCRIBE", b"PSUBSCRIBE", b"PUNSUBSCRIBE", b"PING", b"QUIT"))
+BEFORE_AUTH = frozenset((b"AUTH", b"HELLO", b"QUIT", b"RESET"))
+NEVER_QUEUED = frozenset((b"MULTI", b"EXEC", b"DISCARD", b"WATCH", b"QUIT", b"RESET"))
+WHILE_SUBSCRIBED = frozenset(
+    (
+        b"SUBSCRIBE",
+        b"UNSUBSCRIBE",
+        b"PSUBSCRIBE",
+        b"PUNSUBSCRIBE",
+        b"SSUBSCRIBE",
+        b"SUNSUBSCRIBE",
+        b"PING",
+        b"QUIT",
+        b"RESET",
+    )
+)
 """The only commands that a RESP2 client may send while it has subscriptions."""
 PIPELINED = frozenset(
     {name for name, spec in PUBLIC.items() if spec.blocking is None} | atomic.SCRIPTS | atomic.WHOLE_DATABASE

@@ -13,6 +13,7 @@ from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import shard_operations, waits
 from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, InternalCommand
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
+from tenfold.node.engines.cache.shared_config import RELOAD, SharedConfig
 from tenfold.node.engines.cache.transactions import cross_shard, isolation, locks, multi_exec
 from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -46,11 +47,14 @@ def internal_commands(
         b"_LEADS": engine.on_list_led_shards,
         b"_LOCK": partial(locks.on_lock, engine),
         b"_NEWS": partial(waits.wait_for_entries, engine),
+        b"_NOTIFY": channels.on_notify,
         b"_PUBLISH": channels.on_publish,
         b"_RECEIVERS": channels.on_count_receivers,
+        RELOAD: scripts.config.on_reload,
         b"_SCRIPT": scripts.on_load,
         b"_SCRIPT_FLUSH": scripts.on_flush,
         b"_SCRIPT_SOURCE": scripts.on_source,
+        b"_SPUBLISH": channels.on_shard_publish,
         b"_STATS": partial(keyspace_commands.report_statistics, engine),
         b"_SUBSCRIPTIONS": channels.on_list,
         b"_UNWAIT": partial(waits.stop_waiting, engine),
@@ -64,10 +68,12 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     engine = CacheEngine(endpoints)
     clients = Clients(engine, endpoints.hook("redis"))
     channels = Channels()
-    scripts = ScriptCache(engine)
+    client = await endpoints.client()
+    config = SharedConfig(engine, client)
+    scripts = ScriptCache(engine, config)
     engine.internal_commands |= internal_commands(engine, clients, channels, scripts)
     maintenance = engine.spawn(engine.run_maintenance())
-    settings_watch = SettingsWatch(engine, await endpoints.client())
+    settings_watch = SettingsWatch(engine, client, config)
     await settings_watch.load()
     endpoints.reset_hooks["redis"] = RedisReset(engine, scripts, settings_watch)
     servers = [

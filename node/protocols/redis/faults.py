@@ -15,6 +15,7 @@ from tenfold.node.faults.table import Request
 OTHER_KEY_FINDERS: dict[bytes, KeyFinder] = {
     b"WATCH": ALL_KEYS,
     b"PUBLISH": ONE_KEY,  # A channel counts as a resource too.
+    b"SPUBLISH": ONE_KEY,
     **dict.fromkeys(atomic.SCRIPTS, CountedKeys(2)),
 }
 NAME_BYTES_MAX = 64

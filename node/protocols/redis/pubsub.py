@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from tenfold.node.engines.cache.commands.glob import compile_glob
 from tenfold.node.engines.cache.errors import unknown_subcommand
 from tenfold.node.engines.cache.resp import decode, encode
-from tenfold.node.engines.cache.sharding.broadcast import broadcast, publish
-from tenfold.node.protocols.redis.channels import CHANNEL, PATTERN
+from tenfold.node.engines.cache.sharding.broadcast import broadcast, publish, publish_to_shard_channel
+from tenfold.node.protocols.redis.channels import CHANNEL, PATTERN, SHARD_CHANNEL
 from tenfold.node.protocols.redis.connection import Connection
 
 
@@ -20,7 +20,7 @@ def _subscribe(connection: Connection, kind: bytes, names: Sequence[bytes]) -> N
     """Subscribe to channels or patterns, and confirm each with the client's number of subscriptions."""
     for name in names:
         connection.channels.subscribe(connection, kind, name)
-        connection.push(kind + b"subscribe", name, len(connection.channels.subscriptions_of(connection)))
+        connection.push(kind + b"subscribe", name, connection.channels.count_like(connection, kind))
 
 
 def _unsubscribe(connection: Connection, kind: bytes, names: Sequence[bytes]) -> None:
@@ -31,9 +31,9 @@ def _unsubscribe(connection: Connection, kind: bytes, names: Sequence[bytes]) ->
     ]
     for name in names:
         channels.unsubscribe(connection, kind, name)
-        connection.push(kind + b"unsubscribe", name, len(channels.subscriptions_of(connection)))
+        connection.push(kind + b"unsubscribe", name, channels.count_like(connection, kind))
     if not names:
-        connection.push(kind + b"unsubscribe", None, len(channels.subscriptions_of(connection)))
+        connection.push(kind + b"unsubscribe", None, channels.count_like(connection, kind))
 
 
 def SUBSCRIBE(connection: Connection, first: bytes, *more: bytes) -> None:
@@ -58,10 +58,29 @@ def PUNSUBSCRIBE(connection: Connection, *names: bytes) -> None:
 
 async def PUBLISH(connection: Connection, channel: bytes, message: bytes) -> bytes:
     """Send a message to the subscribers of a channel and return their number. Syntax: `PUBLISH channel message`."""
-    await (
-        connection.wait_for_earlier_replies()
-    )  # A subscriber may rely on a write that was pipelined before the message.
+    # A subscriber may rely on a write that was pipelined before the message.
+    await connection.wait_for_earlier_replies()
     return encode(await publish(connection.engine, channel, message), 2)
+
+
+def SSUBSCRIBE(connection: Connection, first: bytes, *more: bytes) -> None:
+    """Receive the messages of these shard channels. Syntax: `SSUBSCRIBE channel...`."""
+    connection.engine.require_upgraded_nodes("shard channels")
+    _subscribe(connection, SHARD_CHANNEL, (first, *more))
+
+
+def SUNSUBSCRIBE(connection: Connection, *names: bytes) -> None:
+    """Stop receiving from these shard channels, or from all. Syntax: `SUNSUBSCRIBE [channel...]`."""
+    _unsubscribe(connection, SHARD_CHANNEL, names)
+
+
+async def SPUBLISH(connection: Connection, channel: bytes, message: bytes) -> bytes:
+    """Send a message to the subscribers of a shard channel, on any node, and return their number.
+
+    Syntax: `SPUBLISH channel message`. Lacks use in transactions and scripts.
+    """
+    await connection.wait_for_earlier_replies()
+    return encode(await publish_to_shard_channel(connection.engine, channel, message), 2)
 
 
 async def _subscriber_counts(connection: Connection, kind: bytes) -> Counter[bytes]:
@@ -75,15 +94,15 @@ async def _subscriber_counts(connection: Connection, kind: bytes) -> Counter[byt
 async def PUBSUB(connection: Connection, subcommand: bytes, *words: bytes) -> bytes:
     """List channels or count subscriptions.
 
-    Syntax: `PUBSUB CHANNELS [pattern]`, `PUBSUB NUMSUB [channel...]` or `PUBSUB NUMPAT`. Lacks SHARDCHANNELS and
-    SHARDNUMSUB.
+    Syntax: `PUBSUB CHANNELS|SHARDCHANNELS [pattern]`, `PUBSUB NUMSUB|SHARDNUMSUB [channel...]` or `PUBSUB NUMPAT`.
     """
     name = subcommand.upper()
-    if name == b"CHANNELS" and len(words) <= 1:
+    kind = SHARD_CHANNEL if name.startswith(b"SHARD") else CHANNEL
+    if name in (b"CHANNELS", b"SHARDCHANNELS") and len(words) <= 1:
         glob = compile_glob(words[0] if words else b"*")
-        return encode(list(filter(glob.match, await _subscriber_counts(connection, CHANNEL))), 2)
-    if name == b"NUMSUB":
-        counts = await _subscriber_counts(connection, CHANNEL)
+        return encode(list(filter(glob.match, await _subscriber_counts(connection, kind))), 2)
+    if name in (b"NUMSUB", b"SHARDNUMSUB"):
+        counts = await _subscriber_counts(connection, kind)
         reply: list[bytes | int] = []
         for channel in words:
             reply += (channel, counts[channel])

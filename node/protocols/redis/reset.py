@@ -15,7 +15,7 @@ from tenfold.node.replication.replica import Replica
 
 
 class RedisReset(ResetHook):
-    """Discards the keys in memory, the scripts, and the settings of the databases."""
+    """Discards the keys in memory, the scripts and functions, and the settings of the databases."""
 
     def __init__(self, engine: CacheEngine, scripts: ScriptCache, settings: SettingsWatch) -> None:
         self._engine = engine
@@ -38,5 +38,6 @@ class RedisReset(ResetHook):
     async def drop_caches(self) -> None:
         await self._scripts.on_flush(Context())
         defaults = self._engine.map.current.defaults
-        if self._engine.settings != [default_settings(db, defaults) for db in range(DATABASES)]:
+        has_settings = self._engine.settings != [default_settings(db, defaults) for db in range(DATABASES)]
+        if has_settings or self._scripts.config.functions or self._engine.memory.notifier.flags:
             await self._settings.load()  # The watch would get there too, but perhaps only after the reset has ended.

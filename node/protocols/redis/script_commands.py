@@ -9,8 +9,8 @@ from tenfold.node.engines.cache.transactions.isolation import evaluate
 from tenfold.node.protocols.redis.connection import Connection
 
 
-async def _run(connection: Connection, *args: bytes) -> bytes:
-    """Run EVAL or a variant in the selected database, after replacing a digest with its script."""
+async def run_script(connection: Connection, *args: bytes) -> bytes:
+    """Run EVAL or a variant in the selected database, after replacing a digest or a function's name with its script."""
     resolved = await connection.scripts.fetch_and_resolve(list(args))
     if connection.durable:
         return await connection.session.command(connection.context, *resolved)
@@ -22,7 +22,7 @@ async def EVAL(connection: Connection, source: bytes, numkeys: bytes, *words: by
 
     Syntax: `EVAL script numkeys [key...] [argument...]`. Lacks the functions of cjson that change its settings.
     """
-    return await _run(connection, b"EVAL", source, numkeys, *words)
+    return await run_script(connection, b"EVAL", source, numkeys, *words)
 
 
 async def EVAL_RO(connection: Connection, source: bytes, numkeys: bytes, *words: bytes) -> bytes:
@@ -30,12 +30,12 @@ async def EVAL_RO(connection: Connection, source: bytes, numkeys: bytes, *words:
 
     Syntax: `EVAL_RO script numkeys [key...] [argument...]`. Lacks what EVAL lacks.
     """
-    return await _run(connection, b"EVAL_RO", source, numkeys, *words)
+    return await run_script(connection, b"EVAL_RO", source, numkeys, *words)
 
 
 async def EVALSHA(connection: Connection, digest: bytes, numkeys: bytes, *words: bytes) -> bytes:
     """Run a loaded script. Syntax: `EVALSHA digest numkeys [key...] [argument...]`. Lacks what EVAL lacks."""
-    return await _run(connection, b"EVALSHA", digest, numkeys, *words)
+    return await run_script(connection, b"EVALSHA", digest, numkeys, *words)
 
 
 async def EVALSHA_RO(connection: Connection, digest: bytes, numkeys: bytes, *words: bytes) -> bytes:
@@ -43,7 +43,7 @@ async def EVALSHA_RO(connection: Connection, digest: bytes, numkeys: bytes, *wor
 
     Syntax: `EVALSHA_RO digest numkeys [key...] [argument...]`. Lacks what EVAL lacks.
     """
-    return await _run(connection, b"EVALSHA_RO", digest, numkeys, *words)
+    return await run_script(connection, b"EVALSHA_RO", digest, numkeys, *words)
 
 
 async def SCRIPT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes:

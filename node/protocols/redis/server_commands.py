@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 
 from tenfold.client.cache import DATABASES
@@ -13,6 +13,7 @@ from tenfold.node.engines.cache.commands.glob import compile_glob
 from tenfold.node.engines.cache.commands.spec import Command, KeyRange
 from tenfold.node.engines.cache.commands.table import PUBLIC
 from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error, wrong_arity
+from tenfold.node.engines.cache.memory.events import normalize_flags
 from tenfold.node.engines.cache.resp import OK_REPLY, encode
 from tenfold.node.engines.cache.transactions.atomic import server_time
 from tenfold.node.protocols.redis.client_commands import set_name
@@ -23,12 +24,11 @@ VERSION = "7.4.0"
 """The version of Redis that is reported. Clients choose features by it."""
 KEYSPACE_WAIT_S = 2.0
 """INFO leaves out the Keyspace section if counting takes longer, unless the client has named that section."""
+NOTIFY_SETTING = b"notify-keyspace-events"
 UNSUPPORTED = frozenset(
-    b"""ACL ASKING BGREWRITEAOF BGSAVE BITFIELD BITFIELD_RO CLUSTER DEBUG FAILOVER FCALL FCALL_RO FUNCTION HEXPIRE
-    HEXPIREAT HEXPIRETIME HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL HTTL LASTSAVE LATENCY LCS LOLWUT MIGRATE
-    MODULE MONITOR MOVE PSYNC READONLY READWRITE REPLCONF REPLICAOF RESET ROLE SAVE SHUTDOWN SLAVEOF SLOWLOG
-    SPUBLISH SSUBSCRIBE SUBSTR SUNSUBSCRIBE SWAPDB SYNC WAITAOF XACK XAUTOCLAIM XCLAIM XGROUP XINFO XPENDING
-    XREADGROUP XSETID""".split()
+    b"""ACL ASKING BGREWRITEAOF BGSAVE CLUSTER DEBUG FAILOVER HEXPIRE HEXPIREAT HEXPIRETIME HPERSIST HPEXPIRE HPEXPIREAT
+    HPEXPIRETIME HPTTL HTTL LASTSAVE LATENCY LOLWUT MIGRATE MODULE MONITOR MOVE PSYNC READONLY READWRITE REPLCONF
+    REPLICAOF SAVE SHUTDOWN SLAVEOF SLOWLOG SWAPDB SYNC WAITAOF""".split()
 )
 """The commands of Redis that Tenfold refuses."""
 
@@ -108,6 +108,17 @@ def QUIT(connection: Connection, *ignored: bytes) -> bytes:
     return OK_REPLY
 
 
+def RESET(connection: Connection) -> bytes:
+    """Return the connection to the state of a new one, which includes logging out. Syntax: `RESET`."""
+    connection.reset()
+    return encode("RESET", 2)
+
+
+def ROLE(connection: Connection) -> bytes:
+    """Describe the server as a primary without replicas, which is how every node behaves. Syntax: `ROLE`."""
+    return encode([b"master", 0, []], 2)
+
+
 def TIME(connection: Connection) -> bytes:
     """Return the node's Unix time as seconds and microseconds. Syntax: `TIME`."""
     return encode(server_time(connection.engine.wall_offset_ms()), 2)
@@ -140,13 +151,19 @@ def _eviction_policy(connection: Connection) -> str:
     return f"allkeys-{settings.policy}" if settings.write == "none" else "noeviction"
 
 
-def CONFIG(connection: Connection, subcommand: bytes, *globs: bytes) -> bytes:
-    """Return settings under the names that Redis gives them.
+def CONFIG(connection: Connection, subcommand: bytes, *globs: bytes) -> bytes | Coroutine[None, None, bytes]:
+    """Return settings under the names that Redis gives them, or enable keyspace notifications.
 
-    Syntax: `CONFIG GET pattern...`. Lacks all subcommands but GET, which describes the selected database.
+    Syntax: `CONFIG GET pattern...` or `CONFIG SET notify-keyspace-events flags`. GET describes the selected database.
+    Lacks all other subcommands, SET of any other setting, and the flags `m` and `n`.
     """
+    if subcommand.upper() == b"SET" and len(globs) == 2 and globs[0].lower() == NOTIFY_SETTING:
+        return _set_event_flags(connection, normalize_flags(printable(globs[1])))
     if subcommand.upper() != b"GET":
-        raise error(f"CONFIG {printable(subcommand)} is not supported; `tenfold cache set` changes a database")
+        raise error(
+            f"CONFIG {printable(subcommand)} is not supported, except for SET of {NOTIFY_SETTING.decode()} alone; "
+            "`tenfold cache set` changes a database"
+        )
     if not globs:
         raise wrong_arity("config|get")
     on_disk = _acknowledges_on_disk(connection)
@@ -157,10 +174,16 @@ def CONFIG(connection: Connection, subcommand: bytes, *globs: bytes) -> bytes:
         b"databases": b"%d" % DATABASES,
         b"maxmemory": b"%d" % connection.engine.memory.limit_bytes,
         b"maxmemory-policy": _eviction_policy(connection).encode(),
+        NOTIFY_SETTING: connection.engine.memory.notifier.flags.encode(),
     }
     patterns = [compile_glob(glob.lower()) for glob in globs]
     matching = {name: value for name, value in parameters.items() if any(glob.match(name) for glob in patterns)}
     return encode(matching, connection.context.proto)
+
+
+async def _set_event_flags(connection: Connection, flags: str) -> bytes:
+    await connection.scripts.config.set_event_flags(flags)
+    return OK_REPLY
 
 
 async def _keyspace_section(connection: Connection) -> dict[str, str]:

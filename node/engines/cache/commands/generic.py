@@ -13,7 +13,8 @@ from tenfold.node.engines.cache.commands.spec import ALL_KEYS, TWO_KEYS, KeyRang
 from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.sizes import estimate_bytes
-from tenfold.node.engines.cache.memory.values import TYPE_NAMES, SortedSet, Stream, Value, pack, unpack
+from tenfold.node.engines.cache.memory.stream import Stream
+from tenfold.node.engines.cache.memory.values import TYPE_NAMES, SortedSet, Value, pack, unpack
 from tenfold.node.engines.cache.resp import OK
 
 SECOND_MS = 1000
@@ -21,6 +22,7 @@ TTL_NO_KEY = -2
 TTL_NO_EXPIRY = -1
 CHECKSUM_BYTES = 8
 """A DUMP payload ends with its CRC-32 in this many hexadecimal digits."""
+BAD_PAYLOAD = "DUMP payload version or checksum are wrong"
 
 # The default limits up to which Redis uses its compact encodings. Only OBJECT ENCODING uses them.
 EMBSTR_BYTES_MAX = 44
@@ -230,8 +232,17 @@ def copy(space: Keyspace, source: bytes, destination: bytes, *words: bytes) -> i
     return 1
 
 
-def _checksum(data: bytes) -> bytes:
-    return b"%08x" % crc32(data)
+def add_checksum(data: bytes) -> bytes:
+    """Return the payload of DUMP or FUNCTION DUMP for serialized data."""
+    return data + b"%08x" % crc32(data)
+
+
+def strip_checksum(payload: bytes) -> bytes:
+    """Reverse `add_checksum`. Raises RedisError if the payload is damaged."""
+    data = payload[:-CHECKSUM_BYTES]
+    if add_checksum(data) != payload:
+        raise error(BAD_PAYLOAD)
+    return data
 
 
 @command("DUMP", slow=True)
@@ -243,8 +254,7 @@ def dump(space: Keyspace, key: bytes) -> bytes | None:
     value = space.find(key)
     if value is None:
         return None
-    data = pack(value)
-    return data + _checksum(data)
+    return add_checksum(pack(value))
 
 
 @command("RESTORE", write=True)
@@ -264,10 +274,8 @@ def restore(space: Keyspace, key: bytes, time: bytes, payload: bytes, *words: by
     milliseconds = integer(time)
     if milliseconds < 0:
         raise error("Invalid TTL value, must be >= 0")
-    data = payload[:-CHECKSUM_BYTES]
-    checksum = payload[-CHECKSUM_BYTES:]
-    if _checksum(data) != checksum or type(value := unpack(data)) not in TYPE_NAMES:
-        raise error("DUMP payload version or checksum are wrong")
+    if type(value := unpack(strip_checksum(payload))) not in TYPE_NAMES:
+        raise error(BAD_PAYLOAD)
     base_ms = 0 if b"ABSTTL" in flags else space.clock()
     expiry_ms = expiry_time(milliseconds, 1, base_ms, "restore")
     space.put(key, value)

@@ -92,11 +92,13 @@ class Command:
     slow: bool
     """It visits every element of its keys, so it runs on a thread if they are large."""
     blocking: Blocking | None
+    needs_upgrade: bool
+    """It creates data that earlier releases cannot read, so it is refused during a rolling upgrade."""
     min_args: int
     """The number of arguments, including the command's name."""
     max_args: int
     single_key: bool
-    """It has one key, which is its first argument, and it neither blocks nor is slow."""
+    """It has one key, which is its first argument, and none of `slow`, `blocking` and `needs_upgrade` holds."""
 
     @property
     def internal(self) -> bool:
@@ -116,6 +118,7 @@ def command(
     write: bool = False,
     slow: bool = False,
     blocking: Blocking | None = None,
+    needs_upgrade: bool = False,
 ) -> Callable[[Callable[..., Result]], Command]:
     """Turn a function into a command. Its group is the name of its module."""
 
@@ -134,9 +137,10 @@ def command(
             write=write,
             slow=slow,
             blocking=blocking,
+            needs_upgrade=needs_upgrade,
             min_args=required,  # The keyspace parameter stands in for the name.
             max_args=required if required == len(parameters) else UNLIMITED,
-            single_key=keys == ONE_KEY and not slow and blocking is None,
+            single_key=keys == ONE_KEY and not (slow or needs_upgrade) and blocking is None,
         )
 
     return declare

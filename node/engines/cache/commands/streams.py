@@ -1,4 +1,4 @@
-"""Commands on streams, without consumer groups.
+"""Commands on the entries of streams. `stream_groups.py` has those on consumer groups.
 
 An entry's id is a time in milliseconds and a sequence number, written as `milliseconds-sequence`. Ids only increase.
 """
@@ -6,23 +6,23 @@ An entry's id is a time in milliseconds and a sequence number, written as `milli
 from __future__ import annotations
 
 import re
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import dropwhile, islice, takewhile
 from math import inf
 from typing import NamedTuple
 
 from tenfold.node.engines.cache.commands.arguments import Options, integer
 from tenfold.node.engines.cache.commands.spec import Blocking, command
 from tenfold.node.engines.cache.errors import RedisError, error, syntax_error, wrong_arity
+from tenfold.node.engines.cache.memory.events import EventClass
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
-from tenfold.node.engines.cache.memory.values import Stream, StreamId
-from tenfold.node.engines.cache.resp import NULL_ARRAY, NullArray, PairMap
+from tenfold.node.engines.cache.memory.stream import FIRST_ID, Stream, StreamId, positions_between
+from tenfold.node.engines.cache.resp import NULL_ARRAY, OK, NullArray, PairMap
 
 PART_BITS = 64
 PART_MAX = (1 << PART_BITS) - 1
 """The highest value of each half of an id."""
-FIRST_ID: StreamId = (0, 0)
 LAST_ID: StreamId = (PART_MAX, PART_MAX)
 ID = re.compile(rb"\+?([0-9]{1,40})(?:-\+?([0-9]{1,40}))?")
 
@@ -41,6 +41,16 @@ def parse_id(text: bytes, default_sequence: int = 0) -> StreamId:
     raise error("Invalid stream ID specified as stream command argument")
 
 
+def format_id(entry_id: StreamId) -> bytes:
+    return b"%d-%d" % entry_id
+
+
+def ids_after(ids: list[StreamId], position: StreamId, limit: int | None) -> list[StreamId]:
+    """Return up to `limit` ids of an ascending list that are greater than `position`."""
+    start = bisect_right(ids, position)
+    return ids[start : None if limit is None else start + limit]
+
+
 def _adjacent_id(entry_id: StreamId, distance: int) -> StreamId | None:
     """Return the next id for a `distance` of 1 and the previous for -1, or None if there is none."""
     milliseconds, sequence = entry_id
@@ -56,12 +66,11 @@ def _stream(space: Keyspace, key: bytes) -> Stream:
     return Stream() if stream is None else stream
 
 
-def _remove(space: Keyspace, key: bytes, stream: Stream, ids: Sequence[StreamId]) -> int:
-    """Delete existing entries from the stream of `key`, report the change, and return their number."""
-    for entry_id in ids:
-        del stream[entry_id]
+def _report_removal(space: Keyspace, key: bytes, ids: Sequence[StreamId], event: bytes) -> int:
+    """Report that entries were deleted from the stream of `key`, and return their number."""
     if ids:
         space.members_changed(key, ids)
+        space.notify(key, EventClass.STREAM, event)
     return len(ids)
 
 
@@ -114,13 +123,12 @@ class Trim:
     def apply(self, space: Keyspace, key: bytes, stream: Stream) -> int:
         """Delete the oldest entries that are beyond the threshold, and return their number."""
         if self.max_length is not None:
-            ids = list(islice(stream, max(0, len(stream) - self.max_length)))
+            count = max(0, len(stream) - self.max_length)
         else:
-            min_id = self.min_id or FIRST_ID
-            ids = list(takewhile(lambda entry_id: entry_id < min_id, stream))
+            count = bisect_left(stream.ids, self.min_id or FIRST_ID)
         if self.limit:  # LIMIT 0 means no limit.
-            ids = ids[: self.limit]
-        return _remove(space, key, stream, ids)
+            count = min(count, self.limit)
+        return _report_removal(space, key, stream.delete_oldest(count), b"xtrim")
 
 
 class RequestedId(NamedTuple):
@@ -198,12 +206,12 @@ def xadd(space: Keyspace, key: bytes, first: bytes, second: bytes, third: bytes,
         return None
     stream = space.find_or_create(key, Stream)
     entry_id = _new_id(request.requested_id, stream.last_id, space.clock())
-    stream.last_id = entry_id
-    stream[entry_id] = request.fields
+    stream.append(entry_id, request.fields)
     space.members_changed(key, [entry_id])
+    space.notify(key, EventClass.STREAM, b"xadd")
     if request.trim.has_threshold:
         request.trim.apply(space, key, stream)
-    return b"%d-%d" % entry_id
+    return format_id(entry_id)
 
 
 @command("XTRIM", write=True)
@@ -227,8 +235,42 @@ def xdel(space: Keyspace, key: bytes, first: bytes, *more: bytes) -> int:
     stream = space.find(key, Stream)
     if stream is None:
         return 0
-    ids = dict.fromkeys(map(parse_id, (first, *more)))
-    return _remove(space, key, stream, [entry_id for entry_id in ids if entry_id in stream])
+    ids = [entry_id for entry_id in dict.fromkeys(map(parse_id, (first, *more))) if entry_id in stream]
+    for entry_id in ids:
+        stream.delete(entry_id)
+    return _report_removal(space, key, ids, b"xdel")
+
+
+@command("XSETID", write=True, needs_upgrade=True)
+def xsetid(space: Keyspace, key: bytes, last: bytes, *words: bytes) -> str:
+    """Set the id after which new entries start. Syntax: `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`."""
+    last_id = parse_id(last)
+    entries_added = None
+    max_deleted_id = FIRST_ID
+    options = Options(words)
+    while (name := options.next_name()) is not None:
+        if name == b"ENTRIESADDED":
+            if (entries_added := integer(options.value())) < 0:
+                raise error("entries_added must be positive")
+        elif name != b"MAXDELETEDID":
+            raise syntax_error()
+        elif (max_deleted_id := parse_id(options.value())) > last_id:
+            raise error("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    stream = space.find(key, Stream)
+    if stream is None:
+        raise error("no such key")
+    if last_id < stream.newest_id:
+        raise error("The ID specified in XSETID is smaller than the target stream top item")
+    if entries_added is not None and entries_added < len(stream):
+        raise error("The entries_added specified in XSETID is smaller than the target stream length")
+    stream.last_id = last_id
+    if entries_added is not None:
+        stream.counters.entries_added = entries_added
+    if max_deleted_id != FIRST_ID:
+        stream.counters.max_deleted_id = max_deleted_id
+    space.groups_changed(key, ())
+    space.notify(key, EventClass.STREAM, b"xsetid")
+    return OK
 
 
 @command("XLEN")
@@ -237,39 +279,18 @@ def xlen(space: Keyspace, key: bytes) -> int:
     return len(_stream(space, key))
 
 
-def _is_in_older_half(stream: Stream, entry_id: StreamId) -> bool:
-    """Return whether an id is at least as near in time to the stream's oldest entry as to its newest."""
-    entry_ms, _ = entry_id
-    oldest_ms, _ = next(iter(stream), entry_id)
-    newest_ms, _ = stream.last_id
-    return entry_ms - oldest_ms <= newest_ms - entry_ms
-
-
 def _entries_in_range(
     stream: Stream, low: StreamId, high: StreamId, limit: int | None, *, reverse: bool
 ) -> list[Entry]:
-    """Return up to `limit` entries from `low` to `high`, inclusive, newest first if `reverse` is true.
-
-    A stream is a dict, which cannot seek to an id, so the time is linear in the distance from the end at which the
-    search starts. Reading near either end is fast. Paging through all of a long stream takes quadratic time.
-    """
-    if not reverse and _is_in_older_half(stream, low):
-        from_low = dropwhile(lambda entry_id: entry_id < low, stream)
-        oldest_first = takewhile(lambda entry_id: entry_id <= high, from_low)
-        ids = list(islice(oldest_first, limit))
-    else:
-        from_high = dropwhile(lambda entry_id: entry_id > high, reversed(stream))
-        newest_first = takewhile(lambda entry_id: entry_id >= low, from_high)
-        if reverse:
-            ids = list(islice(newest_first, limit))
-        else:
-            ids = list(newest_first)
-            ids.reverse()
-            ids = ids[:limit]
-    return [(b"%d-%d" % entry_id, stream[entry_id]) for entry_id in ids]
+    """Return up to `limit` entries from `low` to `high`, inclusive, newest first if `reverse` is true."""
+    positions = positions_between(stream.ids, low, high)
+    if reverse:
+        positions = positions[::-1]
+    ids = map(stream.ids.__getitem__, positions[:limit])
+    return [(format_id(entry_id), stream[entry_id]) for entry_id in ids]
 
 
-def _parse_range_bound(text: bytes, *, is_start: bool) -> StreamId:
+def parse_range_bound(text: bytes, *, is_start: bool) -> StreamId:
     """Return the first or the last id that a range includes.
 
     `-` and `+` are the lowest and the highest id, and a leading `(` excludes the id after it. An id without a sequence
@@ -290,8 +311,8 @@ def _run_range(
     space: Keyspace, key: bytes, start: bytes, end: bytes, words: Sequence[bytes], *, reverse: bool
 ) -> list[Entry] | NullArray:
     """Run XRANGE or XREVRANGE."""
-    low = _parse_range_bound(start, is_start=True)
-    high = _parse_range_bound(end, is_start=False)
+    low = parse_range_bound(start, is_start=True)
+    high = parse_range_bound(end, is_start=False)
     limit = None
     options = Options(words)
     while (name := options.next_name()) is not None:
@@ -317,66 +338,87 @@ def xrevrange(space: Keyspace, key: bytes, end: bytes, start: bytes, *words: byt
 
 
 class ReadRequest(NamedTuple):
-    """The arguments of XREAD. `timeout_s` is None without BLOCK."""
+    """The arguments of XREAD or XREADGROUP. `timeout_s` is None without BLOCK, and `group` is None for XREAD."""
 
-    keys: Sequence[bytes]
-    ids: Sequence[bytes]
-    limit: int | None
-    timeout_s: float | None
+    keys: Sequence[bytes] = ()
+    ids: Sequence[bytes] = ()
+    limit: int | None = None
+    timeout_s: float | None = None
+    group: bytes | None = None
+    consumer: bytes = b""
+    no_ack: bool = False
 
 
-def parse_read(words: Sequence[bytes]) -> ReadRequest:
-    """Parse the arguments of XREAD."""
-    limit = None
-    timeout_s = None
-    options = Options(words)
+def _parse_read_option(request: ReadRequest, name: bytes | None, options: Options, *, in_group: bool) -> ReadRequest:
+    """Return the request with one more option."""
+    if name == b"COUNT":
+        return request._replace(limit=max(0, integer(options.value())) or None)
+    if name == b"BLOCK":
+        milliseconds = integer(options.value(), "timeout is not an integer or out of range")
+        if milliseconds < 0:
+            raise error("timeout is negative")
+        return request._replace(timeout_s=milliseconds / 1000 if milliseconds else inf)
+    if name != b"NOACK" and (name != b"GROUP" or options.remaining < 2):
+        raise syntax_error()
+    if not in_group:
+        raise error(f"The {name.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
+    if name == b"NOACK":
+        return request._replace(no_ack=True)
+    return request._replace(group=options.value(), consumer=options.value())
+
+
+def parse_read(args: Sequence[bytes]) -> ReadRequest:
+    """Parse a whole request of XREAD or XREADGROUP."""
+    in_group = args[0].upper() == b"XREADGROUP"
+    request = ReadRequest()
+    options = Options(args[1:])
     while (name := options.next_name()) != b"STREAMS":
-        if name == b"COUNT":
-            limit = max(0, integer(options.value())) or None
-        elif name == b"BLOCK":
-            milliseconds = integer(options.value(), "timeout is not an integer or out of range")
-            if milliseconds < 0:
-                raise error("timeout is negative")
-            timeout_s = milliseconds / 1000 if milliseconds else inf
-        else:
-            raise syntax_error()
+        request = _parse_read_option(request, name, options, in_group=in_group)
     rest = options.rest()
     if not rest:
         raise syntax_error()
     if len(rest) % 2:
         raise error("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.")
+    if in_group and request.group is None:
+        raise error("Missing GROUP option for XREADGROUP")
     key_count = len(rest) // 2
-    return ReadRequest(rest[:key_count], rest[key_count:], limit, timeout_s)
+    return request._replace(keys=rest[:key_count], ids=rest[key_count:])
 
 
-def _xread_keys(args: list[bytes]) -> list[bytes]:
-    """Return the keys of an XREAD request, or none if it is malformed."""
+def read_keys(args: list[bytes]) -> list[bytes]:
+    """Return the keys of an XREAD or XREADGROUP request, or none if it is malformed."""
     try:
-        return list(parse_read(args[1:]).keys)
+        return list(parse_read(args).keys)
     except RedisError:  # The command itself reports the error.
         return []
 
 
-def _xread_timeout(args: list[bytes]) -> float | None:
-    """Return the BLOCK time of an XREAD request in seconds, or None if it does not block."""
-    return parse_read(args[1:]).timeout_s
+def read_timeout(args: list[bytes]) -> float | None:
+    """Return the BLOCK time of an XREAD or XREADGROUP request in seconds, or None if it does not block."""
+    return parse_read(args).timeout_s
 
 
-@command("XREAD", keys=_xread_keys, blocking=Blocking(Stream, _xread_timeout, _xread_keys))
+def parse_read_position(text: bytes) -> StreamId:
+    """Parse an id of XREAD other than `$`."""
+    if text == b">":
+        raise error("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.")
+    return parse_id(text)
+
+
+@command("XREAD", keys=read_keys, blocking=Blocking(Stream, read_timeout, read_keys))
 def xread(space: Keyspace, first: bytes, second: bytes, third: bytes, *more: bytes) -> PairMap | NullArray:
     """Return the entries of each stream that come after an id, or wait for some with BLOCK.
 
     Syntax: `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key... id...`. The id `$` stands for the newest entry at
     the time of the call. Lacks the id `+`.
     """
-    request = parse_read((first, second, third, *more))
+    request = parse_read((b"XREAD", first, second, third, *more))
     reply = PairMap()
     for key, after in zip(request.keys, request.ids, strict=True):
         stream = _stream(space, key)
         # No entry is newer than `$` yet. Before a read blocks, `protocols/redis/blocking.py` replaces `$` with an id.
         if after == b"$":
             continue
-        low = _adjacent_id(parse_id(after), 1)
-        if low is not None and (entries := _entries_in_range(stream, low, LAST_ID, request.limit, reverse=False)):
-            reply.append((key, entries))
+        if ids := ids_after(stream.ids, parse_read_position(after), request.limit):
+            reply.append((key, [(format_id(entry_id), stream[entry_id]) for entry_id in ids]))
     return reply or NULL_ARRAY

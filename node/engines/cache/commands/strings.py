@@ -209,6 +209,12 @@ def getrange(space: Keyspace, key: bytes, start: bytes, end: bytes) -> bytes:
     return value[string_range(len(value), first, last)]
 
 
+@command("SUBSTR")
+def substr(space: Keyspace, key: bytes, start: bytes, end: bytes) -> object:
+    """Return a part of a string, exactly as GETRANGE does. Syntax: `SUBSTR key start end`."""
+    return getrange.function(space, key, start, end)
+
+
 @command("SETRANGE", write=True)
 def setrange(space: Keyspace, key: bytes, offset: bytes, patch: bytes) -> int:
     """Overwrite a part of a string and return its new length. Syntax: `SETRANGE key offset value`."""

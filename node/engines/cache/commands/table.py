@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from tenfold.node.engines.cache.commands import (
+    bitfield,
     bitmap,
     generic,
     geo,
@@ -16,12 +17,17 @@ from tenfold.node.engines.cache.commands import (
     sort,
     sorted_set_algebra,
     sorted_sets,
+    stream_claims,
+    stream_groups,
+    stream_info,
     streams,
     strings,
+    subsequence,
 )
 from tenfold.node.engines.cache.commands.spec import Command
 
 MODULES = (
+    bitfield,
     bitmap,
     generic,
     geo,
@@ -32,8 +38,12 @@ MODULES = (
     sort,
     sorted_set_algebra,
     sorted_sets,
+    stream_claims,
+    stream_groups,
+    stream_info,
     streams,
     strings,
+    subsequence,
 )
 
 TABLE: Mapping[bytes, Command] = MappingProxyType(

@@ -62,6 +62,7 @@ class Database:
             lambda on_change: DurableKeyspace(db, journal.view, log_index, table.memory, on_change),
             count_subscribers,
             table.wall_offset_ms,
+            table.require_upgraded_nodes,
         )
         self.space = self._executor.space
         self.waiters = self._executor.waiters
@@ -284,6 +285,7 @@ class Database:
         response = Response([encode(value, waiter.proto)], needs_confirmation=undo is not None)
         if waiter.command.write:
             self.receipts.record(waiter.request, response, undo)
+            self.space.dependency = self.space.open_batch
         return response
 
     async def _serve_waiters(self) -> None:
@@ -344,3 +346,5 @@ class Database:
         self._has_garbage |= encoder.made_garbage
         space.committing = None
         batch.end()
+        if batch.notifications:
+            space.notifier.publish(batch.notifications)

@@ -8,8 +8,10 @@ from collections.abc import Awaitable, Callable
 
 from tenfold.node.engines.cache.commands.arguments import keyword
 from tenfold.node.engines.cache.commands.generic import delete
+from tenfold.node.engines.cache.commands.notifications import run_and_notify
 from tenfold.node.engines.cache.commands.sort import reads_unnamed_keys
 from tenfold.node.engines.cache.commands.spec import Command
+from tenfold.node.engines.cache.commands.stream_groups import xgroup
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.durable import listing
 from tenfold.node.engines.cache.durable.keyspace import DurableKeyspace
@@ -17,7 +19,7 @@ from tenfold.node.engines.cache.durable.messages import Publication
 from tenfold.node.engines.cache.durable.persistence import delete_expired
 from tenfold.node.engines.cache.durable.waiters import Waiters
 from tenfold.node.engines.cache.errors import RedisError, syntax_error
-from tenfold.node.engines.cache.memory.keyspace import ChangeListener
+from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
 from tenfold.node.engines.cache.memory.scratch import copy_back, snapshot_if_large
 from tenfold.node.engines.cache.resp import OK, SLICE_ELEMENTS, Result, encode, encode_in_slices, is_long
 
@@ -33,6 +35,7 @@ class Executor:
     - `make_space` creates the database's keyspace, given the listener that it must call after every change.
     - `count_subscribers` returns the number of subscribers of a channel.
     - `wall_offset_ms` returns how far an injected clock fault has moved this node's wall clock.
+    - `require_upgraded_nodes` raises an error, which names its argument, while a node runs an older release.
     """
 
     def __init__(
@@ -40,7 +43,9 @@ class Executor:
         make_space: Callable[[ChangeListener], DurableKeyspace],
         count_subscribers: Callable[[bytes], Awaitable[int]],
         wall_offset_ms: Callable[[], int],
+        require_upgraded_nodes: Callable[[str], None],
     ) -> None:
+        self._require_upgraded_nodes = require_upgraded_nodes
         self.wall_offset_ms = wall_offset_ms
         self.space = make_space(self._key_written)
         self._count_subscribers = count_subscribers
@@ -124,18 +129,23 @@ class Executor:
             else:
                 await self.space.preload(key)
 
-    def run(self, command: Command, args: list[bytes]) -> Result:
-        """Run a command without yielding. Raises RedisError if that is its reply."""
+    def run(self, command: Command, args: list[bytes], function: Callable[..., Result] | None = None) -> Result:
+        """Run a command without yielding. Raises RedisError if that is its reply. `function` replaces its own."""
+        space = self.space
+        function = function or command.function
+        if not command.write:
+            return function(space, *args[1:])
+        if command.needs_upgrade:
+            self._require_upgraded_nodes(command.name)
         try:
-            return command.function(self.space, *args[1:])
+            if space.notifier.enabled:
+                return run_and_notify(command, function, space, args)
+            return function(space, *args[1:])
         finally:
-            self._finish_writes(command, args)
-
-    def _finish_writes(self, command: Command, args: list[bytes]) -> None:
-        """After a write command, delete the containers that it emptied and update the sizes of its keys."""
-        if command.write:
             for key in command.keys(args):
-                self.space.finish_write(key, args)
+                space.finish_write(key, args)
+                if command is xgroup:  # The group of a blocked reader may be gone, or have a new position.
+                    self.waiters.key_written(key)
 
     async def _run_on_keys(self, command: Command, args: list[bytes]) -> Result:
         """Load a command's keys and run it. A slow command on large values runs on a thread."""
@@ -148,9 +158,12 @@ class Executor:
             return self.run(command, args)
         before = snapshot.data.copy()
         value = await asyncio.to_thread(command.function, snapshot, *args[1:])
-        copy_back(before, snapshot, self.space, keys)
-        self._finish_writes(command, args)
-        return value
+
+        def apply_changes(space: Keyspace, *_: bytes) -> Result:
+            copy_back(before, snapshot, space, keys)
+            return value
+
+        return self.run(command, args, apply_changes)
 
     async def _run_on_database(self, args: list[bytes]) -> Result:
         """Run a command on the whole database, such as KEYS, SCAN or FLUSHDB."""

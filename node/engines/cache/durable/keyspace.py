@@ -33,9 +33,11 @@ from tenfold.node.engines.cache.durable.layout import (
 )
 from tenfold.node.engines.cache.errors import error
 from tenfold.node.engines.cache.memory.changes import ElementChanges
+from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
+from tenfold.node.engines.cache.memory.stream import GroupPart, Stream, stream_from_rows
 from tenfold.node.engines.cache.memory.usage import NodeMemory
-from tenfold.node.engines.cache.memory.values import TYPES, ElementId, Stream, Value, unpack
+from tenfold.node.engines.cache.memory.values import TYPES, ElementId, Value, unpack
 from tenfold.node.engines.cache.resp import SLICE_ELEMENTS, Result
 
 SLICE_BYTES = 4 * MIB
@@ -58,6 +60,8 @@ class Batch:
         """The changed keys, as an ordered set."""
         self.flushed_generations: list[bytes] = []
         """The generations that FLUSHDB has ended (see `layout.py`)."""
+        self.notifications: list[Message] = []
+        """The keyspace notifications of its changes, which are published after the commit."""
         self._ended = asyncio.Event()
         self._failure: type[Exception] | None = None
 
@@ -141,7 +145,19 @@ class DurableKeyspace(Keyspace):
         self.write_count += 1
         if replaced and isinstance(self.stored.get(key), StoredContainer):
             del self.stored[key]
+        if self.notifier.changed_keys is not None:
+            self.notifier.changed_keys[key] = None
         self.on_change(self.db, key)
+
+    def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
+        if isinstance(stored := self.stored.get(key), StoredContainer):
+            stored.changes.members_changed(parts)
+        self.open_batch.keys[key] = None
+        self.dependency = self.open_batch
+        self.write_count += 1
+
+    def publish(self, messages: list[Message]) -> None:
+        self.open_batch.notifications += messages
 
     def members_changed(self, key: bytes, members: Iterable[ElementId]) -> None:
         if isinstance(stored := self.stored.get(key), StoredContainer):
@@ -297,9 +313,10 @@ def _assemble(head: Head, rows: list[Row]) -> Value:
     elif head.type_name == "string":
         value = b"".join([chunk for _, chunk in rows])
     elif head.type_name == "stream":
-        entries = (msgpack.decode(data) for _, data in rows)
-        value = Stream(((milliseconds, sequence), fields) for (milliseconds, sequence), fields in entries)
-        value.last_id = head.last_stream_id or value.last_id
+        value = stream_from_rows(msgpack.decode(data) for _, data in rows)
     else:
         value = TYPES[head.type_name](msgpack.decode(data) for _, data in rows)
+    if isinstance(value, Stream):
+        value.last_id = head.last_stream_id or value.last_id
+        value.counters = head.stream_counters or value.counters
     return value

@@ -1,11 +1,12 @@
-"""The records of a durable database in its shard's state (format 1).
+"""The records of a durable database in its shard's state (formats 1 and 2).
 
 Every name starts with one byte, the database's number. Values are MessagePack.
 
     m                              Meta
     d <generation> k <digest>      the Head of a key; <digest> is the XXH3-128 of the key
     d <generation> x <ms> <digest> empty: the index of expiry times
-    d <generation> e <id> <row>    one element of a large container, or one chunk of a large string
+    d <generation> e <id> <row>    one element of a large container, one record of a stream's groups, or one chunk
+                                   of a large string
     g <prefix>                     empty: all records under this prefix are garbage
     r <session>                    the last Receipt of a connection
     s <number>, t                  parts of a large transaction, and its commit mark (see `journal.py`)
@@ -23,9 +24,14 @@ from xxhash import xxh3_128_digest
 
 from tenfold.cluster.limits import KIB
 from tenfold.cluster.ports import ReadView
-from tenfold.node.engines.cache.memory.values import ElementId, StreamId
+from tenfold.node.engines.cache.memory.stream import GroupPart, StreamCounters, StreamId
+from tenfold.node.engines.cache.memory.values import ElementId
 
-FORMAT = 1
+FIRST_FORMAT = 1
+GROUPS_FORMAT = 2
+"""Streams may have consumer groups. A database keeps the first format until it stores such a stream."""
+FORMAT = GROUPS_FORMAT
+"""The newest format that this release reads."""
 ID_BYTES = 12
 """The length of a generation, and of the id of a value's rows."""
 DIGEST_BYTES = 16
@@ -44,7 +50,7 @@ Writes = dict[bytes, bytes | None]
 class Meta(msgspec.Struct):
     """The record of a database as a whole: its format, its current generation and its counters."""
 
-    format: int = FORMAT
+    format: int = FIRST_FORMAT
     generation: bytes = bytes(ID_BYTES)
     keys: int = 0
     expiring_keys: int = 0
@@ -60,6 +66,7 @@ class Head(msgspec.Struct, array_like=True, omit_defaults=True):
     rows_id: bytes = b""
     last_stream_id: StreamId | None = None
     tags: tuple[bytes, ...] = ()
+    stream_counters: StreamCounters | None = None
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode
@@ -96,7 +103,9 @@ def digest(key: bytes) -> bytes:
 
 
 def row_name(identifier: ElementId) -> bytes:
-    """Return the 16 bytes that name a list position, a chunk number, a stream id, a field or a member."""
+    """Return the 16 bytes for a list position, a chunk number, a stream id, a group's record, a field or a member."""
+    if isinstance(identifier, GroupPart):
+        return digest(msgspec.msgpack.encode(identifier))
     if isinstance(identifier, int):
         return identifier.to_bytes(DIGEST_BYTES)
     if isinstance(identifier, tuple):

@@ -15,6 +15,7 @@ from msgspec import msgpack
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace, StoredContainer, StoredString
 from tenfold.node.engines.cache.durable.layout import (
+    GROUPS_FORMAT,
     Head,
     Writes,
     decode_head,
@@ -26,7 +27,8 @@ from tenfold.node.engines.cache.durable.layout import (
 )
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.sizes import payload_bytes
-from tenfold.node.engines.cache.memory.values import TYPE_NAMES, Container, Stream, pack
+from tenfold.node.engines.cache.memory.stream import Stream
+from tenfold.node.engines.cache.memory.values import TYPE_NAMES, Container, pack
 
 CHUNK_BYTES = 64 * KIB
 """A longer string is stored in rows of this size."""
@@ -141,8 +143,13 @@ class Encoder:
         """Store a container inline or in rows, writing only the changed rows if possible. Yields per row."""
         space = self._space
         stored = self._space.stored.get(head.key)
+        element_count = len(value)
         if isinstance(value, Stream):
             head.last_stream_id = value.last_id
+            head.stream_counters = value.counters
+            element_count += value.record_count
+            if value.groups:
+                space.meta.format = GROUPS_FORMAT
         if isinstance(stored, StoredContainer) and stored.changes.has_few_changes:
             head.rows_id = stored.rows_id
             prefix = self._names.rows(self._generation, head.rows_id)
@@ -152,7 +159,7 @@ class Encoder:
                 if element is not None or previous is not None:
                     put_record(self.atomic, name, None if element is None else msgpack.encode(element), previous)
                 yield
-        elif len(value) <= INLINE_ELEMENTS and payload_bytes(value) <= INLINE_BYTES:
+        elif element_count <= INLINE_ELEMENTS and payload_bytes(value) <= INLINE_BYTES:
             space.stored.pop(head.key, None)
             head.inline = pack(value)
         else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 
+from tenfold.node.engines.cache.memory.stream import GroupPart, Stream
 from tenfold.node.engines.cache.memory.values import Container, Element, ElementId, elements
 
 FIRST_LIST_POSITION = 1 << 62
@@ -21,7 +22,8 @@ def _positions_between(old_end: int, new_end: int) -> range:
 class ElementChanges:
     """The elements of one container that differ from its stored rows.
 
-    An element is identified by its position in a list, and otherwise by its field, member or stream id.
+    An element is identified by its position in a list, and otherwise by its field, member or stream id. The
+    records of a stream's consumer groups count as elements too.
     `changed` is None if the whole container must be stored again.
     """
 
@@ -71,6 +73,8 @@ class ElementChanges:
             yield from ((member, member) for member in self.value)
         else:
             yield from ((name, (name, content)) for name, content in elements(self.value))
+        if isinstance(self.value, Stream):
+            yield from self.value.records()
 
     def take_changes(self) -> Iterator[tuple[ElementId, Element]]:
         """Yield the identifier and the content of every changed element. A deleted element's content is None."""
@@ -82,6 +86,9 @@ class ElementChanges:
             if isinstance(value, deque):
                 is_in_list = self.first <= identifier < self.last
                 yield identifier, value[identifier - self.first] if is_in_list else None
+            elif isinstance(identifier, GroupPart):
+                assert isinstance(value, Stream)
+                yield identifier, value.record(identifier)
             elif identifier not in value:
                 yield identifier, None
             elif isinstance(value, set):

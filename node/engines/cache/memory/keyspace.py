@@ -14,6 +14,7 @@ from typing import TypeVar, overload
 
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.errors import error, wrong_type
+from tenfold.node.engines.cache.memory.events import EventClass, Message
 from tenfold.node.engines.cache.memory.sizes import (
     SMALL_CONTAINER_ELEMENTS,
     STRING_KEY_OVERHEAD_BYTES,
@@ -21,6 +22,7 @@ from tenfold.node.engines.cache.memory.sizes import (
     PayloadEstimate,
     estimate_bytes,
 )
+from tenfold.node.engines.cache.memory.stream import GroupPart
 from tenfold.node.engines.cache.memory.usage import HOT_SAMPLE_INTERVAL, NodeMemory
 from tenfold.node.engines.cache.memory.values import Container, ElementId, SortedSet, Value, is_empty, unpack
 
@@ -55,6 +57,7 @@ class Keyspace:
         self.clock = clock
         """Returns the wall-clock time in milliseconds."""
         self.memory = memory
+        self.notifier = memory.notifier
         self.on_change = on_change
         self.data: dict[bytes, Value] = {}
         self.expiries: dict[bytes, int] = {}
@@ -111,6 +114,10 @@ class Keyspace:
             value = kind()
             self.replace_value(key, value)
         return value
+
+    def peek(self, key: bytes) -> Value | None:
+        """Return the value that memory holds for a key, even if it has expired. This does not count as an access."""
+        return self.data.get(key)
 
     def load(self, key: bytes) -> Value | None:
         """Read a key that is not in memory from persistent storage. This class has none."""
@@ -193,7 +200,12 @@ class Keyspace:
 
     def mark_modified(self, key: bytes, *, replaced: bool) -> None:
         """Report any change of a key. `replaced` is true if its value is another object now, or deleted."""
+        if self.notifier.changed_keys is not None:
+            self.notifier.changed_keys[key] = None
         self.on_change(self.db, key)
+
+    def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
+        """Report that records of a stream's consumer groups have changed. That concerns only persistence."""
 
     def members_changed(self, key: bytes, members: Iterable[ElementId]) -> None:
         """Report that these fields, members or stream ids were added, changed or removed in place."""
@@ -214,6 +226,17 @@ class Keyspace:
         if self.pool.ttl_ms and key not in self.expiries:
             self.expire(key, self.clock() + self.pool.draw_default_ttl_ms())
         self.update_size(key, value, command_words)
+
+    # Keyspace notifications
+
+    def notify(self, key: bytes, event_class: EventClass, name: bytes) -> None:
+        """Publish an event on a key, if such events are enabled."""
+        if self.notifier.enabled and (messages := self.notifier.messages(self.db, key, event_class, name)):
+            self.publish(messages)
+
+    def publish(self, messages: list[Message]) -> None:
+        """Send the messages of an event to their subscribers."""
+        self.notifier.publish(messages)
 
     # Expiry
 
@@ -237,6 +260,9 @@ class Keyspace:
         """Delete a key whose expiry time has passed, and count that in the statistics."""
         self.pool.removals["ttl"] += 1
         self.drop(key)
+        if self.notifier.changed_keys:  # The running command has only noticed it.
+            self.notifier.changed_keys.pop(key, None)
+        self.notify(key, EventClass.EXPIRED, b"expired")
 
     def sweep_expired(self) -> None:
         """Delete expired keys that no client reads. Keys that were checked move to the back, so all get a turn."""
@@ -282,6 +308,7 @@ class Keyspace:
     def evict(self, key: bytes) -> bool:
         """Remove a key to free memory. Returns False if it has to stay for now."""
         self.drop(key)
+        self.notify(key, EventClass.EVICTED, b"evicted")
         return True
 
     def invalidate(self, selector: bytes, name: bytes) -> int:

@@ -5,13 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 
 from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
+from tenfold.node.engines.cache.memory.stream import GroupPart
 from tenfold.node.engines.cache.memory.usage import NO_LIMIT, NodeMemory
 from tenfold.node.engines.cache.memory.values import Value
 
 
+class ScratchKeyspace(Keyspace):
+    """A keyspace whose listener also learns of changes to consumer groups, so that it can write them back."""
+
+    def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
+        self.on_change(self.db, key)
+
+
 def scratch_keyspace(clock: Callable[[], int], on_change: ChangeListener = lambda db, key: None) -> Keyspace:
     """Return an empty keyspace that does not count towards the node's memory."""
-    return Keyspace(0, clock, NodeMemory(NO_LIMIT), on_change)
+    return ScratchKeyspace(0, clock, NodeMemory(NO_LIMIT), on_change)
 
 
 def snapshot_if_large(spaces: Mapping[bytes, Keyspace], elements_max: int) -> Keyspace | None:
@@ -52,6 +60,7 @@ class MultiShardKeyspace:
         self._spaces = spaces
         first = next(iter(spaces.values()))
         self.clock = first.clock
+        self.notifier = first.notifier
         self.check_string_size = first.check_string_size
 
     def __getattr__(self, method: str) -> Callable[..., object]:

@@ -7,7 +7,8 @@ from itertools import chain
 from sys import getsizeof
 from typing import cast
 
-from tenfold.node.engines.cache.memory.values import Container, Stream, Value
+from tenfold.node.engines.cache.memory.stream import Stream
+from tenfold.node.engines.cache.memory.values import Container, Value
 
 KEY_OVERHEAD_BYTES = 330
 """What a key takes in the hash tables, which Python makes three to six times as large as their contents."""
@@ -19,6 +20,8 @@ TAGS_OVERHEAD_BYTES = 250
 """What the tags of a key are assumed to take."""
 ENTRY_OVERHEAD_BYTES = 140
 """What a sorted set takes for a member's score and order, or a stream for an entry's id and list."""
+GROUP_RECORD_BYTES = 300
+"""What a stream takes for a consumer group, a consumer or a pending entry."""
 SMALL_CONTAINER_ELEMENTS = 16
 """A container of up to this size is measured exactly after each change."""
 RECOUNT_DIVISOR = 8
@@ -48,6 +51,8 @@ def estimate_bytes(key: bytes, value: Value, payload: int | None = None) -> int:
     if payload is None:
         payload = payload_bytes(value)
     key_bytes = KEY_OVERHEAD_BYTES + OBJECT_OVERHEAD_BYTES + len(key)
+    if isinstance(value, Stream):
+        payload += getsizeof(value.ids) + GROUP_RECORD_BYTES * value.record_count
     return key_bytes + getsizeof(value) + element_overhead * len(value) + payload
 
 

@@ -13,6 +13,7 @@ from random import random
 from typing import Protocol
 
 from tenfold.client.cache import REMOVAL_CAUSES, Settings
+from tenfold.node.engines.cache.memory.events import Notifier
 from tenfold.node.engines.cache.memory.eviction import POLICIES, EvictionQueue
 
 NO_LIMIT = 1 << 62
@@ -121,6 +122,8 @@ class NodeMemory:
         self.used_bytes = 0
         self.over_limit = False
         self.pools: dict[int, DatabasePool] = {}
+        self.notifier = Notifier()
+        """Shared by all keyspaces that use this memory."""
 
     def pool(self, db: int, settings: Settings | None = None) -> DatabasePool:
         """Return the pool of a database, after creating it or applying new settings to it."""

@@ -1,6 +1,6 @@
 """The types of Redis values, and how a whole value is serialized.
 
-A string is `bytes`, a hash a `dict`, a list a `deque` and a set a `set`. Sorted sets and streams have classes here.
+A string is `bytes`, a hash a `dict`, a list a `deque` and a set a `set`. Sorted sets and streams have classes.
 """
 
 from __future__ import annotations
@@ -11,13 +11,12 @@ from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
-from msgspec import MsgspecError, msgpack
+from msgspec import MsgspecError, convert, msgpack
+
+from tenfold.node.engines.cache.memory.stream import Record, Stream, StreamCounters, StreamId
 
 MAGIC = b"\0resp\0"
 """Starts every serialized value that is not a plain string."""
-
-StreamId = tuple[int, int]
-"""Milliseconds and sequence number."""
 
 
 def sort_by_score(members: list[bytes], scores: dict[bytes, float]) -> list[bytes]:
@@ -54,23 +53,10 @@ class SortedSet(dict[bytes, float]):
         return True
 
 
-class Stream(dict[StreamId, list[bytes]]):
-    """Entries by id, oldest first. `last_id` is the highest id ever added, even if that entry was deleted."""
-
-    def __init__(self, entries: Mapping[StreamId, list[bytes]] | Iterable[tuple[StreamId, list[bytes]]] = ()) -> None:
-        super().__init__(entries)
-        self.last_id: StreamId = entries.last_id if isinstance(entries, Stream) else self.newest_id
-
-    @property
-    def newest_id(self) -> StreamId:
-        """The id of the newest entry that still exists."""
-        return next(reversed(self), (0, 0))
-
-
 Container = dict[bytes, bytes] | deque[bytes] | set[bytes] | SortedSet | Stream
 Value = bytes | Container
 ElementId = Any
-"""Identifies an element within its container: a list position, a field, a member or a stream id."""
+"""Identifies an element within its container: a list position, a field, a member, a stream id or a `GroupPart`."""
 Element = Any
 """A list item, a set member, or a pair of a field, member or stream id and its value."""
 
@@ -95,7 +81,10 @@ def pack(value: Value) -> bytes:
     if isinstance(value, bytes):
         return MAGIC + msgpack.encode(["string", value]) if value.startswith(MAGIC) else value
     fields: list[object] = [TYPE_NAMES[type(value)], list(elements(value))]
-    if isinstance(value, Stream) and value.last_id != value.newest_id:
+    # Earlier releases cannot read the further fields, so a stream has them only if it needs them.
+    if isinstance(value, Stream) and value.groups:
+        fields += ((value.counters, [record for _, record in value.records()]), value.last_id)
+    elif isinstance(value, Stream) and value.last_id != value.newest_id:
         fields.append(value.last_id)
     return MAGIC + msgpack.encode(fields)
 
@@ -115,8 +104,11 @@ def unpack(data: bytes) -> Any:
         if name != "stream":
             return TYPES[name](content)
         stream = Stream(((milliseconds, sequence), fields) for (milliseconds, sequence), fields in content)
-        for milliseconds, sequence in extra:
-            stream.last_id = milliseconds, sequence
+        if extra:
+            stream.last_id = convert(extra[-1], StreamId)
+        if len(extra) > 1:
+            stream.counters, records = convert(extra[0], tuple[StreamCounters, list[Record]])
+            stream.load_records(records)
         return stream
     except (MsgspecError, KeyError, TypeError, ValueError):
         return data

@@ -9,7 +9,8 @@ from collections.abc import Iterable, Iterator
 
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
-from tenfold.node.engines.cache.memory.values import MAGIC, Stream, pack
+from tenfold.node.engines.cache.memory.stream import Stream
+from tenfold.node.engines.cache.memory.values import MAGIC, pack
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, WriteGroup
 from tenfold.node.engines.cache.persistence.rows import ContainerRows, Row
 from tenfold.proto.gen.kv_pb2 import KvOp

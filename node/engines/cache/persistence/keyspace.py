@@ -35,8 +35,9 @@ from tenfold.cluster.limits import Limits
 from tenfold.node.engines.cache.commands.spec import Command
 from tenfold.node.engines.cache.errors import error
 from tenfold.node.engines.cache.memory.keyspace import NEVER_MS, Keyspace
+from tenfold.node.engines.cache.memory.stream import GroupPart, Stream
 from tenfold.node.engines.cache.memory.usage import NodeMemory
-from tenfold.node.engines.cache.memory.values import ElementId, Stream, Value, pack, unpack
+from tenfold.node.engines.cache.memory.values import ElementId, Value, pack, unpack
 from tenfold.node.engines.cache.persistence.encoder import WriteEncoder
 from tenfold.node.engines.cache.persistence.flush import (
     PROPOSAL_OPS_MAX,
@@ -255,6 +256,10 @@ class PersistedKeyspace(Keyspace):
         if key in self.rows:
             self.rows[key].list_changed(left, right, indexes)
         super().list_changed(key)
+
+    def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
+        self.dirty[key] = None
+        self._schedule_flush()
 
     def set_tags(self, key: bytes, tags: tuple[bytes, ...]) -> None:
         """Raise RedisError, because the store has no place for tags."""

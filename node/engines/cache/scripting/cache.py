@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, decode, encode
+from tenfold.node.engines.cache.scripting.functions import FUNCTION_CALLS
 from tenfold.node.engines.cache.scripting.runner import script_digest
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
 from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.shared_config import SharedConfig
 
 SCRIPTS_MAX = 1000
 """The least recently used script is dropped beyond this. Its clients get NOSCRIPT and load it again."""
 
 
 class ScriptCache:
-    """The sources of scripts, by digest."""
+    """The sources of scripts, by digest. `config` holds the functions."""
 
-    def __init__(self, table: LeaderTable) -> None:
+    def __init__(self, table: LeaderTable, config: SharedConfig) -> None:
+        self.config = config
         self._table = table
         self._sources: dict[bytes, bytes] = {}
 
@@ -37,7 +40,7 @@ class ScriptCache:
         return self._sources.get(digest.lower())
 
     def resolve(self, args: list[bytes]) -> list[bytes] | None:
-        """Turn EVALSHA into EVAL, and remember the script of an EVAL. Returns None if this node lacks the script."""
+        """Turn EVALSHA or FCALL into EVAL, and remember the script of an EVAL. Returns None if this node lacks it."""
         name = args[0].upper()
         if name in (b"EVAL", b"EVAL_RO"):
             self.add(args[1])
@@ -47,12 +50,17 @@ class ScriptCache:
                 return None
             self._sources[args[1].lower()] = source  # It is the most recently used now.
             return [name.replace(b"SHA", b""), source, *args[2:]]
+        elif name in FUNCTION_CALLS:
+            return self.config.functions.as_script(args)
         return args
 
     async def fetch_and_resolve(self, args: list[bytes]) -> list[bytes]:
-        """Like `resolve`, but ask the other nodes. An unknown script stays EVALSHA, which replies NOSCRIPT."""
+        """Like `resolve`, but ask the other nodes. An unknown script stays EVALSHA or FCALL, which fails."""
         if (resolved := self.resolve(args)) is None:
-            await self.find(args[1])
+            if args[0].upper() in FUNCTION_CALLS:
+                await self.config.on_reload(Context())
+            else:
+                await self.find(args[1])
             resolved = self.resolve(args)
         return resolved or args
 

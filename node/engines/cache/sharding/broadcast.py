@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import chain
 
 from tenfold.node.engines.cache.errors import RedisError
-from tenfold.node.engines.cache.reply import Context
+from tenfold.node.engines.cache.memory.events import Message
+from tenfold.node.engines.cache.reply import Context, PendingReply
 from tenfold.node.engines.cache.resp import decode
 from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
 
@@ -44,3 +46,18 @@ async def publish(table: LeaderTable, channel: bytes, message: bytes) -> int:
 async def count_subscribers(table: LeaderTable, channel: bytes) -> int:
     """Return how many clients would receive a message on a channel now."""
     return sum(map(decode, await broadcast(table, Context(), [b"_RECEIVERS", channel])))
+
+
+def publish_notifications(table: LeaderTable, messages: list[Message]) -> None:
+    """Send messages to the subscribers on all nodes, in order, without waiting for any node."""
+    words = list(chain.from_iterable(messages))
+    table.spawn(table.internal_commands[b"_NOTIFY"](Context(), *words))
+    for node in table.peers.up():
+        if node != table.node_id and table.is_responsive(node):
+            table.link(node).send(Context(), [b"_NOTIFY", *words], PendingReply())
+
+
+async def publish_to_shard_channel(table: LeaderTable, channel: bytes, message: bytes) -> int:
+    """Deliver a message to the clients that have used SSUBSCRIBE, and return their number."""
+    replies = await broadcast(table, Context(), [b"_SPUBLISH", channel, message])
+    return sum(map(decode, replies))

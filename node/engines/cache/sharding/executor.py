@@ -9,7 +9,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from typing import cast
 
+from tenfold.node.engines.cache.commands.notifications import run_and_notify
 from tenfold.node.engines.cache.commands.spec import Command
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
@@ -66,10 +68,15 @@ class LocalExecutor(LeaderTable):
         distinct_spaces = set(spaces.values())
         target = distinct_spaces.pop() if len(distinct_spaces) == 1 else MultiShardKeyspace(spaces)
         try:
+            if command.needs_upgrade:
+                self.require_upgraded_nodes(command.name)
             if command.write:
                 for space, keys in persisted.items():
                     space.check_store_limits(command, keys, args)
-            result = (function or command.function)(target, *args[1:])
+            if command.write and self.memory.notifier.enabled:
+                result = run_and_notify(command, function or command.function, cast("Keyspace", target), args)
+            else:
+                result = (function or command.function)(target, *args[1:])
         except RedisError as error:
             for key, space in spaces.items():
                 space.finish_write(key)

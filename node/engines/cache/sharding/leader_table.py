@@ -27,6 +27,7 @@ from tenfold.cluster.raft.state import STAMP_SHIFT
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.types import Role
 from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply, wait_for_reply
 from tenfold.node.engines.cache.resp import decode, encode
@@ -109,6 +110,12 @@ class LeaderTable:
 
     def is_durable(self, db: int) -> bool:
         return self.settings[db].write == "durable"
+
+    def require_upgraded_nodes(self, purpose: str) -> None:
+        """Raise RedisError if a node is known to run a release without consumer groups, functions and notifications."""
+        node = self.peers.outdated_peer_by_feature.get(FEATURE_REDIS_7)
+        if node is not None:
+            raise RedisError(f"ERR {node} runs an older release; run `tenfold restart --rolling` to use {purpose}")
 
     def shard_of_key(self, db: int, key: bytes) -> int:
         """Return a key's shard. For a persisted key, this is the shard that holds it in the key-value store."""

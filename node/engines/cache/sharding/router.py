@@ -236,7 +236,7 @@ class Router(LocalExecutor):
             return None
         route: Route
         if (state := self.leased_state(shard)) is not None:
-            if state.needs_slow_path:
+            if state.needs_slow_path or self.memory.notifier.enabled:
                 return None
             route = state
         else:
@@ -274,11 +274,11 @@ class Router(LocalExecutor):
     # Batches of SETs
 
     def _is_batchable_set(self, db: int, command: Command, args: ParsedRequest) -> bool:
-        """Return whether this is a SET that needs no individual handling: no options, no default TTL, no error."""
+        """Return whether this is a SET that needs no individual handling: no options, default TTL, event or error."""
         if command is not SET or len(args) != 3 or type(args[2]) is not bytes:
             return False
         settings = self.settings[db]
-        if settings.write == "back" or settings.ttl_ms:
+        if settings.write == "back" or settings.ttl_ms or self.memory.notifier.enabled:
             return False
         limits = self.limits
         name_bytes = len(self.key_prefixes[db]) + len(args[1])

@@ -10,6 +10,7 @@ import structlog
 from tenfold.client.cache import SETTINGS_PREFIX, Settings
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.cache.sharding.leader_table import DEFAULT_KEY_PREFIX, LeaderTable
+from tenfold.node.engines.cache.shared_config import SharedConfig
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -21,9 +22,10 @@ log = structlog.get_logger("redis")
 
 
 class SettingsWatch:
-    """The task that keeps the settings in `table` current."""
+    """The task that keeps the settings in `table`, and `config`, current."""
 
-    def __init__(self, table: LeaderTable, client: Client) -> None:
+    def __init__(self, table: LeaderTable, client: Client, config: SharedConfig) -> None:
+        self._config = config
         self._table = table
         self._client = client
         self._task: asyncio.Task[None] | None = None
@@ -32,7 +34,7 @@ class SettingsWatch:
         """Start the watch, in place of any earlier one, and return once the current settings are in force."""
         self.cancel()
         loaded = asyncio.Event()
-        self._task = self._table.spawn(_watch_settings(self._table, self._client, loaded))
+        self._task = self._table.spawn(_watch_settings(self._table, self._client, self._config, loaded))
         await loaded.wait()
 
     def cancel(self) -> None:
@@ -40,15 +42,17 @@ class SettingsWatch:
             self._task.cancel()
 
 
-async def _watch_settings(table: LeaderTable, client: Client, loaded: asyncio.Event) -> None:
+async def _watch_settings(table: LeaderTable, client: Client, config: SharedConfig, loaded: asyncio.Event) -> None:
     """Apply every change of the settings. No client may be served until `loaded` is set, after the first read."""
     while True:
         try:
             async with client.kv.watch(prefix=SETTINGS_PREFIX) as watch:
                 _apply_settings(table, await client.cache.settings())
+                await config.load()
                 loaded.set()
                 async for _ in watch:
                     _apply_settings(table, await client.cache.settings())
+                    await config.load()
         except TenfoldError as error:
             log.warning("databases stay as they are", error=str(error))
             await asyncio.sleep(RETRY_S)

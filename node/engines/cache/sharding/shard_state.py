@@ -17,8 +17,9 @@ from msgspec import msgpack
 from tenfold.client.cache import PERSISTED_MODES, Settings
 from tenfold.cluster.limits import MIB, Limits
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.usage import NodeMemory
-from tenfold.node.engines.cache.memory.values import SortedSet, Stream, Value, elements, pack
+from tenfold.node.engines.cache.memory.values import SortedSet, Value, elements, pack
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.rows import OrphanSweeper, shard_rows_prefix

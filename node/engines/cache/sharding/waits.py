@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Callable
 
 from tenfold.node.engines.cache.commands.streams import parse_id
-from tenfold.node.engines.cache.memory.values import Stream, Value
+from tenfold.node.engines.cache.memory.stream import Stream
+from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, encode
 from tenfold.node.engines.cache.sharding.router import Router

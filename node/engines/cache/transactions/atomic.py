@@ -15,9 +15,10 @@ from tenfold.node.engines.cache.commands.spec import UNLIMITED
 from tenfold.node.engines.cache.commands.table import PUBLIC
 from tenfold.node.engines.cache.errors import RedisError, error, printable, wrong_arity
 from tenfold.node.engines.cache.resp import OK_REPLY, encode
+from tenfold.node.engines.cache.scripting.functions import FUNCTION_CALLS
 from tenfold.node.engines.cache.scripting.runner import Call, ScriptAborted, ScriptRunner, parse_shebang
 
-SCRIPTS = frozenset((b"EVAL", b"EVAL_RO", b"EVALSHA", b"EVALSHA_RO"))
+SCRIPTS = frozenset((b"EVAL", b"EVAL_RO", b"EVALSHA", b"EVALSHA_RO")) | FUNCTION_CALLS
 KEYLESS = frozenset((b"PING", b"ECHO", b"TIME", b"PUBLISH", b"UNWATCH"))
 WHOLE_DATABASE = frozenset((b"KEYS", b"SCAN", b"DBSIZE", b"RANDOMKEY", b"FLUSHDB"))
 """These are atomic only where one shard holds the whole database."""
@@ -119,9 +120,11 @@ async def _run_script(host: ScriptHost, runner: ScriptRunner, args: list[bytes],
     """Run EVAL or a variant.
 
     An EVALSHA of a known script has been turned into an EVAL before it gets here, so any EVALSHA fails. Its arguments
-    are still checked, in the same order as Redis checks them.
+    are still checked, in the same order as Redis checks them. The same holds for FCALL.
     """
     name = args[0].upper()
+    if name in FUNCTION_CALLS:
+        raise error("Function not found")
     if name.startswith(b"EVALSHA") and len(args[1]) != DIGEST_CHARACTERS:
         raise _no_script()
     script = parse_script(args)

@@ -7,8 +7,10 @@ from itertools import chain
 
 from tenfold.node.engines.cache.commands.arguments import keyword
 from tenfold.node.engines.cache.commands.generic import export_key, import_key
+from tenfold.node.engines.cache.commands.notifications import run_and_notify
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.errors import wrong_arity
+from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, encode
@@ -92,7 +94,11 @@ async def _run_on_copies(router: Router, context: Context, args: list[bytes], ke
         for key, dump in before.items():
             import_key.function(space, key, dump)
         changed_keys.clear()
-        reply = encode(command.function(space, *args[1:]), context.proto)
+        notifications: list[Message] = []
+        space.db = context.db
+        space.notifier.configure(router.memory.notifier.flags)
+        space.notifier.publish = notifications.extend
+        reply = encode(run_and_notify(command, command.function, space, args), context.proto)
         if command.write:
             for key in keys:
                 space.finish_write(key)
@@ -100,6 +106,8 @@ async def _run_on_copies(router: Router, context: Context, args: list[bytes], ke
             for key in _order_writes(before, after):
                 if key in changed_keys:
                     await router.query(locked_context, [b"_RESTORE", key, after[key]])
+        if notifications:
+            router.memory.notifier.publish(notifications)
         return reply
 
 

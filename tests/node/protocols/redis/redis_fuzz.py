@@ -36,6 +36,11 @@ WORDS = {
     "atms": _words(f"{FUTURE_S}000 {FUTURE_S + 5}400 9223372036854775807 0 -1 x"),
     "badttl": _words("0 -1 x 9223372036854775807"),
     "bit": _words("0 1 1 2"),
+    "type": _words("u1 u4 u8 u8 i1 i5 i8 i16 u63 i64 u64 i0 x"),
+    "offset": _words("0 0 1 7 13 #0 #1 #2 -1 x"),
+    "overflow": _words("WRAP SAT FAIL sat x"),
+    "group": _words("g g g g h"),
+    "consumer": _words("c c d e"),
 }
 
 # Every scan has COUNT 1000. With a smaller count, Redis returns a page that depends on its random hash seed.
@@ -84,7 +89,19 @@ XADD $x $newid f $member; XADD $x NOMKSTREAM? $newid f $member g?; XADD $x MAXLE
 XADD $x MINID $id LIMIT? 1? $newid f v; XLEN $x; XDEL $x $id $id?; XTRIM $x MAXLEN|x =? $small; XTRIM $x MINID $id
 XRANGE $x $range $range COUNT? $small?; XREVRANGE $x $range $range COUNT? $small?; XREAD STREAMS $x $id
 XREAD COUNT $small STREAMS $x $x $id $id?; XREAD BLOCK 1|-1|x STREAMS $x 0|$|2
-SORT $l ALPHA? DESC? LIMIT? 1? $small?; SORT $t ALPHA GET # GET nothing?; SORT $z BY nosort DESC?
+XGROUP CREATE $x $group 0|0|$|2|x MKSTREAM?; XGROUP CREATE $x $group 0 MKSTREAM; XGROUP SETID $x $group 0|$|2-1|x
+XGROUP CREATE|SETID $x $group $id ENTRIESREAD $small?; XGROUP DESTROY $x h; XGROUP CREATECONSUMER $x $group $consumer
+XGROUP DELCONSUMER $x $group $consumer; XREADGROUP GROUP $group $consumer COUNT $small NOACK? STREAMS $x >|>|0|$|2
+XREADGROUP GROUP $group $consumer STREAMS $x $x >|0 >|1|x; XREADGROUP GROUP $group $consumer BLOCK 1 STREAMS $x >
+XREADGROUP COUNT 1 NOACK STREAMS $x >; XREAD NOACK? STREAMS $x >; XACK $x $group $id $id?; XPENDING $x $group
+XPENDING $x $group $range $range $small $consumer?; XPENDING $x $group IDLE 0|99999999|x - + 9?
+XCLAIM $x $group $consumer 0|0|99999999|x $id $id? FORCE? JUSTID?; XCLAIM $x $group $consumer 0 $id LASTID|x $id
+XCLAIM $x $group $consumer 0 $id RETRYCOUNT $small FORCE; XAUTOCLAIM $x $group $consumer 0|99999999 $range JUSTID?
+XAUTOCLAIM $x $group $consumer 0|x - COUNT $small; XINFO CONSUMERS $x $group
+BITFIELD $s GET $type $offset; BITFIELD $s SET $type $offset $integer; BITFIELD_RO $s GET|SET $type $offset 1?
+BITFIELD $s INCRBY u8 0 1 OVERFLOW $overflow SET|INCRBY $type $offset $integer GET $type $offset
+SUBSTR $s $integer $integer; LCS $s $s LEN|IDX|x? IDX?; LCS $s $s IDX MINMATCHLEN $small WITHMATCHLEN?
+SORT $l ALPHA? DESC? LIMIT? 1? $small?; SORT $t ALPHA GET # GET nothing?; SORT lex BY nosort DESC?
 SORT $l ALPHA STORE $l
 SORT_RO $k ALPHA STORE? $l?; PING $member?; ECHO $member; PUBLISH channel $member; NOSUCH $small?; GET; HSET $h
 """
@@ -92,6 +109,8 @@ SORT_RO $k ALPHA STORE? $l?; PING $member?; ECHO $member; PUBLISH channel $membe
 WHOLE_DATABASE = """
 DBSIZE; KEYS $glob; SCAN 0 COUNT 1000 MATCH $glob; SCAN 0 COUNT 1000 TYPE list|string|zset|x; SCAN x; SCAN 0 COUNT 0
 SORT $l BY s* GET # GET s* GET h*->a DESC?; SORT_RO $t ALPHA GET h*->b GET s*
+XINFO GROUPS $x; XINFO STREAM $x; XINFO STREAM $x FULL COUNT? $small?; XSETID $x $id ENTRIESADDED? $small?
+XSETID $x $id MAXDELETEDID $id
 """
 
 SCRIPTS = [
@@ -117,9 +136,11 @@ def _templates(text):
 class Generator:
     """Fills in templates: `$name` is a word of that kind, `a|b` a choice, and a trailing `?` makes it optional."""
 
-    def __init__(self, seed, *, whole_database):
+    def __init__(self, seed, *, whole_database, prefix=""):
+        """`prefix` selects the commands whose names start with it."""
         self.random = Random(seed)
-        self.templates = _templates(TEMPLATES) + (_templates(WHOLE_DATABASE) if whole_database else [])
+        templates = _templates(TEMPLATES) + (_templates(WHOLE_DATABASE) if whole_database else [])
+        self.templates = [template for template in templates if template[0].startswith(prefix)]
 
     def key(self, letter="k"):
         """Return a key that usually holds the type which `letter` stands for."""
@@ -141,7 +162,7 @@ class Generator:
     def script(self):
         """Return an EVAL that declares all keys and calls a random command."""
         args = self.command()
-        while args[0] in ("NOSUCH", "XREAD") or args[0].startswith("BL") or args[0].startswith(("BR", "BZ")):
+        while args[0].startswith(("NOSUCH", "XREAD", "BL", "BR", "BZ")):
             args = self.command()
         keys = [*self.random.sample(KEYS, len(KEYS)), "lex"]
         return ["EVAL", self.random.choice(SCRIPTS), str(len(keys)), *keys, *args]
@@ -188,11 +209,27 @@ def _sort(reply, *, pairs):
     return mark, sorted(content, key=repr)
 
 
+def _without_times(args, reply):
+    """Blank the times in a reply of XPENDING or XINFO, and the sizes of Redis's radix tree."""
+    mark, content = reply
+    if not isinstance(content, list):
+        return (mark, b"time") if mark == ":" and int(content) > 10**12 else reply
+    content = [_without_times(args, element) for element in content]
+    if args[0] == "XPENDING" and [element[0] for element in content] == ["$", "$", ":", ":"]:
+        content[2] = "idle"
+    for index, element in enumerate(content):
+        if element in [("$", b"idle"), ("$", b"radix-tree-keys"), ("$", b"radix-tree-nodes")]:
+            content[index + 1] = "varies"
+    return mark, content
+
+
 def comparable(args, reply):
     """Remove from a reply the order that Redis does not define."""
     if args[0] == "EVAL":
         return comparable(args[3 + int(args[2]) :], reply) if args[1].endswith(("ARGV))", "reply")) else reply
-    if not args or args[0] not in UNORDERED or not isinstance(reply[1], list):
+    if args[0] in ("XPENDING", "XINFO"):
+        return _without_times(args, reply)
+    if args[0] not in UNORDERED or not isinstance(reply[1], list):
         return reply
     if args[0].endswith("SCAN"):
         return reply[1][0], _sort(reply[1][1], pairs=args[0] in ("HSCAN", "ZSCAN"))

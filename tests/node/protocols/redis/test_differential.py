@@ -25,6 +25,7 @@ READ_ALL = [
     ["SMEMBERS"],
     ["ZRANGE", "0", "-1", "WITHSCORES"],
     ["XRANGE", "-", "+"],
+    ["XPENDING", "g", "-", "+", "100"],
     ["PEXPIRETIME"],
 ]
 
@@ -98,8 +99,8 @@ async def connected(world, redis_port, db, proto, node="n1"):
         yield pair
 
 
-async def fuzz(world, redis_port, db, proto, seed, steps):
-    generate = Generator(f"{seed}/{db}/{proto}", whole_database=db == 0)
+async def fuzz(world, redis_port, db, proto, seed, steps, prefix=""):
+    generate = Generator(f"{seed}/{db}/{proto}", whole_database=db == 0, prefix=prefix)
     async with (
         connected(world, redis_port, db, proto) as client,
         connected(world, redis_port, db, proto, world.names[-1]) as other,
@@ -140,6 +141,75 @@ async def test_values_in_rows_and_batches_of_many_entries_reply_like_redis(redis
     monkeypatch.setattr(journal, "ENTRY_RECORDS", 25)
     async with asyncio.timeout(120), DurableWorld(nodes=1) as world:
         await fuzz(world, redis_port, 0, 2, f"rows {seed}", 300)
+        await fuzz(world, redis_port, 0, 2, f"rows {seed}", 150, prefix="X")
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(("db", "proto"), [(0, 3), (CACHE_DATABASE, 2)])
+async def test_streams_and_their_groups_reply_like_redis(redis_port, db, proto, seed):
+    async with asyncio.timeout(120), DurableWorld(nodes=1) as world:
+        await fuzz(world, redis_port, db, proto, f"streams {seed}", 200, prefix="X")
+
+
+async def read_until_marker(subscriber):
+    """Return the messages that a subscriber gets before the notification about the key `marker`."""
+    messages = []
+    while (message := (await subscriber.read())[1][2:])[0] != ("$", subscriber.marker_channel):
+        messages.append(message)
+    return messages
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("db", [0, CACHE_DATABASE])
+async def test_keyspace_notifications_are_those_of_redis(redis_port, db, seed):
+    generate = Generator(f"events {seed}/{db}", whole_database=False)
+    async with (
+        asyncio.timeout(120),
+        DurableWorld(nodes=1) as world,
+        connected(world, redis_port, db, 2) as client,
+        connected(world, redis_port, db, 2) as listener,
+    ):
+        # Without `x`, because the moment at which a server notices an expiry is not defined.
+        await client.check(["FLUSHDB"], ["CONFIG", "SET", "notify-keyspace-events", "Ktzhsl$g"])
+        await client.check(["CONFIG", "GET", "notify-keyspace-events"])
+        await listener.check(["PSUBSCRIBE", "__key*"])
+        subscribers = (listener.ours, listener.reference)
+        for subscriber in subscribers:
+            subscriber.marker_channel = b"__keyspace@%d__:marker" % db
+        for _ in range(150):
+            commands = [generate.command() for _ in range(8)]
+            await client.check(*commands, ["SET", "marker", "1"])
+            ours, expected = [await read_until_marker(subscriber) for subscriber in subscribers]
+            assert ours == expected, commands
+        await client.check(["CONFIG", "SET", "notify-keyspace-events", ""])
+
+
+async def test_functions_and_connection_commands_reply_like_redis(redis_port):
+    def library(name, *functions):
+        return f"#!lua name={name}\n" + "\n".join(f"redis.register_function{function}" for function in functions)
+
+    store = "('store', function(keys, args) return redis.call('SET', keys[1], args[1]) end)"
+    read = """{function_name = 'read', callback = function(keys) return redis.call('GET', keys[1]) end,
+        flags = {'no-writes'}, description = 'reads'}"""
+    invalid_libraries = ["return 1", "#!lua\n", "#!js name=x\n", "#!lua name=a-b\n", "#!lua name=x y=1\n", library("x")]
+    commands = [
+        ["FUNCTION", "FLUSH"],
+        ["FCALL", "store", "1", "k", "v"],
+        *(["FUNCTION", "LOAD", source] for source in invalid_libraries),
+        *(["FUNCTION", "LOAD", library(name, store)] for name in ("one", "one", "two")),
+        ["FUNCTION", "LOAD", "REPLACE", library("one", store)],
+        ["FUNCTION", "LOAD", library("two", read)],
+        *(["FUNCTION", "LIST", "LIBRARYNAME", glob, "WITHCODE"] for glob in ("o*", "two", "none")),
+        ["FUNCTION", "STATS"],
+        *([call, name, "1", "k", "v"] for call in ("FCALL", "FCALL_RO") for name in ("store", "READ")),
+        *(["MULTI"], ["FCALL", "store", "1", "k", "w"], ["FCALL", "read", "1", "k"], ["EXEC"]),
+        *(["FUNCTION", "DELETE", "one"], ["FUNCTION", "DELETE", "one"], ["FCALL", "store", "1", "k", "v"]),
+        *(["SPUBLISH", "s", "m"], ["PUBSUB", "SHARDNUMSUB", "s"], ["PUBSUB", "SHARDCHANNELS"], ["ROLE"]),
+        *(["SUBSCRIBE", "c"], ["SSUBSCRIBE", "s"], ["SUNSUBSCRIBE"], ["RESET"]),
+    ]
+    async with asyncio.timeout(60), DurableWorld(nodes=1) as world, connected(world, redis_port, 0, 2) as client:
+        await client.check(*commands)
+        assert await client.ours.send(["GET", "k"]) == [("-", b"NOAUTH Authentication required.")]
 
 
 @pytest.mark.long

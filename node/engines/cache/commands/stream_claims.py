@@ -1,0 +1,151 @@
+"""XCLAIM and XAUTOCLAIM, with which a consumer takes over the pending entries of one that has failed."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from tenfold.node.engines.cache.commands.arguments import INT_MAX, Options, at_least, integer
+from tenfold.node.engines.cache.commands.spec import command
+from tenfold.node.engines.cache.commands.stream_groups import OpenGroup, open_group
+from tenfold.node.engines.cache.commands.streams import Entry, format_id, parse_id, parse_range_bound
+from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.stream import FIRST_ID, StreamId
+
+AUTOCLAIM_COUNT = 100
+"""The default COUNT of XAUTOCLAIM."""
+AUTOCLAIM_COUNT_MAX = INT_MAX // 16
+ATTEMPTS_PER_CLAIM = 10
+"""XAUTOCLAIM examines at most this many pending entries for each one that it may claim."""
+
+
+@dataclass(slots=True)
+class Claim:
+    """What a consumer asks for when it claims entries."""
+
+    consumer: bytes
+    min_idle_ms: int
+    delivered_ms: int
+    """The time of delivery that claimed entries get."""
+    deliveries: int | None = None
+    """RETRYCOUNT: the number of deliveries that they get. Without it, the claim counts as one more."""
+    force: bool = False
+    """Also claim entries that are not pending."""
+    just_id: bool = False
+    """Return only ids, which does not count as a delivery."""
+    last_id: StreamId = FIRST_ID
+
+    def take(self, opened: OpenGroup, entry_id: StreamId) -> bytes | Entry | None:
+        """Claim an entry that is in the stream, and return it for the reply. Returns None if it cannot be claimed."""
+        pending = opened.group.pending.get(entry_id)
+        if pending is None and not self.force:
+            return None
+        if pending is not None and max(0, opened.space.clock() - pending.delivered_ms) < self.min_idle_ms:
+            return None
+        deliveries = self.deliveries
+        if deliveries is None:
+            deliveries = 1 if pending is None else pending.deliveries
+            if not self.just_id:
+                deliveries += 1
+        opened.meet_consumer(self.consumer)
+        opened.assign(entry_id, self.consumer, self.delivered_ms, deliveries)
+        return format_id(entry_id) if self.just_id else (format_id(entry_id), opened.stream[entry_id])
+
+
+def _leading_ids(words: Sequence[bytes]) -> list[StreamId]:
+    """Parse words up to the first that is not an id."""
+    ids = []
+    for word in words:
+        try:
+            ids.append(parse_id(word))
+        except RedisError:
+            break
+    return ids
+
+
+def _parse_claim_options(claim: Claim, words: Sequence[bytes], now_ms: int) -> None:
+    """Apply the options of XCLAIM to `claim`."""
+    options = Options(words)
+    while options.remaining:
+        word = options.value()
+        name = word.upper()
+        if name == b"FORCE":
+            claim.force = True
+        elif name == b"JUSTID":
+            claim.just_id = True
+        elif name == b"LASTID" and options.remaining:
+            claim.last_id = parse_id(options.value())
+        elif name in (b"IDLE", b"TIME", b"RETRYCOUNT") and options.remaining:
+            number = integer(options.value(), f"Invalid {name.decode()} option argument for XCLAIM")
+            if name == b"RETRYCOUNT":
+                claim.deliveries = number if number >= 0 else None
+            else:
+                claim.delivered_ms = now_ms - number if name == b"IDLE" else number
+        else:
+            raise error(f"Unrecognized XCLAIM option '{printable(word)}'")
+    if not 0 <= claim.delivered_ms <= now_ms:  # The client's clock may be ahead, which is no reason to fail.
+        claim.delivered_ms = now_ms
+
+
+@command("XCLAIM", write=True)
+def xclaim(
+    space: Keyspace, key: bytes, group: bytes, consumer: bytes, min_idle: bytes, first: bytes, *more: bytes
+) -> list[bytes | Entry]:
+    """Give pending entries that have been idle for long enough to another consumer, and return them.
+
+    Syntax: `XCLAIM key group consumer min-idle-time id... [IDLE milliseconds] [TIME milliseconds] [RETRYCOUNT count]
+    [FORCE] [JUSTID] [LASTID id]`.
+    """
+    opened = open_group(space, key, group)
+    now_ms = space.clock()
+    claim = Claim(consumer, integer(min_idle, "Invalid min-idle-time argument for XCLAIM"), now_ms)
+    words = (first, *more)
+    ids = _leading_ids(words)
+    _parse_claim_options(claim, words[len(ids) :], now_ms)
+    if claim.last_id > opened.group.last_id:
+        opened.move_to(claim.last_id, opened.group.entries_read)
+    claimed = []
+    for entry_id in ids:
+        if entry_id not in opened.stream:  # A deleted entry can never be delivered again.
+            opened.acknowledge(entry_id)
+        elif (entry := claim.take(opened, entry_id)) is not None:
+            claimed.append(entry)
+    return claimed
+
+
+@command("XAUTOCLAIM", write=True)
+def xautoclaim(
+    space: Keyspace, key: bytes, group: bytes, consumer: bytes, min_idle: bytes, start: bytes, *words: bytes
+) -> list[object]:
+    """Claim idle pending entries from `start` on. Returns the next start, the entries, and the ids of deleted ones.
+
+    Syntax: `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`.
+    """
+    claim = Claim(consumer, integer(min_idle, "Invalid min-idle-time argument for XAUTOCLAIM"), space.clock())
+    low = parse_range_bound(start, is_start=True)
+    limit = AUTOCLAIM_COUNT
+    options = Options(words)
+    while (name := options.next_name()) is not None:
+        if name == b"JUSTID":
+            claim.just_id = True
+        elif name != b"COUNT":
+            raise syntax_error()
+        elif (limit := at_least(options.value(), 1, "COUNT must be > 0")) > AUTOCLAIM_COUNT_MAX:
+            raise error("COUNT must be > 0")
+    opened = open_group(space, key, group)
+    attempts = limit * ATTEMPTS_PER_CLAIM
+    first_position = bisect_left(opened.group.pending_ids, low)
+    candidates = opened.group.pending_ids[first_position : first_position + attempts + 1]
+    claimed: list[bytes | Entry] = []
+    deleted_ids: list[bytes] = []
+    for examined, entry_id in enumerate(candidates):
+        if examined == attempts or len(claimed) + len(deleted_ids) == limit:
+            return [format_id(entry_id), claimed, deleted_ids]
+        if entry_id not in opened.stream:
+            opened.acknowledge(entry_id)
+            deleted_ids.append(format_id(entry_id))
+        elif (entry := claim.take(opened, entry_id)) is not None:
+            claimed.append(entry)
+    return [format_id(FIRST_ID), claimed, deleted_ids]

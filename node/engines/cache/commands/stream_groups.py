@@ -1,0 +1,352 @@
+"""Consumer groups: each entry of a stream goes to one consumer of a group, and is pending until it is acknowledged.
+
+As in Redis, a change of a group does not break a WATCH on its stream.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tenfold.node.engines.cache.commands.arguments import Options, integer
+from tenfold.node.engines.cache.commands.spec import Blocking, KeyRange, command
+from tenfold.node.engines.cache.commands.streams import (
+    LAST_ID,
+    Entry,
+    ReadRequest,
+    format_id,
+    ids_after,
+    parse_id,
+    parse_range_bound,
+    parse_read,
+    read_keys,
+    read_timeout,
+)
+from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error, wrong_arity
+from tenfold.node.engines.cache.memory.events import EventClass
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.stream import (
+    FIRST_ID,
+    Consumer,
+    Group,
+    GroupPart,
+    PendingEntry,
+    Stream,
+    StreamId,
+    positions_between,
+)
+from tenfold.node.engines.cache.resp import NULL_ARRAY, OK, NullArray, PairMap
+
+NEW_ENTRIES = b">"
+"""The id with which XREADGROUP asks for entries that no consumer of the group has received."""
+SUBCOMMAND_WORDS = {
+    b"CREATE": range(3, 7),
+    b"SETID": range(3, 6, 2),
+    b"DESTROY": range(2, 3),
+    b"CREATECONSUMER": range(3, 4),
+    b"DELCONSUMER": range(3, 4),
+}
+"""How many arguments may follow each subcommand of XGROUP."""
+
+
+class OpenGroup(NamedTuple):
+    """A group that a command works on. The methods change it, and report the change to the keyspace."""
+
+    space: Keyspace
+    key: bytes
+    stream: Stream
+    group: Group
+
+    def meet_consumer(self, name: bytes) -> None:
+        """Create a consumer, or record that it was just seen.
+
+        The new time is stored only together with a delivery, so that polling an idle stream writes nothing.
+        """
+        consumer = self.group.consumers.get(name)
+        if consumer is not None:
+            consumer.seen_ms = self.space.clock()
+            return
+        self.group.consumers[name] = Consumer(self.group.name, name, self.space.clock())
+        self.space.groups_changed(self.key, [GroupPart(self.group.name, consumer=name)])
+        self.space.notify(self.key, EventClass.STREAM, b"xgroup-createconsumer")
+
+    def assign(self, entry_id: StreamId, consumer: bytes, delivered_ms: int, deliveries: int) -> None:
+        """Make an entry pending for a consumer that exists."""
+        name = self.group.name
+        self.group.add_pending(PendingEntry(name, entry_id, consumer, delivered_ms, deliveries))
+        self.space.groups_changed(self.key, [GroupPart(name, entry_id=entry_id), GroupPart(name, consumer=consumer)])
+
+    def acknowledge(self, entry_id: StreamId) -> bool:
+        """End an entry's time as a pending one, and return whether it was pending."""
+        was_pending = self.group.remove_pending(entry_id)
+        if was_pending:
+            self.space.groups_changed(self.key, [GroupPart(self.group.name, entry_id=entry_id)])
+        return was_pending
+
+    def move_to(self, last_id: StreamId, entries_read: int | None) -> None:
+        """Set the position after which the group's new entries start."""
+        self.group.last_id = last_id
+        self.group.entries_read = entries_read
+        self.space.groups_changed(self.key, [GroupPart(self.group.name)])
+
+
+def no_group(key: bytes, name: bytes, context: str = "") -> RedisError:
+    """Return the error for a stream or a group that does not exist."""
+    return RedisError(f"NOGROUP No such key '{printable(key)}' or consumer group '{printable(name)}'{context}")
+
+
+def no_group_in_stream(key: bytes, name: bytes) -> RedisError:
+    """Return the error of XGROUP and XINFO for a stream that exists and lacks a group."""
+    return RedisError(f"NOGROUP No such consumer group '{printable(name)}' for key name '{printable(key)}'")
+
+
+def open_group(space: Keyspace, key: bytes, name: bytes, context: str = "") -> OpenGroup:
+    """Look up a group. Raises NOGROUP, with `context` at the end of its message."""
+    stream = space.find(key, Stream)
+    if stream is None or name not in stream.groups:
+        raise no_group(key, name, context)
+    return OpenGroup(space, key, stream, stream.groups[name])
+
+
+class PositionOptions(NamedTuple):
+    """The options of XGROUP CREATE and XGROUP SETID."""
+
+    may_create_stream: bool = False
+    entries_read: int | None = None
+
+
+def _bad_subcommand_syntax(subcommand: bytes) -> RedisError:
+    return error(f"unknown subcommand or wrong number of arguments for '{printable(subcommand)}'. Try XGROUP HELP.")
+
+
+def _parse_position_options(subcommand: bytes, words: Sequence[bytes]) -> PositionOptions:
+    parsed = PositionOptions()
+    options = Options(words)
+    while (name := options.next_name()) is not None:
+        if name == b"MKSTREAM" and subcommand.upper() == b"CREATE":
+            parsed = parsed._replace(may_create_stream=True)
+        elif name == b"ENTRIESREAD" and options.remaining:
+            entries_read = integer(options.value())
+            if entries_read < -1:
+                raise error("value for ENTRIESREAD must be positive or -1")
+            parsed = parsed._replace(entries_read=None if entries_read == -1 else entries_read)
+        else:
+            raise _bad_subcommand_syntax(subcommand)
+    return parsed
+
+
+@command("XGROUP", keys=KeyRange(2, 2), write=True, needs_upgrade=True)
+def xgroup(space: Keyspace, subcommand: bytes, *words: bytes) -> str | int:
+    """Manage the consumer groups of a stream.
+
+    Syntax: `XGROUP CREATE|SETID key group id|$ [MKSTREAM] [ENTRIESREAD count]`, `XGROUP DESTROY key group` or
+    `XGROUP CREATECONSUMER|DELCONSUMER key group consumer`.
+    """
+    action = subcommand.upper()
+    if action not in SUBCOMMAND_WORDS:
+        raise error(f"unknown subcommand '{printable(subcommand)}'. Try XGROUP HELP.")
+    takes_options = action in (b"CREATE", b"SETID")
+    word_counts = SUBCOMMAND_WORDS[action]
+    if len(words) < word_counts.start or (not takes_options and len(words) not in word_counts):
+        raise wrong_arity(f"xgroup|{action.decode()}")
+    key, name, *arguments = words
+    options = _parse_position_options(subcommand, arguments[1:])
+    stream = space.find(key, Stream)
+    if stream is None and not options.may_create_stream:
+        raise error(
+            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM "
+            "option to create an empty stream automatically."
+        )
+    if action not in (b"CREATE", b"DESTROY") and stream is not None and name not in stream.groups:
+        raise no_group_in_stream(key, name)
+    if len(words) not in word_counts:
+        raise _bad_subcommand_syntax(subcommand)
+    if action == b"CREATE":
+        return _create_group(space, key, name, arguments[0], options.entries_read)
+    assert stream is not None
+    if action == b"DESTROY":
+        return _destroy_group(space, key, stream, name)
+    opened = OpenGroup(space, key, stream, stream.groups[name])
+    if action == b"SETID":
+        return _set_position(opened, arguments[0], options.entries_read)
+    if action == b"DELCONSUMER":
+        return _delete_consumer(opened, arguments[0])
+    if arguments[0] in opened.group.consumers:
+        return 0
+    opened.meet_consumer(arguments[0])
+    return 1
+
+
+def _create_group(space: Keyspace, key: bytes, name: bytes, position: bytes, entries_read: int | None) -> str:
+    last_id = None if position == b"$" else parse_id(position)
+    stream = space.find_or_create(key, Stream)
+    if name in stream.groups:
+        raise RedisError("BUSYGROUP Consumer Group name already exists")
+    stream.groups[name] = Group(name, last_id or stream.last_id, entries_read)
+    space.groups_changed(key, [GroupPart(name)])
+    space.notify(key, EventClass.STREAM, b"xgroup-create")
+    return OK
+
+
+def _destroy_group(space: Keyspace, key: bytes, stream: Stream, name: bytes) -> int:
+    group = stream.groups.pop(name, None)
+    if group is None:
+        return 0
+    space.groups_changed(key, group.parts())
+    space.notify(key, EventClass.STREAM, b"xgroup-destroy")
+    return 1
+
+
+def _set_position(opened: OpenGroup, position: bytes, entries_read: int | None) -> str:
+    special_ids = {b"$": opened.stream.last_id, b"-": FIRST_ID, b"+": LAST_ID}
+    opened.move_to(special_ids.get(position) or parse_id(position), entries_read)
+    opened.space.notify(opened.key, EventClass.STREAM, b"xgroup-setid")
+    return OK
+
+
+def _delete_consumer(opened: OpenGroup, name: bytes) -> int:
+    """Delete a consumer with its pending entries, and return their number."""
+    group = opened.group
+    if group.consumers.pop(name, None) is None:
+        return 0
+    pending_ids = list(group.pending_ids_by_consumer.get(name, ()))
+    for entry_id in reversed(pending_ids):
+        opened.acknowledge(entry_id)
+    opened.space.groups_changed(opened.key, [GroupPart(group.name, consumer=name)])
+    opened.space.notify(opened.key, EventClass.STREAM, b"xgroup-delconsumer")
+    return len(pending_ids)
+
+
+def _deliver_new(opened: OpenGroup, request: ReadRequest) -> list[Entry]:
+    """Give a consumer the entries after the group's position, and advance that."""
+    space, _, stream, group = opened
+    ids = ids_after(stream.ids, group.last_id, request.limit)
+    entries_read = group.entries_read
+    for entry_id in ids:
+        if entries_read is None or stream.has_gap_from(entry_id):
+            entries_read = stream.count_added_until(entry_id)
+        else:
+            entries_read += 1
+        if not request.no_ack:
+            opened.assign(entry_id, request.consumer, space.clock(), deliveries=1)
+    if ids:
+        opened.move_to(ids[-1], entries_read)
+    return [(format_id(entry_id), stream[entry_id]) for entry_id in ids]
+
+
+def _deliver_again(
+    opened: OpenGroup, request: ReadRequest, after: StreamId
+) -> list[tuple[bytes, list[bytes] | NullArray]]:
+    """Return a consumer's pending entries after an id. An entry that was deleted from the stream has no fields."""
+    space, _, stream, group = opened
+    ids = ids_after(group.pending_ids_by_consumer.get(request.consumer, []), after, request.limit)
+    for entry_id in ids:
+        if entry_id in stream:
+            opened.assign(entry_id, request.consumer, space.clock(), group.pending[entry_id].deliveries + 1)
+    return [(format_id(entry_id), stream.get(entry_id, NULL_ARRAY)) for entry_id in ids]
+
+
+def parse_group_position(text: bytes) -> StreamId | None:
+    """Parse an id of XREADGROUP. Returns None for NEW_ENTRIES."""
+    if text == b"$":
+        raise error(
+            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
+            "specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result "
+            "set."
+        )
+    return None if text == NEW_ENTRIES else parse_id(text)
+
+
+IN_XREADGROUP = " in XREADGROUP with GROUP option"
+
+
+@command("XREADGROUP", keys=read_keys, write=True, blocking=Blocking(Stream, read_timeout, read_keys))
+def xreadgroup(
+    space: Keyspace, first: bytes, second: bytes, third: bytes, fourth: bytes, fifth: bytes, sixth: bytes, *more: bytes
+) -> PairMap | NullArray:
+    """Read as a consumer of a group: with the id `>` new entries, and with any other its own pending ones.
+
+    Syntax: `XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...`.
+    """
+    request = parse_read([b"XREADGROUP", first, second, third, fourth, fifth, sixth, *more])
+    assert request.group is not None
+    reads = [
+        (open_group(space, key, request.group, IN_XREADGROUP), parse_group_position(position))
+        for key, position in zip(request.keys, request.ids, strict=True)
+    ]
+    reply = PairMap()
+    for opened, after in reads:
+        has_new_entries = opened.stream.newest_id > opened.group.last_id
+        if after is not None or has_new_entries or request.consumer in opened.group.consumers:
+            opened.meet_consumer(request.consumer)
+        if after is not None:
+            reply.append((opened.key, _deliver_again(opened, request, after)))
+        elif entries := _deliver_new(opened, request):
+            reply.append((opened.key, entries))
+    return reply or NULL_ARRAY
+
+
+@command("XACK", write=True)
+def xack(space: Keyspace, key: bytes, group: bytes, first: bytes, *more: bytes) -> int:
+    """Acknowledge entries, and return how many were pending. Syntax: `XACK key group id...`."""
+    stream = space.find(key, Stream)
+    if stream is None or group not in stream.groups:
+        return 0
+    ids = list(map(parse_id, (first, *more)))
+    return sum(map(OpenGroup(space, key, stream, stream.groups[group]).acknowledge, ids))
+
+
+class PendingQuery(NamedTuple):
+    """The arguments of the long form of XPENDING."""
+
+    min_idle_ms: int
+    low: StreamId
+    high: StreamId
+    limit: int
+    consumer: bytes | None
+
+
+def _parse_pending_query(words: Sequence[bytes]) -> PendingQuery:
+    if not 3 <= len(words) <= 6:
+        raise syntax_error()
+    min_idle_ms = 0
+    if words[0].upper() == b"IDLE":
+        min_idle_ms = integer(words[1])
+        words = words[2:]
+        if len(words) < 3:
+            raise syntax_error()
+    limit = max(0, integer(words[2]))
+    low = parse_range_bound(words[0], is_start=True)
+    high = parse_range_bound(words[1], is_start=False)
+    return PendingQuery(min_idle_ms, low, high, limit, words[3] if len(words) > 3 else None)
+
+
+def _summarize_pending(group: Group) -> list[object]:
+    """Return the number of pending entries, their lowest and highest id, and the number of each consumer."""
+    if not group.pending:
+        return [0, None, None, NULL_ARRAY]
+    counts = [[name, b"%d" % len(ids)] for name, ids in sorted(group.pending_ids_by_consumer.items())]
+    return [len(group.pending), format_id(group.pending_ids[0]), format_id(group.pending_ids[-1]), counts]
+
+
+@command("XPENDING")
+def xpending(space: Keyspace, key: bytes, name: bytes, *words: bytes) -> list[object]:
+    """Summarize or list the entries that a group has not acknowledged.
+
+    Syntax: `XPENDING key group [[IDLE milliseconds] start end count [consumer]]`.
+    """
+    query = _parse_pending_query(words) if words else None
+    group = open_group(space, key, name).group
+    if query is None:
+        return _summarize_pending(group)
+    ids = group.pending_ids if query.consumer is None else group.pending_ids_by_consumer.get(query.consumer, [])
+    now_ms = space.clock()
+    listed: list[object] = []
+    for position in positions_between(ids, query.low, query.high):
+        if len(listed) == query.limit:
+            break
+        entry = group.pending[ids[position]]
+        idle_ms = max(0, now_ms - entry.delivered_ms)
+        if idle_ms >= query.min_idle_ms:
+            listed.append([format_id(entry.entry_id), entry.consumer, idle_ms, entry.deliveries])
+    return listed

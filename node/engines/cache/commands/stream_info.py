@@ -1,0 +1,138 @@
+"""XINFO, which describes a stream, its groups and their consumers with the fields of Redis 7.0."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tenfold.node.engines.cache.commands.arguments import integer
+from tenfold.node.engines.cache.commands.spec import KeyRange, command
+from tenfold.node.engines.cache.commands.stream_groups import no_group_in_stream
+from tenfold.node.engines.cache.commands.streams import Entry, format_id
+from tenfold.node.engines.cache.errors import error, printable, wrong_arity
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.stream import Consumer, Group, Stream, StreamId
+
+FULL_COUNT = 10
+"""How many entries, and pending entries of each group and consumer, XINFO STREAM FULL lists by default."""
+
+Description = dict[bytes, object]
+
+
+@command("XINFO", keys=KeyRange(2, 2))
+def xinfo(space: Keyspace, subcommand: bytes, *words: bytes) -> Description | list[Description]:
+    """Describe a stream, its groups, or the consumers of a group.
+
+    Syntax: `XINFO STREAM key [FULL [COUNT count]]`, `XINFO GROUPS key` or `XINFO CONSUMERS key group`. Lacks the sizes
+    of Redis's radix tree, which are reported as 0.
+    """
+    action = subcommand.upper()
+    has_valid_arity = {b"STREAM": len(words) >= 1, b"GROUPS": len(words) == 1, b"CONSUMERS": len(words) == 2}
+    if action not in has_valid_arity:
+        raise error(f"unknown subcommand '{printable(subcommand)}'. Try XINFO HELP.")
+    if not has_valid_arity[action]:
+        raise wrong_arity(f"xinfo|{action.decode()}")
+    key, *arguments = words
+    stream = space.find(key, Stream)
+    if stream is None:
+        raise error("no such key")
+    if action == b"GROUPS":
+        return [_describe_group(stream, group) for _, group in sorted(stream.groups.items())]
+    if action == b"CONSUMERS":
+        if arguments[0] not in stream.groups:
+            raise no_group_in_stream(key, arguments[0])
+        return _describe_consumers(stream.groups[arguments[0]], space.clock())
+    if arguments:
+        return _describe_stream_fully(stream, _parse_full_limit(subcommand, arguments))
+    return _describe_stream(stream) | {
+        b"groups": len(stream.groups),
+        b"first-entry": _entry(stream, stream.oldest_id) if stream else None,
+        b"last-entry": _entry(stream, stream.newest_id) if stream else None,
+    }
+
+
+def _parse_full_limit(subcommand: bytes, words: Sequence[bytes]) -> int | None:
+    """Parse `FULL [COUNT count]`. Returns None for no limit."""
+    match [word.upper() for word in words]:
+        case [b"FULL"]:
+            return FULL_COUNT
+        case [b"FULL", b"COUNT", count]:
+            limit = integer(count)
+            return FULL_COUNT if limit < 0 else (limit or None)
+    raise error(f"unknown subcommand or wrong number of arguments for '{printable(subcommand)}'. Try XINFO HELP.")
+
+
+def _entry(stream: Stream, entry_id: StreamId) -> Entry:
+    return format_id(entry_id), stream[entry_id]
+
+
+def _describe_stream(stream: Stream) -> Description:
+    """Return the fields that both forms of XINFO STREAM start with."""
+    return {
+        b"length": len(stream),
+        b"radix-tree-keys": 0,
+        b"radix-tree-nodes": 0,
+        b"last-generated-id": format_id(stream.last_id),
+        b"max-deleted-entry-id": format_id(stream.counters.max_deleted_id),
+        b"entries-added": stream.counters.entries_added,
+        b"recorded-first-entry-id": format_id(stream.oldest_id),
+    }
+
+
+def _describe_position(stream: Stream, group: Group) -> Description:
+    return {
+        b"last-delivered-id": format_id(group.last_id),
+        b"entries-read": group.entries_read,
+        b"lag": stream.lag(group),
+    }
+
+
+def _describe_group(stream: Stream, group: Group) -> Description:
+    return {
+        b"name": group.name,
+        b"consumers": len(group.consumers),
+        b"pending": len(group.pending),
+        **_describe_position(stream, group),
+    }
+
+
+def _describe_consumers(group: Group, now_ms: int) -> list[Description]:
+    return [
+        {
+            b"name": name,
+            b"pending": len(group.pending_ids_by_consumer.get(name, ())),
+            b"idle": max(0, now_ms - consumer.seen_ms),
+        }
+        for name, consumer in sorted(group.consumers.items())
+    ]
+
+
+def _describe_stream_fully(stream: Stream, limit: int | None) -> Description:
+    return _describe_stream(stream) | {
+        b"entries": [_entry(stream, entry_id) for entry_id in stream.ids[:limit]],
+        b"groups": [_describe_group_fully(stream, group, limit) for _, group in sorted(stream.groups.items())],
+    }
+
+
+def _describe_group_fully(stream: Stream, group: Group, limit: int | None) -> Description:
+    pending = [group.pending[entry_id] for entry_id in group.pending_ids[:limit]]
+    consumers = [consumer for _, consumer in sorted(group.consumers.items())]
+    return {
+        b"name": group.name,
+        **_describe_position(stream, group),
+        b"pel-count": len(group.pending),
+        b"pending": [
+            [format_id(entry.entry_id), entry.consumer, entry.delivered_ms, entry.deliveries] for entry in pending
+        ],
+        b"consumers": [_describe_consumer_fully(group, consumer, limit) for consumer in consumers],
+    }
+
+
+def _describe_consumer_fully(group: Group, consumer: Consumer, limit: int | None) -> Description:
+    ids = group.pending_ids_by_consumer.get(consumer.name, [])
+    pending = [group.pending[entry_id] for entry_id in ids[:limit]]
+    return {
+        b"name": consumer.name,
+        b"seen-time": consumer.seen_ms,
+        b"pel-count": len(ids),
+        b"pending": [[format_id(entry.entry_id), entry.delivered_ms, entry.deliveries] for entry in pending],
+    }

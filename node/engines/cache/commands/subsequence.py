@@ -1,0 +1,104 @@
+"""LCS: the longest common subsequence of two strings.
+
+The table of lengths is computed one row at a time with the bit-vector algorithm of Crochemore, Iliopoulos, Pinzon and
+Reid, "A fast and practical bit-vector algorithm for the longest common subsequence problem" (2001).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from tenfold.node.engines.cache.commands.arguments import Options, integer
+from tenfold.node.engines.cache.commands.spec import TWO_KEYS, command
+from tenfold.node.engines.cache.errors import error, syntax_error
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
+
+STRING_BYTES_MAX = 16 * 1024
+"""Time and memory grow with the product of the lengths, and other clients wait meanwhile."""
+
+
+class Match(NamedTuple):
+    """A run of bytes that both strings have, by its start in each."""
+
+    first_start: int
+    second_start: int
+    length: int
+
+
+class LengthTable:
+    """The length of the longest common subsequence for each pair of prefixes of two strings."""
+
+    def __init__(self, first: bytes, second: bytes) -> None:
+        positions = [0] * 256
+        for position, byte in enumerate(second):
+            positions[byte] |= 1 << position
+        all_ones = (1 << len(second)) - 1
+        self._rows = [all_ones]
+        """A row for each prefix of `first`. A bit is 0 where one more byte of `second` lengthens the subsequence."""
+        for byte in first:
+            row = self._rows[-1]
+            matching = row & positions[byte]
+            self._rows.append(((row + matching) | (row - matching)) & all_ones)
+
+    def length(self, first_end: int, second_end: int) -> int:
+        return second_end - (self._rows[first_end] & ((1 << second_end) - 1)).bit_count()
+
+
+def _matches(first: bytes, second: bytes) -> Iterator[Match]:
+    """Yield the runs of a longest common subsequence, last first. Ties are broken as in Redis."""
+    table = LengthTable(first, second)
+    first_end = len(first)
+    second_end = len(second)
+    while first_end and second_end:
+        length = 0
+        while first_end and second_end and first[first_end - 1] == second[second_end - 1]:
+            first_end -= 1
+            second_end -= 1
+            length += 1
+        if length:
+            yield Match(first_end, second_end, length)
+        elif table.length(first_end - 1, second_end) > table.length(first_end, second_end - 1):
+            first_end -= 1
+        else:
+            second_end -= 1
+
+
+def _describe(match: Match, *, with_length: bool) -> list[object]:
+    """Return a run as its inclusive range in each string."""
+    ranges: list[object] = [[start, start + match.length - 1] for start in (match.first_start, match.second_start)]
+    return [*ranges, match.length] if with_length else ranges
+
+
+@command("LCS", keys=TWO_KEYS)
+def lcs(space: Keyspace, first_key: bytes, second_key: bytes, *words: bytes) -> bytes | int | dict[bytes, object]:
+    """Return the longest common subsequence of two strings, its length, or its positions.
+
+    Syntax: `LCS key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`. Lacks strings of more than 16 KiB.
+    """
+    first = space.find(first_key)
+    second = space.find(second_key)
+    if not isinstance(first, bytes | None) or not isinstance(second, bytes | None):
+        raise error("The specified keys must contain string values")
+    first = first or b""
+    second = second or b""
+    flags = set()
+    min_length = 0
+    options = Options(words)
+    while (name := options.next_name()) is not None:
+        if name == b"MINMATCHLEN":
+            min_length = integer(options.value())
+        elif name in (b"LEN", b"IDX", b"WITHMATCHLEN"):
+            flags.add(name)
+        else:
+            raise syntax_error()
+    if flags >= {b"LEN", b"IDX"}:
+        raise error("If you want both the length and indexes, please just use IDX.")
+    if (longest := max(len(first), len(second))) > STRING_BYTES_MAX:
+        raise error(f"a string has {longest} bytes, must be at most {STRING_BYTES_MAX} for LCS")
+    matches = list(_matches(first, second))
+    common = b"".join(first[match.first_start : match.first_start + match.length] for match in reversed(matches))
+    if b"IDX" not in flags:
+        return len(common) if b"LEN" in flags else common
+    listed = [_describe(match, with_length=b"WITHMATCHLEN" in flags) for match in matches if match.length >= min_length]
+    return {b"matches": listed, b"len": len(common)}

@@ -1,0 +1,103 @@
+"""What Redis keeps for a whole server: the libraries of functions, and `notify-keyspace-events`.
+
+Both are keys of the key-value store, beside the settings of the databases, so they are replicated, backed up and reset
+with it. Every node has a copy. The node that makes a change has the others reload before it replies, and a node that
+misses this learns of the change from the watch on the settings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from msgspec import MsgspecError, msgpack
+
+from tenfold.client.cache import SETTINGS_PREFIX
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.cache.errors import RedisError, error
+from tenfold.node.engines.cache.reply import Context
+from tenfold.node.engines.cache.resp import OK_REPLY
+from tenfold.node.engines.cache.scripting.functions import FunctionTable, Library
+from tenfold.node.engines.cache.sharding.broadcast import broadcast
+from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+
+if TYPE_CHECKING:
+    from tenfold.client.client import Client
+    from tenfold.client.kv.results import KvValue
+
+LIBRARIES_KEY = f"{SETTINGS_PREFIX}functions"
+EVENT_FLAGS_KEY = f"{SETTINGS_PREFIX}notify-keyspace-events"
+RELOAD = b"_RELOAD"
+
+
+def _decode_libraries(entry: KvValue | None) -> list[Library]:
+    """Decode the stored libraries. Anything else that a key-value client has put there counts as none."""
+    try:
+        return [] if entry is None else msgpack.decode(entry.value, type=list[Library])
+    except MsgspecError:
+        return []
+
+
+def _as_reply(failure: TenfoldError) -> Exception:
+    """Return the exception that tells a Redis client about a failure of the store."""
+    return RedisError(f"CLUSTERDOWN the change may or may not have been stored: {failure}")
+
+
+class SharedConfig:
+    """This node's copy of the functions and of the flags for notifications, and the means to change them."""
+
+    def __init__(self, table: LeaderTable, client: Client) -> None:
+        self._table = table
+        self._kv = client.kv
+        self.functions = FunctionTable()
+        self._loading = asyncio.Lock()
+        """Keeps the result of an earlier read from replacing that of a later one."""
+
+    async def load(self) -> None:
+        """Read the current values. Raises TenfoldError."""
+        async with self._loading:
+            libraries, flags = await self._kv.get_many([LIBRARIES_KEY, EVENT_FLAGS_KEY])
+            self.functions = FunctionTable(_decode_libraries(libraries))
+            self._table.memory.notifier.configure("" if flags is None else flags.value.decode(errors="replace"))
+
+    async def on_reload(self, context: Context) -> bytes:
+        """Handle `_RELOAD`, which follows a change. Raises CLUSTERDOWN if the store cannot be read."""
+        try:
+            await self.load()
+        except TenfoldError as failure:
+            raise RedisError(f"CLUSTERDOWN the functions cannot be read: {failure}") from None
+        return OK_REPLY
+
+    async def set_event_flags(self, flags: str) -> None:
+        """Store `notify-keyspace-events`, and return when all responsive nodes follow it."""
+        self._table.require_upgraded_nodes("keyspace notifications")
+        try:
+            await self._kv.put(EVENT_FLAGS_KEY, flags)
+        except TenfoldError as failure:
+            raise _as_reply(failure) from None
+        await broadcast(self._table, Context(), [RELOAD])
+
+    async def change_libraries(self, change: Callable[[dict[bytes, Library]], None]) -> None:
+        """Apply `change` to the libraries by name, atomically, and return when all responsive nodes have the result."""
+        self._table.require_upgraded_nodes("functions")
+        while not await self._try_to_change_libraries(change):
+            pass
+        await broadcast(self._table, Context(), [RELOAD])
+
+    async def _try_to_change_libraries(self, change: Callable[[dict[bytes, Library]], None]) -> bool:
+        """Return False, with nothing changed, if another client has changed the libraries meanwhile."""
+        try:
+            entry = await self._kv.get(LIBRARIES_KEY)
+            libraries = {library.name: library for library in _decode_libraries(entry)}
+            change(libraries)
+            encoded = msgpack.encode(list(libraries.values()))
+            if len(encoded) > (bytes_max := self._table.limits.value_bytes_max):
+                raise error(f"all libraries together would have {len(encoded)} bytes, must be at most {bytes_max}")
+            if entry is not None or libraries:
+                await self._kv.compare_and_set(LIBRARIES_KEY, encoded, version=0 if entry is None else entry.version)
+        except TenfoldError as failure:
+            if failure.code is Code.VERSION_MISMATCH:
+                return False
+            raise _as_reply(failure) from None
+        return True
