@@ -122,7 +122,10 @@ class Connection(RespStream):
         self.watched = {}
         self.name = b""
         self.context = Context()
-        self.authenticated = not self.engine.secret
+        self._log_out()
+        self._log_out = lambda: None
+        self.credential = None
+        self.authenticated = not self.engine.host.settings.secret
 
     def begin_blocking(self, reply: PendingReply) -> None:
         """Record that the client is blocked until `reply` arrives."""

@@ -27,7 +27,7 @@ from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 from tenfold.node.services import operation_names
 
 REDIS_COMMANDS_WITHOUT_FAULTS = """AUTH CACHE CLIENT COMMAND CONFIG DISCARD HELLO INFO MULTI PSUBSCRIBE PUBSUB
-    PUNSUBSCRIBE QUIT SELECT SUBSCRIBE UNSUBSCRIBE UNWATCH"""
+    PUNSUBSCRIBE QUIT RESET ROLE SELECT SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE UNSUBSCRIBE UNWATCH"""
 
 
 def test_every_protocol_is_a_target_and_its_special_faults_name_its_operations():

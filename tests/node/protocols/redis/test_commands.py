@@ -157,4 +157,4 @@ def test_every_command_is_supported_partly_supported_or_unsupported():
     commands = {**PUBLIC, **CONNECTION_COMMANDS}
     assert not server_commands.UNSUPPORTED & commands.keys()
     rows = [[field.decode() for field in row] for row in server_commands.support_table(commands)]
-    assert ["GET", "yes", ""] in rows and ["COPY", "partly", "DB."] in rows and ["BITFIELD", "no", ""] in rows
+    assert ["GET", "yes", ""] in rows and ["COPY", "partly", "DB."] in rows and ["SWAPDB", "no", ""] in rows

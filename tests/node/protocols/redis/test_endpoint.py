@@ -71,7 +71,7 @@ async def test_an_invalid_command_is_rejected_and_changes_nothing():
             (("EXPIRE", "list", 1 << 60), "invalid expire time"),
             (("GETEX", "list", "EX", 1, "PX", 1), "syntax"),
             (("CONFIG", "SET", "maxmemory", 1), "CONFIG SET is not supported"),
-            (("BITFIELD", "list"), "unknown command"),
+            (("MOVE", "list", 2), "unknown command"),
             (("_RESTORE", "list", ""), "unknown command"),
         ):
             with pytest.raises(redis.ResponseError, match=message):
