@@ -60,15 +60,15 @@ class BenchCluster:
 
     client: Client
 
-    def __init__(self, nodes: int, replicas: int, shards: int = SHARDS) -> None:
-        self.local = LocalCluster(nodes=nodes, replicas=replicas, shards=shards)
+    def __init__(self, nodes: int, replicas: int, shards: int = SHARDS, transport: str = "grpc") -> None:
+        self.local = LocalCluster(nodes=nodes, replicas=replicas, shards=shards, transport=transport)
         self._stack = AsyncExitStack()
-        self._pids: list[int] = []
+        self._pids: dict[str, int] = {}
 
     async def __aenter__(self) -> BenchCluster:
         try:
             await self._stack.enter_async_context(self.local)
-            self._pids = [status.pid for status in await self.local.status() if status.pid is not None]
+            self._pids = {status.node: status.pid for status in await self.local.status() if status.pid is not None}
             self.client = await self._stack.enter_async_context(Client(list(self.local.addresses.values())))
         except BaseException:
             await self._stack.aclose()
@@ -80,7 +80,12 @@ class BenchCluster:
 
     def usage(self) -> ProcessUsage:
         """Return the resource usage of the nodes that the cluster started with."""
-        return ProcessUsage(self._pids)
+        return ProcessUsage(list(self._pids.values()))
+
+    async def kill(self, node: str) -> None:
+        """Kill a node, and leave it out of `usage` from now on."""
+        await self.local.kill(node)
+        del self._pids[node]
 
     async def put_all(self, pairs: Sequence[Pair]) -> None:
         """Write the pairs in one batch. Raises the error of the first entry that failed."""

@@ -1,21 +1,22 @@
 """`tenfold bench compare`: measure each service against a baseline that runs on the same host in the same minutes.
 
 A machine's speed drifts, so the systems alternate, round after round, and the result is the median of the rounds'
-ratios. Keys are random everywhere: with one fixed key, etcd is about three times faster.
+ratios. Each result has a guard against regression: a bound well below what two cores measure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated
 
 import typer
 
 from tenfold.bench.comparisons import blob, cache, edge, items, kv, queue, resources, search, sql, stream
+from tenfold.bench.options import parse_names
 from tenfold.bench.report import DEFAULT_OUT, OutOption, QuickOption, publish
-from tenfold.bench.targets import Target, describe_missed, render_targets
+from tenfold.bench.targets import Target
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Output
+from tenfold.client.cli.output import Output, render_table
 
 app = typer.Typer()
 
@@ -39,13 +40,29 @@ PARTS: dict[str, Comparison] = {
 """The comparisons by their name for `--only`. The parts `idle` and `memory` have no baseline and no rounds."""
 
 
-async def _run_part(name: str, *, quick: bool) -> list[Target]:
+def render_results(targets: Sequence[Target]) -> str:
+    """Return a table of the results, each with the lowest and the highest round and with its guard."""
+    rows = []
+    for target in targets:
+        name, figure, unit, guard, verdict = target.to_row()
+        spread = "-" if target.spread is None else f"{target.spread[0]:.2f} to {target.spread[1]:.2f}"
+        if target.met is not None:
+            verdict = "ok" if target.met else "REGRESSION"
+        rows.append([name, figure, spread, unit, guard, verdict])
+    return render_table(("measurement", "result", "spread", "unit", "guard", "verdict"), rows)
+
+
+def describe_regressions(targets: Sequence[Target]) -> str:
+    """Return a message naming the results that are worse than their guards, or "" if there are none."""
+    names = [target.name for target in targets if target.met is False]
+    return f"worse than the guard against regression: {'; '.join(names)}" if names else ""
+
+
+async def _run_part(name: str, rounds: int, window_s: float) -> list[Target]:
     if name == "idle":
-        return await resources.measure_idle_cpu(seconds=3.0 if quick else 10.0)
+        return await resources.measure_idle_cpu(seconds=max(3.0, 2.5 * window_s))
     if name == "memory":
         return await resources.measure_memory()
-    rounds = 2 if quick else 5
-    window_s = 1.0 if quick else 4.0
     return await PARTS[name](rounds, window_s)
 
 
@@ -59,23 +76,32 @@ async def compare(
     memory: Annotated[
         bool, typer.Option("--memory", help="Also load a million keys and measure the nodes' memory use.")
     ] = False,
-    only: Annotated[str, typer.Option("--only", help=f"Run only this part: {', '.join(PARTS)}, idle or memory.")] = "",
+    only: Annotated[
+        str,
+        typer.Option("--only", help=f"Run only these parts, separated by commas: {', '.join(PARTS)}, idle, memory."),
+    ] = "",
+    rounds: Annotated[
+        int | None, typer.Option("--rounds", min=1, max=100, help="Alternate the systems this often. Default: 5.")
+    ] = None,
+    seconds: Annotated[
+        int | None,
+        typer.Option("--seconds", min=1, max=60, help="Measure for this many seconds at a time. Default: 4."),
+    ] = None,
 ) -> None:
     """Compare Tenfold with other systems on this host.
 
     The baselines are the bare disk, etcd, RabbitMQ, NATS, Redis, nginx, Postgres and a plain client. Their runs
-    alternate with Tenfold's. The command also measures idle CPU use.
+    alternate with Tenfold's. Each result is a ratio with its spread over the rounds. The command also measures idle CPU
+    use. It fails if a result is worse than its guard against regression.
     """
     parts = [*PARTS, "idle", "memory"]
     if only:
-        if only not in parts:
-            raise typer.BadParameter(f"{only!r} is not a part", param_hint="--only")
-        parts = [only]
+        parts = parse_names("--only", only, parts)
     elif not memory:
         parts.remove("memory")
     targets: list[Target] = []
     for part in parts:
-        targets += await _run_part(part, quick=quick)
+        targets += await _run_part(part, rounds or (2 if quick else 5), seconds or (1.0 if quick else 4.0))
     document = {"findings": [target.to_document() for target in targets]}
     # The report is named after the command as it was typed: `compare` or its old name `peers`.
-    publish(output, out, context.info_name or "", document, render_targets(targets), describe_missed(targets))
+    publish(output, out, context.info_name or "", document, render_results(targets), describe_regressions(targets))

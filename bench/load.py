@@ -1,11 +1,12 @@
 """The load generator that the benchmarks share, with its latency and CPU accounting.
 
-The generator is a closed loop: each caller has one request in flight, so it cannot overrun the cluster. Latency counts
-from the moment a caller sends its request, or under a paced load from the moment the request was due. A request belongs
-to the phase in which it ends.
+`LoadGenerator` is a closed loop: each caller has one request in flight, so it cannot overrun the cluster. Latency
+counts from the moment a caller sends its request, or under a paced load from the moment the request was due. A request
+belongs to the phase in which it ends.
 
 Pacing corrects only partly for coordinated omission. A delayed caller skips the requests that fell due meanwhile, so a
 long stall gives about one slow sample per caller. It shows in the maximum and the throughput, but may miss the p99.
+`measure_open_loop` has no such error: it sends every request when it is due, however many are still in flight.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 import psutil
 
 from tenfold.chaos.checkers.statistics import percentile
 from tenfold.client.cli.output import note
+from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 
 DRAIN_SECONDS_MAX = 30.0
@@ -29,6 +32,8 @@ STALL_SECONDS_MAX = 10.0
 """A window in which no request ended is doubled until it is at least this long."""
 FAILURE_PAUSE_S = 0.01
 """A request can fail without ever suspending. Without a pause, its caller would starve the event loop."""
+TIMER_RESOLUTION_S = 0.001
+"""The event loop rounds a shorter sleep to none, so waiting for less would spin."""
 
 Operation = Callable[[], Awaitable[int]]
 """Sends one request and returns the number of operations that it acknowledged."""
@@ -68,6 +73,19 @@ class Phase:
     client_cpu_s: float = 0.0
     latencies: list[float] = field(default_factory=list)
     failures: Counter[str] = field(default_factory=Counter)
+
+    @classmethod
+    def total(cls, phases: Sequence[Phase]) -> Phase:
+        """Return the sum of finished phases."""
+        total = cls()
+        for phase in phases:
+            total.seconds += phase.seconds
+            total.operations += phase.operations
+            total.nodes_cpu_s += phase.nodes_cpu_s
+            total.client_cpu_s += phase.client_cpu_s
+            total.latencies += phase.latencies
+            total.failures += phase.failures
+        return total
 
     def start_timers(self, usage: ProcessUsage) -> None:
         """Start counting wall-clock and CPU time. The three totals are meaningless until `stop_timers`."""
@@ -196,6 +214,42 @@ async def measure(operation: Operation, callers: int, usage: ProcessUsage, *, se
         return await generator.start_phase("measured", seconds)
     finally:
         await generator.stop()
+
+
+async def measure_open_loop(operation: Operation, rate_per_s: float, usage: ProcessUsage, *, seconds: float) -> Phase:
+    """Start the requests of `seconds` at random times (a Poisson process), and wait until all of them have ended.
+
+    Latency counts from when a request was due, so it includes any lateness of this process and its timers. A
+    TenfoldError is counted as a failure under its code, and any other exception is raised.
+    """
+    clock = time.perf_counter
+    draw_gap_s = partial(random.Random(1).expovariate, rate_per_s)
+    phase = Phase("open loop")
+
+    async def send(due: float) -> None:
+        try:
+            acknowledged = await operation()
+        except TenfoldError as error:
+            phase.failures[error.code.name] += 1
+        else:
+            phase.operations += acknowledged
+            phase.latencies.append(clock() - due)
+
+    phase.start_timers(usage)
+    due = clock()
+    requests: list[asyncio.Task[None]] = []
+    try:
+        for _ in range(max(1, round(rate_per_s * seconds))):
+            while (early_s := due - clock()) > 0:
+                await asyncio.sleep(max(early_s, TIMER_RESOLUTION_S))
+            requests.append(asyncio.create_task(send(due)))
+            due += draw_gap_s()
+        for request in requests:
+            await request
+    finally:
+        await cancel_and_wait([request for request in requests if not request.done()])
+    phase.stop_timers(usage)
+    return phase
 
 
 def default_warmup_s(window_s: float) -> float:

@@ -48,7 +48,7 @@ def publish(
 
     `plots` are files that the caller has already written. If `failure` is not empty, the command fails with it.
     """
-    document = {"benchmark": name, "machine": _describe_machine(), **results}
+    document = {"benchmark": name, "machine": describe_machine(), **results}
     directory.mkdir(parents=True, exist_ok=True)
     json_path = directory / f"{name}.json"
     json_path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
@@ -60,7 +60,7 @@ def publish(
         fail(Exit.FAILED, failure)
 
 
-def _describe_machine() -> dict[str, object]:
+def describe_machine() -> dict[str, object]:
     """Return the facts about this host that the figures depend on."""
     return {
         "cpus": os.cpu_count(),

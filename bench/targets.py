@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from statistics import median
 
@@ -22,6 +22,8 @@ class Target:
     rounds: list[Figures] = field(default_factory=list)
     skip_reason: str = ""
     """Why nothing was measured, such as a peer that is not installed."""
+    spread: tuple[float, float] | None = None
+    """The lowest and the highest round, if the figure is a median of rounds."""
 
     @property
     def met(self) -> bool | None:
@@ -41,6 +43,7 @@ class Target:
             "name": self.name,
             "unit": self.unit,
             "figure": None if self.figure is None else round(self.figure, 3),
+            "spread": None if self.spread is None else [round(value, 3) for value in self.spread],
             "bound": self.bound,
             "bound_is": "at least" if self.at_least else "below",
             "met": self.met,
@@ -54,24 +57,39 @@ class Target:
         return [self.name, figure, self.unit, f"{comparison} {self.bound:g}", self.verdict]
 
 
+def median_target(
+    name: str,
+    unit: str,
+    bound: float,
+    read_figure: Callable[[Figures], float],
+    rounds: list[Figures],
+    skip_reason: str = "",
+    *,
+    at_least: bool,
+) -> Target:
+    """Return a target for the median of a figure that each round gives, with the spread of the rounds."""
+    if skip_reason:
+        return Target(name, unit, bound, at_least, rounds=rounds, skip_reason=skip_reason)
+    values = [read_figure(figures) for figures in rounds]
+    return Target(name, unit, bound, at_least, median(values), rounds, spread=(min(values), max(values)))
+
+
 def ratio_at_least(
     name: str, bound: float, numerator: str, denominator: str, rounds: list[Figures], skip_reason: str = ""
 ) -> Target:
     """Return the target that the ratio of two named figures, as a median over the rounds, is at least `bound`."""
-    figure = None if skip_reason else _median_ratio(rounds, numerator, denominator)
-    return Target(name, "times", bound, at_least=True, figure=figure, rounds=rounds, skip_reason=skip_reason)
+    return median_target(name, "times", bound, _ratio(numerator, denominator), rounds, skip_reason, at_least=True)
 
 
 def ratio_below(
     name: str, bound: float, numerator: str, denominator: str, rounds: list[Figures], skip_reason: str = ""
 ) -> Target:
     """Return the target that the ratio of two named figures, as a median over the rounds, is below `bound`."""
-    figure = None if skip_reason else _median_ratio(rounds, numerator, denominator)
-    return Target(name, "times", bound, at_least=False, figure=figure, rounds=rounds, skip_reason=skip_reason)
+    return median_target(name, "times", bound, _ratio(numerator, denominator), rounds, skip_reason, at_least=False)
 
 
-def _median_ratio(rounds: Sequence[Figures], numerator: str, denominator: str) -> float:
-    return median(figures[numerator] / figures[denominator] for figures in rounds)
+def _ratio(numerator: str, denominator: str) -> Callable[[Figures], float]:
+    return lambda figures: figures[numerator] / figures[denominator]
 
 
 def render_targets(targets: Sequence[Target]) -> str:

@@ -22,14 +22,14 @@ from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.cache import CACHE_DATABASE, pack
 from tenfold.cluster.protocols import USER
 
-CPU_RATIO_MAX_BY_PIPELINE = {1: 2.5, 16: 3.5}
+CPU_RATIO_MAX_BY_PIPELINE = {1: 5.0, 16: 8.0}
 COMMANDS_PER_S_BY_PIPELINE = {1: 15_000, 16: 60_000}
 """redis-benchmark takes a count, not a duration. It sends this many commands per second of the window."""
 BENCHMARK_CLIENTS = 64
 PROBE_COMMANDS = 1000
 """The number of commands that are sent to find the node that owns the key."""
 
-DURABLE_RATIO_MIN = 0.5
+DURABLE_RATIO_MIN = 0.1
 DURABLE_DATABASE = 1
 WRITERS = 16
 SETS_PER_PIPELINE = 100

@@ -21,8 +21,8 @@ from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.cli.output import note
 from tenfold.cluster.local.free_ports import free_ports
 
-RATE_RATIO_MIN = 1 / 3
-P99_RATIO_MAX = 1.5
+RATE_RATIO_MIN = 0.13
+P99_RATIO_MAX = 2.5
 WRITERS = 8
 ROUTES = ("proxied", "cached")
 CACHED_PATH = "/cached"

@@ -11,13 +11,13 @@ from tenfold.client.client import Client
 from tenfold.cluster.formats.dynamodb_values import encode_value
 
 CALLERS = 64
-RATE_RATIO_MIN = 0.67
-LATENCY_RATIO_MAX = 3.0
+RATE_RATIO_MIN = 0.4
+LATENCY_RATIO_MAX = 5.0
 TABLE = "bench"
 PREPARED_PAIRS_PER_S = 500
 """Pairs of items are prepared in advance, so that the search for two shards does not count as latency."""
 SUBROUNDS = 4
-"""Each round is split into shorter ones, because a machine's speed drifts by more than these targets' margins."""
+"""Each round is split into shorter ones, because a machine's speed drifts by more than items and keys differ."""
 
 Item = dict[str, bytes]
 

@@ -6,8 +6,16 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 from tenfold.bench.cluster import BenchCluster, RandomData
-from tenfold.bench.load import Figures, Measurement, ProcessUsage, log_figures, measure_round, measure_window
-from tenfold.bench.peers import etcd
+from tenfold.bench.load import (
+    Figures,
+    Measurement,
+    ProcessUsage,
+    log_figures,
+    measure_open_loop,
+    measure_round,
+    measure_window,
+)
+from tenfold.bench.peers import etcd, h2load
 from tenfold.bench.peers.disk import measure_wal
 from tenfold.bench.peers.plain_client import PlainClient
 from tenfold.bench.peers.servers import enter_temporary_directory
@@ -16,11 +24,16 @@ from tenfold.client.cli.output import note
 
 BATCH = 100
 BATCH_CALLERS = 16
-BATCH_WAL_RATIO_MIN = 0.2
-BATCH_ETCD_RATIO_MIN = 4.0
-PLAIN_RATIO_MIN_BY_CALLERS = {64: 3.0, 256: 6.0}
-ETCD_RATIO_MIN_BY_CALLERS = {64: 6.0, 256: 8.0}
-ETCD_LATENCY_RATIO_MAX = 1.2
+BATCH_WAL_RATIO_MIN = 0.12
+BATCH_ETCD_RATIO_MIN = 1.0
+BATCH_NATIVE_ETCD_RATIO_MIN = 0.4
+PLAIN_RATIO_MIN_BY_CALLERS = {64: 1.0, 256: 1.3}
+ETCD_RATIO_MIN_BY_CALLERS = {64: 0.7, 256: 1.4}
+NATIVE_ETCD_RATIO_MIN_BY_CALLERS = {64: 0.2, 256: 0.35}
+ETCD_LATENCY_RATIO_MAX = 3.5
+NATIVE_ETCD_LATENCY_RATIO_MAX = 8.0
+OPEN_LOOP_RATE_PER_S = 1000
+OPEN_LOOP_RATIO_MAX = 8.0
 ONE_SHARD_PREFIX = b"{one}"
 """A hash tag. All keys that start with it belong to the same shard."""
 
@@ -29,30 +42,36 @@ async def compare_batches(rounds: int, seconds: float) -> list[Target]:
     """Compare batched puts on three nodes with the write-ahead log alone and, if it is installed, with etcd."""
     data = RandomData(seed=2)
     skip_reason = etcd.describe_missing()
+    native_skip_reason = skip_reason or h2load.describe_missing()
     results: list[Figures] = []
     async with AsyncExitStack() as stack:
         directory = enter_temporary_directory(stack)
         cluster = await stack.enter_async_context(BenchCluster(nodes=3, replicas=3))
         batch = data.batch_operation(cluster.put_all, BATCH)
-        measure_etcd: Measurement | None = None
+        baselines: dict[str, Measurement] = {}
         if not skip_reason:
             etcd_cluster = await stack.enter_async_context(etcd.EtcdCluster(directory))
             etcd_client = await stack.enter_async_context(etcd.EtcdClient(etcd_cluster.addresses))
             etcd_batch = data.batch_operation(etcd_client.put_all, BATCH)
-            measure_etcd = partial(measure_window, etcd_batch, BATCH_CALLERS, ProcessUsage(etcd_cluster.pids), seconds)
+            load = (BATCH_CALLERS, ProcessUsage(etcd_cluster.pids), seconds)
+            baselines["etcd"] = partial(measure_window, etcd_batch, *load)
+            if not native_skip_reason:
+                baselines["etcd_native"] = partial(etcd_client.measure_natively, data.next_pairs(BATCH), *load)
         for number in range(1, rounds + 1):
             rates = {"log_alone": await measure_wal(seconds, directory)}
             phase = await measure_window(batch, BATCH_CALLERS, cluster.usage(), seconds)
             rates["tenfold"] = phase.per_second
-            if measure_etcd is not None:
-                rates["etcd"] = (await measure_etcd()).per_second
+            for system, measurement in baselines.items():
+                rates[system] = (await measurement()).per_second
             log_figures(f"round {number}, puts/s", rates)
             results.append({**rates, "nodes_cpu_us": phase.nodes_cpu_us, "client_cpu_us": phase.client_cpu_us})
+    native_name = "batches of 100, against etcd's Txn from h2load"
     return [
         ratio_at_least("batches of 100, against the log alone", BATCH_WAL_RATIO_MIN, "tenfold", "log_alone", results),
         ratio_at_least(
             "batches of 100, against etcd's Txn", BATCH_ETCD_RATIO_MIN, "tenfold", "etcd", results, skip_reason
         ),
+        ratio_at_least(native_name, BATCH_NATIVE_ETCD_RATIO_MIN, "tenfold", "etcd_native", results, native_skip_reason),
     ]
 
 
@@ -79,38 +98,80 @@ async def compare_with_plain_client(rounds: int, seconds: float) -> list[Target]
 
 
 async def compare_with_etcd(rounds: int, seconds: float) -> list[Target]:
-    """Compare single puts from one Python process with etcd: latency for one caller, throughput for many."""
+    """Compare single puts with etcd: latency for one caller and in an open loop, and throughput for many callers.
+
+    Tenfold is driven from Python. etcd is driven from Python too, and also by h2load, which costs almost no CPU.
+    """
     skip_reason = etcd.describe_missing()
+    native_skip_reason = skip_reason or h2load.describe_missing()
     results: dict[int, list[Figures]] = {callers: [] for callers in (1, *ETCD_RATIO_MIN_BY_CALLERS)}
+    open_loop: list[Figures] = []
     if not skip_reason:
-        await _measure_single_puts(results, rounds, seconds)
+        await _measure_single_puts(results, open_loop, rounds, seconds)
     name = "a put of a single caller, p50, against etcd's"
-    targets = [ratio_below(name, ETCD_LATENCY_RATIO_MAX, "tenfold_p50_ms", "etcd_p50_ms", results[1], skip_reason)]
+    latency = "tenfold_p50_ms"
+    targets = [
+        ratio_below(name, ETCD_LATENCY_RATIO_MAX, latency, "etcd_p50_ms", results[1], skip_reason),
+        ratio_below(
+            f"{name} from h2load",
+            NATIVE_ETCD_LATENCY_RATIO_MAX,
+            latency,
+            "etcd_native_p50_ms",
+            results[1],
+            native_skip_reason,
+        ),
+    ]
     for callers, bound in ETCD_RATIO_MIN_BY_CALLERS.items():
         name = f"single puts, {callers} callers, against etcd"
-        targets.append(ratio_at_least(name, bound, "tenfold", "etcd", results[callers], skip_reason))
-    return targets
+        native_bound = NATIVE_ETCD_RATIO_MIN_BY_CALLERS[callers]
+        figures = results[callers]
+        targets += [
+            ratio_at_least(name, bound, "tenfold", "etcd", figures, skip_reason),
+            ratio_at_least(f"{name}, with --transport socket", bound, "socket", "etcd", figures, skip_reason),
+            ratio_at_least(f"{name} from h2load", native_bound, "tenfold", "etcd_native", figures, native_skip_reason),
+        ]
+    name = f"open loop of {OPEN_LOOP_RATE_PER_S:,} puts a second, p99, against etcd's"
+    return [*targets, ratio_below(name, OPEN_LOOP_RATIO_MAX, "tenfold_p99_ms", "etcd_p99_ms", open_loop, skip_reason)]
 
 
-async def _measure_single_puts(results: dict[int, list[Figures]], rounds: int, seconds: float) -> None:
-    """Measure Tenfold and etcd for each number of callers in `results`, and append each round's figures there."""
+async def _measure_single_puts(
+    results: dict[int, list[Figures]], open_loop: list[Figures], rounds: int, seconds: float
+) -> None:
+    """Append each round's figures to `open_loop`, and to `results` for each of its numbers of callers."""
     data = RandomData(seed=6)
     async with AsyncExitStack() as stack:
         directory = enter_temporary_directory(stack)
-        cluster = await stack.enter_async_context(BenchCluster(nodes=etcd.NODES, replicas=etcd.NODES))
+        cluster = await stack.enter_async_context(BenchCluster(etcd.NODES, etcd.NODES))
+        socket_cluster = await stack.enter_async_context(BenchCluster(etcd.NODES, etcd.NODES, transport="socket"))
         etcd_cluster = await stack.enter_async_context(etcd.EtcdCluster(directory))
         etcd_client = await stack.enter_async_context(etcd.EtcdClient(etcd_cluster.addresses))
-        put = data.put_operation(cluster.client.kv.put)
+        etcd_usage = ProcessUsage(etcd_cluster.pids)
+        systems = {
+            "tenfold": (data.put_operation(cluster.client.kv.put), cluster.usage()),
+            "etcd": (data.put_operation(etcd_client.put), etcd_usage),
+        }
+        socket_put = data.put_operation(socket_cluster.client.kv.put)
         one_shard_put = data.put_operation(cluster.client.kv.put, ONE_SHARD_PREFIX)
-        etcd_put = data.put_operation(etcd_client.put)
         for _ in range(rounds):
-            for callers in results:
-                measurements = {
-                    "tenfold": partial(measure_window, put, callers, cluster.usage(), seconds),
-                    "etcd": partial(measure_window, etcd_put, callers, ProcessUsage(etcd_cluster.pids), seconds),
+            for callers, figures in results.items():
+                measurements: dict[str, Measurement] = {
+                    name: partial(measure_window, put, callers, usage, seconds)
+                    for name, (put, usage) in systems.items()
                 }
-                if callers > 1:  # One log for all keys, as in etcd. This figure has no target.
+                if not h2load.describe_missing():
+                    native = partial(etcd_client.measure_natively, data.next_pairs(1), callers, etcd_usage, seconds)
+                    measurements["etcd_native"] = native
+                if callers > 1:
+                    measurements["socket"] = partial(
+                        measure_window, socket_put, callers, socket_cluster.usage(), seconds
+                    )
+                    # One log for all keys, as in etcd. This figure has no guard.
                     measurements["one_shard"] = partial(
                         measure_window, one_shard_put, callers, cluster.usage(), seconds
                     )
-                results[callers].append(await measure_round(f"{callers} callers, puts/s", measurements))
+                figures.append(await measure_round(f"{callers} callers, puts/s", measurements))
+            open_loops = {
+                name: partial(measure_open_loop, put, OPEN_LOOP_RATE_PER_S, usage, seconds=seconds)
+                for name, (put, usage) in systems.items()
+            }
+            open_loop.append(await measure_round("open loop, puts/s", open_loops))

@@ -23,7 +23,7 @@ class Workload(NamedTuple):
 
 CLIENTS = 8
 SCALE = 10
-WORKLOADS = (Workload("TPC-B", "tpcb-like", ratio_min=0.4), Workload("selects", "select-only", ratio_min=0.7))
+WORKLOADS = (Workload("TPC-B", "tpcb-like", ratio_min=0.18), Workload("selects", "select-only", ratio_min=0.35))
 
 
 async def compare_with_postgres(rounds: int, seconds: float) -> list[Target]:

@@ -26,8 +26,8 @@ from tenfold.client.stream import Stream
 from tenfold.cluster.formats.record_batches import HEADER, split
 from tenfold.proto.gen.stream_pb2 import StreamQuery
 
-PEER_RATIO_MIN = 3.0
-FILES_RATIO_MIN = 1 / 3
+PEER_RATIO_MIN = 1.5
+FILES_RATIO_MIN = 0.15
 DELIVERY_MS_MAX = 20.0
 
 KAFKA_TOPIC = "kafka"

@@ -1,4 +1,4 @@
-"""etcd as the baseline for keys: three nodes on this host and a grpc.aio client.
+"""etcd as the baseline for keys: three nodes on this host, driven by a grpc.aio client or by h2load.
 
 The few protobuf messages that the client needs are built at run time from etcd's published field numbers
 (etcdserverpb). Replies to writes are not decoded beyond `succeeded`, which saves the client work and so favours etcd.
@@ -13,6 +13,8 @@ from typing import Any
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format
 
+from tenfold.bench.load import Phase, ProcessUsage
+from tenfold.bench.peers import h2load
 from tenfold.bench.peers.servers import HOST, ServerGroup
 from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.wire.foreign import ForeignChannel, Unary
@@ -36,7 +38,11 @@ message_type {
 message_type { name: "TxnResponse" field { name: "succeeded" number: 2 type: TYPE_BOOL } }
 message_type { name: "PutResponse" }
 message_type { name: "StatusRequest" }
-message_type { name: "ResponseHeader" field { name: "member_id" number: 2 type: TYPE_UINT64 } }
+message_type {
+    name: "ResponseHeader"
+    field { name: "member_id" number: 2 type: TYPE_UINT64 }
+    field { name: "revision" number: 3 type: TYPE_INT64 }
+}
 message_type {
     name: "StatusResponse"
     field { name: "header" number: 1 type: TYPE_MESSAGE type_name: "ResponseHeader" }
@@ -128,18 +134,49 @@ class EtcdClient:
                 return index
         raise LookupError("etcd has no leader")
 
+    async def read_revision(self, index: int) -> int:
+        """Return the revision of one node, which grows by one with each write request that it has applied."""
+        status_request, status_response = build_message_classes("StatusRequest", "StatusResponse")
+        status = await self._channels[index].unary(STATUS_PATH, status_response)(status_request())
+        return int(status.header.revision)
+
+    async def measure_natively(
+        self, pairs: Sequence[tuple[bytes, bytes]], callers: int, usage: ProcessUsage, seconds: float
+    ) -> Phase:
+        """Let h2load write `pairs` to the leader over and over: one with Put, or several with Txn.
+
+        h2load cannot vary its request, and overwriting the same keys favours etcd. Raises RuntimeError if etcd has
+        applied fewer requests than h2load counted, since h2load cannot see gRPC's errors.
+        """
+        if len(pairs) == 1:
+            path, request = PUT_PATH, self._put_request(key=pairs[0][0], value=pairs[0][1])
+        else:
+            path, request = TXN_PATH, self._build_transaction(pairs)
+        leader = await self.find_leader()
+        revision_before = await self.read_revision(leader)
+        url = f"http://{self._addresses[leader]}{path}"
+        phase = await h2load.measure_grpc(url, request.SerializeToString(), callers, usage, seconds)
+        applied = await self.read_revision(leader) - revision_before
+        if applied < phase.operations:
+            raise RuntimeError(f"etcd applied only {applied} of the {phase.operations} requests that h2load counted")
+        phase.operations *= len(pairs)
+        return phase
+
     async def put(self, key: bytes, value: bytes) -> None:
         self._node_index = (self._node_index + 1) % len(self._put_calls)
         await self._put_calls[self._node_index](self._put_request(key=key, value=value))
 
     async def put_all(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
         """Write all pairs in one transaction."""
+        self._node_index = (self._node_index + 1) % len(self._txn_calls)
+        response = await self._txn_calls[self._node_index](self._build_transaction(pairs))
+        assert response.succeeded, "a transaction without compares succeeds"
+
+    def _build_transaction(self, pairs: Sequence[tuple[bytes, bytes]]) -> Any:
         request = self._txn_request()
         add_operation = request.success.add
         for key, value in pairs:
             put = add_operation().request_put
             put.key = key
             put.value = value
-        self._node_index = (self._node_index + 1) % len(self._txn_calls)
-        response = await self._txn_calls[self._node_index](request)
-        assert response.succeeded, "a transaction without compares succeeds"
+        return request

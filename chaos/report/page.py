@@ -73,6 +73,17 @@ class LineChart(msgspec.Struct, tag="lines", rename="camel"):
     """Whether the values are seconds, which get a logarithmic axis."""
 
 
+class CurveChart(msgspec.Struct, tag="curves", rename="camel"):
+    """Lines over a setting instead of over time. `ticks` has the position and the label of each measured value."""
+
+    label: str
+    series: list[Series]
+    ticks: list[tuple[float, str]]
+    is_latency: bool
+    """Whether the values are seconds."""
+    is_logarithmic: bool = False
+
+
 class LaneChart(msgspec.Struct, tag="lanes", rename="camel", omit_defaults=True):
     label: str
     lanes: list[Lane]
@@ -92,7 +103,7 @@ class Heading(NamedTuple):
     verdict: str
     tone: Literal["good", "warning", "bad"]
     sentence: str
-    notes: Sequence[str]
+    notes: Sequence[Content]
     figures: Sequence[tuple[str, str]]
 
 
@@ -102,9 +113,9 @@ class Page:
     def __init__(self, duration_s: float, bands: Sequence[Span]) -> None:
         self.duration_s = duration_s
         self._bands = bands[:BANDS_MAX]
-        self._charts: list[LineChart | LaneChart] = []
+        self._charts: list[LineChart | CurveChart | LaneChart] = []
 
-    def chart(self, chart: LineChart | LaneChart) -> Html:
+    def chart(self, chart: LineChart | CurveChart | LaneChart) -> Html:
         """Return the element in which the script will draw `chart`."""
         self._charts.append(chart)
         return element("div", data_chart=str(len(self._charts) - 1))

@@ -112,7 +112,7 @@ async def _cross(path: Path, stall_limit_s: float) -> bool:
     if not path.is_faulty:
         return True
     outcome = asyncio.Queue[bool]()
-    line = DelayLine(path, stall_limit_s, partial(outcome.put_nowait, False))
+    line = DelayLine(path, stall_limit_s, partial(outcome.put_nowait, False), wakes_task=True)
     line.send(partial(outcome.put_nowait, True))
     try:
         return await outcome.get()
@@ -127,7 +127,7 @@ class _Transit:
     """
 
     def __init__(self, path: Path, on_stalled: Callable[[], None] | None = None) -> None:
-        self._line = DelayLine(path, STALL_LIMIT_S, on_stalled or self.close)
+        self._line = DelayLine(path, STALL_LIMIT_S, on_stalled or self.close, wakes_task=True)
         self._arrived = asyncio.Queue[Any]()
         self._bytes = 0
         self._has_space = asyncio.Event()

@@ -22,6 +22,10 @@ CONNECT_TIMEOUT_S = 0.4
 """How long an attempt to connect waits for a partition to end."""
 TIMER_ERROR_S = 0.0005
 """The event loop rounds timers to milliseconds. Delivering this early as often as late keeps the mean delay exact."""
+HEAD_START_MAX_S = 0.005
+"""The most by which a message is released early to make up for a busy event loop."""
+HEAD_START_GAIN = 0.125
+"""The share of one message's lateness that is added to the head start."""
 
 
 class Path:
@@ -29,6 +33,9 @@ class Path:
 
     With `follows_disk`, each message reports something that the source has just synced, as in Postgres replication. The
     source's disk faults then delay or stop it too.
+
+    A busy event loop runs a timer late, and later still the task that the timer wakes. Messages are therefore released
+    `head_start_s` before they are due. Each arrival corrects that time, so that the mean delay stays exact under load.
     """
 
     def __init__(self, table: FaultTable, source: str, destination: str, *, follows_disk: bool) -> None:
@@ -40,6 +47,7 @@ class Path:
         self.delaying: list[Rule] = []
         self.is_faulty = False
         self.waiting_lines: set[DelayLine] = set()
+        self.head_start_s = 0.0
         self.update()
 
     def update(self) -> None:
@@ -47,6 +55,7 @@ class Path:
         self.blocking = self._link_rules(Kind.PARTITION) + self._disk_rules(Kind.DISK_FULL)
         self.delaying = self._link_rules(Kind.LATENCY) + self._disk_rules(Kind.SLOW_DISK)
         self.is_faulty = bool(self.blocking or self.delaying)
+        self.head_start_s = 0.0
         for line in self.waiting_lines:
             asyncio.get_running_loop().call_soon(line.deliver_due)
 
@@ -62,19 +71,34 @@ class Path:
             self._table.count_hit(rule)
         return sum(rule.delay_s() for rule in self.delaying)
 
+    def record_arrival(self, due_at: float) -> None:
+        """Adjust the head start, because a message that was due at `due_at` has reached its receiver just now."""
+        lateness_s = min(time.monotonic() - due_at, HEAD_START_MAX_S)  # One long stall says little about the next.
+        self.head_start_s = min(max(self.head_start_s + HEAD_START_GAIN * lateness_s, 0.0), HEAD_START_MAX_S)
+
 
 class DelayLine:
     """The messages of one connection that are in flight on a path. They arrive in the order in which they were sent.
 
     A message is the function that delivers it. `on_stalled` is called if a partition holds one for `stall_limit_s`.
+    `wakes_task` means that delivering only wakes a task, which gets the message in the loop's next iteration.
     """
 
-    def __init__(self, path: Path, stall_limit_s: float = 0.0, on_stalled: Callable[[], None] | None = None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        stall_limit_s: float = 0.0,
+        on_stalled: Callable[[], None] | None = None,
+        *,
+        wakes_task: bool = False,
+    ) -> None:
         self._path = path
+        self._wakes_task = wakes_task
         self._stall_limit_s = stall_limit_s
         self._on_stalled = on_stalled
         self._in_flight = deque[tuple[float, Callable[[], object]]]()
         self._timer: asyncio.TimerHandle | None = None
+        self._last_due_at = 0.0
 
     @property
     def is_clear(self) -> bool:
@@ -98,7 +122,7 @@ class DelayLine:
         """Deliver the messages whose time has come, and set the timer for the next."""
         while self._in_flight:
             due_at, deliver = self._in_flight[0]
-            wait_s = due_at - time.monotonic()
+            wait_s = due_at - self._path.head_start_s - time.monotonic()
             if self._path.blocking:
                 self._set_timer(wait_s + self._stall_limit_s, self._on_stalled)
                 return
@@ -107,7 +131,19 @@ class DelayLine:
                 return
             self._in_flight.popleft()
             deliver()
+            self._report_arrival(due_at)
         self.clear()
+
+    def _report_arrival(self, due_at: float) -> None:
+        """Tell the path when a delivered message reaches its receiver."""
+        is_behind_another = due_at < self._last_due_at  # With jitter, it was late only to keep the order.
+        self._last_due_at = max(due_at, self._last_due_at)
+        if is_behind_another or not self._path.delaying:
+            return
+        if self._wakes_task:  # This callback runs right after that task.
+            asyncio.get_running_loop().call_soon(self._path.record_arrival, due_at)
+        else:
+            self._path.record_arrival(due_at)
 
     def _set_timer(self, after_s: float, callback: Callable[[], None] | None) -> None:
         if self._timer is not None:

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import time
 from functools import partial
 from types import SimpleNamespace
 
@@ -162,6 +163,36 @@ class FakeKazooClient:
         result = SimpleNamespace(exception=exception)
         result.rawlink = lambda callback: asyncio.get_running_loop().call_soon(lambda: (done(), callback(result)))
         return result
+
+
+async def test_an_open_loop_sends_every_request_and_counts_a_stall_for_all_that_were_due():
+    """The server answers nothing until all requests have arrived, which would stop a closed loop for good."""
+    arrivals = []
+    all_arrived = asyncio.Event()
+
+    async def operation():
+        arrivals.append(None)
+        if len(arrivals) == 50:
+            all_arrived.set()
+            raise TenfoldError(Code.OVERLOADED, "full")
+        await all_arrived.wait()
+        return 1
+
+    async with asyncio.timeout(30):
+        phase = await load.measure_open_loop(operation, 1000, ProcessUsage([]), seconds=0.05)
+    assert phase.operations == 49 and phase.failures == {"OVERLOADED": 1}
+    assert phase.latency_ms(0.5) > 10
+
+
+async def test_an_open_loop_counts_from_when_a_request_was_due_even_if_it_was_sent_late():
+    async def operation():
+        busy_until = time.perf_counter() + 0.002
+        while time.perf_counter() < busy_until:
+            pass
+        return 1
+
+    phase = await load.measure_open_loop(operation, 10_000, ProcessUsage([]), seconds=0.002)
+    assert phase.operations == 20 and phase.latency_ms(0.99) > 30
 
 
 def zookeeper_client(clients):

@@ -1,20 +1,17 @@
 """How the benchmarks turn figures into verdicts and reports."""
 
-import json
 import sys
-from xml.etree import ElementTree
 
 import pytest
 
 from tenfold import compose
-from tenfold.bench import lock, move, replication
+from tenfold.bench import compare, lock, move
 from tenfold.bench.comparisons import stream
 from tenfold.bench.comparisons.stream import DeliveryDelay
 from tenfold.bench.load import Phase
 from tenfold.bench.lock import Expiry
 from tenfold.bench.peers.etcd import build_message_classes
 from tenfold.bench.targets import Target, describe_missed, ratio_at_least
-from tenfold.chaos.report.plots import NO_PLOT
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.ring.shard_map import first_map
 
@@ -38,7 +35,22 @@ def test_a_target_is_met_missed_or_skipped(figure, at_least, met, verdict):
 
 def test_a_ratio_is_the_median_of_the_rounds_ratios():
     rounds = [{"a": 10.0, "b": 1.0}, {"a": 4.0, "b": 2.0}, {"a": 9.0, "b": 3.0}]
-    assert ratio_at_least("x", 1.0, "a", "b", rounds).figure == 3.0
+    target = ratio_at_least("x", 1.0, "a", "b", rounds)
+    assert target.figure == 3.0 and target.to_document()["spread"] == [2.0, 10.0]
+
+
+@pytest.mark.parametrize(("bound", "verdict", "exit_code"), [(1.0, "ok", 0), (4.0, "REGRESSION", 1)])
+def test_compare_prints_the_spread_and_fails_on_a_regression(bound, verdict, exit_code, tmp_path, monkeypatch, capsys):
+    async def part(rounds, seconds):
+        figures = [{"a": number + seconds, "b": 1.0} for number in range(rounds)]
+        return [ratio_at_least("x", bound, "a", "b", figures), ratio_at_least("y", 9, "a", "b", [], "no peer")]
+
+    monkeypatch.setitem(compare.PARTS, "sql", part)
+    arguments = ["bench", "compare", "--only", "sql", "--rounds", "3", "--seconds", "2", "--out", str(tmp_path)]
+    assert run_app(compose(arguments), arguments) == exit_code
+    measured, skipped = capsys.readouterr().out.splitlines()[2:]
+    assert measured.split() == ["x", "3.00", "2.00", "to", "4.00", "times", ">=", f"{bound:g}", verdict]
+    assert skipped.endswith("skipped: no peer")
 
 
 def test_etcd_transactions_have_the_bytes_that_etcd_expects():
@@ -51,45 +63,6 @@ def test_etcd_transactions_have_the_bytes_that_etcd_expects():
     # field 2 (success), holding field 2 (request_put), holding fields 1 (key) and 2 (value)
     assert request.SerializeToString() == b"\x12\x08\x12\x06\n\x01k\x12\x01v" + b"\x12\x05\x12\x03\n\x01l"
     assert reply_type.FromString(b"\n\x02\x08\x01\x10\x01").succeeded
-
-
-# -- the grid ----------------------------------------------------------------------------------------------------------
-
-OPERATIONS = 5
-PLOTS = {"replication-costs.svg", "replication.svg"}
-
-
-@pytest.mark.parametrize("plots", [pytest.param(True, marks=pytest.mark.long), False])
-def test_the_report_is_json_a_table_and_plots_if_matplotlib_is_installed(plots, tmp_path, monkeypatch, capsys):
-    phase = Phase("", 0.5, 300, 0.006, 0.0012, [0.0015, 0.0015, 0.0025])
-    phase.failures["UNAVAILABLE"] = 2
-    rows = [
-        {"factor": factor, "work": f"work {work}", "callers": callers, **phase.to_document()}
-        for factor in (1, 3)
-        for work in range(OPERATIONS)
-        for callers in (1, 64, 256)
-    ]
-
-    async def measure_grid(plan):
-        assert (NO_PLOT in capsys.readouterr().err) != plots, "the warning comes before the long run"
-        return rows
-
-    if not plots:
-        monkeypatch.setitem(sys.modules, "matplotlib", None)
-    monkeypatch.setattr(replication, "measure_grid", measure_grid)
-    arguments = ["bench", "replication", "--json", "--out", str(tmp_path / "deep" / "er")]
-    assert run_app(compose(arguments), arguments) == 0
-    document = json.loads(capsys.readouterr().out)
-    written = {path.name: path for path in (tmp_path / "deep" / "er").iterdir()}
-    assert json.loads(written.pop("replication.json").read_text()) == document
-    assert document["benchmark"] == "replication" and document["machine"]["cpus"] and document["cells"] == rows
-    table = written.pop("replication.txt").read_text().splitlines()
-    assert table[2].split() == ["1", "work", "0", "1", "600", "1.50", "2.50", "20.0", "4.0", "2"]
-    assert len(table) == 2 + len(rows) and written.keys() == (PLOTS if plots else set())
-    if plots:
-        svgs = [ElementTree.parse(written[name]).getroot() for name in sorted(PLOTS)]
-        panels = [[tag for tag in svg.iter() if str(tag.get("id", "")).startswith("axes_")] for svg in svgs]
-        assert [len(axes) for axes in panels] == [OPERATIONS, 2 * OPERATIONS]
 
 
 # -- a node that joins -------------------------------------------------------------------------------------------------

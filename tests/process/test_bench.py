@@ -6,24 +6,31 @@ import shutil
 
 import pytest
 
-from tenfold.bench import lock, move, replication
+from tenfold.bench import lock, move
 from tenfold.bench.cluster import SHARDS, BenchCluster
 from tenfold.bench.comparisons import edge, kv, stream
 from tenfold.bench.load import ProcessUsage, measure, measure_window
-from tenfold.bench.peers import etcd, nginx, zookeeper
+from tenfold.bench.peers import etcd, h2load, nginx, zookeeper
 from tenfold.bench.peers.etcd import EtcdClient, EtcdCluster
 from tenfold.bench.peers.plain_client import PlainClient
+from tenfold.bench.replication.cases import Case, Followers, Setup, Work
+from tenfold.bench.replication.runner import measure_setup
+from tenfold.bench.replication.testbed import describe_missing_postgres, open_testbed
 
 LIMIT_S = 60.0
 
 
-async def test_every_cell_of_the_grid_does_work():
-    async with asyncio.timeout(LIMIT_S):
-        rows = await replication.measure_grid(replication.Plan(factors=(1,), callers=(2,), seconds=0.2, warmup_s=0.05))
-    assert [row["work"].split()[0] for row in rows] == ["put", "batch", "get,", "get,", "get,"]
-    for row in rows:
-        assert row["operations"] > 0 and not row["failures"]
-        assert 0 < row["p50_ms"] <= row["p99_ms"] < 10_000
+async def test_every_kind_of_request_works_and_feels_the_faults_of_its_setup():
+    works = [work for work in Work if work is not Work.INSERT or not describe_missing_postgres()]
+    slowed = [Setup(rtt_ms=40), Setup(fsync_ms=40), Setup(followers=Followers.ALL_SLOW)]
+    async with asyncio.timeout(3 * LIMIT_S), open_testbed(Setup(), works) as testbed:
+        for setup in slowed:
+            cases = [Case(work, setup) for work in (works if setup.rtt_ms else [Work.PUT])]
+            for case, phase in (await measure_setup(testbed, cases, 0.01)).items():
+                assert len(phase.latencies) >= 5 and phase.latency_ms(0.5) >= 29 * case.work.round_trips, case
+        dead = Case(Work.PUT, Setup(followers=Followers.ONE_DEAD), rate_per_s=100)
+        assert (await measure_setup(testbed, [dead], 0.01))[dead].operations == 5
+        assert sum(status.pid is None for status in await testbed.cluster.local.status()) == 1
 
 
 async def test_a_node_joins_under_a_paced_load_and_gets_its_share():
@@ -78,8 +85,9 @@ async def test_etcd_takes_our_transactions(tmp_path):
 
         phase = await measure_window(operation, 2, ProcessUsage(cluster.pids), 0.2)
     assert phase.operations > 0 and phase.nodes_cpu_us > 0
-    async with asyncio.timeout(LIMIT_S):
-        assert all(target.figure for target in await kv.compare_with_etcd(1, 0.2))
+    async with asyncio.timeout(3 * LIMIT_S):
+        targets = await kv.compare_with_etcd(1, 0.2)
+    assert all(target.figure or target.skip_reason == h2load.describe_missing() != "" for target in targets)
 
 
 @pytest.mark.skipif(bool(zookeeper.describe_missing()), reason=zookeeper.describe_missing() or "nothing is missing")

@@ -9,6 +9,47 @@ function drawLines(container, chart) {
   new TimeChart(container, options).update({ start: 0, end: report.duration, bands: report.bands, series: chart.series });
 }
 
+/** Lines over the values of a setting, with a dot for each measurement. Further data: `ticks: [[position, label]]`. */
+class CurveChart extends TimeChart {
+  drawTimeAxis() {
+    const { left, right, bottom } = this.box;
+    let freeFrom = -Infinity;
+    const labels = this.data.ticks.map(([position, label]) => {
+      const x = this.x(position);
+      const halfWidth = (label.length * CHARACTER_WIDTH) / 2;
+      const fits = x - halfWidth >= freeFrom;
+      if (fits) freeFrom = x + halfWidth;
+      return [
+        svg("line", { class: "chart-axis", x1: x, x2: x, y1: bottom, y2: bottom + 4 }),
+        fits && svg("text", { x, y: bottom + 19, "text-anchor": "middle" }, label),
+      ];
+    });
+    return [svg("line", { class: "chart-axis", x1: left, x2: right, y1: bottom, y2: bottom }), labels];
+  }
+
+  drawSeries(series) {
+    const measured = series.dash ? [] : series.points.filter(([, value]) => value !== null);
+    const dots = measured.map(([position, value]) =>
+      svg("circle", { class: `chart-dot ${toneClass(series.tone)}`, cx: this.x(position), cy: this.y(value), r: 4 }),
+    );
+    return [super.drawSeries(series), dots];
+  }
+}
+
+function drawCurves(container, chart) {
+  const labels = new Map(chart.ticks);
+  const [first, last] = [chart.ticks[0][0], chart.ticks.at(-1)[0]];
+  const margin = (last - first) * 0.08;
+  const options = {
+    label: chart.label,
+    height: 250,
+    logarithmic: chart.isLogarithmic,
+    formatValue: chart.isLatency ? formatDuration : formatNumber,
+    formatTime: (position) => labels.get(position),
+  };
+  new CurveChart(container, options).update({ ...chart, start: first - margin, end: last + margin });
+}
+
 function drawLanes(container, chart) {
   const options = { label: chart.label, laneHeight: 22, markLegend: chart.markLegend };
   const data = { start: 0, end: report.duration, bands: report.bands, ...chart };
@@ -24,5 +65,6 @@ function drawLanes(container, chart) {
 for (const container of document.querySelectorAll("[data-chart]")) {
   const chart = report.charts[container.dataset.chart];
   if (chart.type === "lines") drawLines(container, chart);
+  else if (chart.type === "curves") drawCurves(container, chart);
   else drawLanes(container, chart);
 }

@@ -3,6 +3,8 @@
 import asyncio
 import socket
 import time
+from statistics import fmean
+from types import SimpleNamespace
 
 import pytest
 
@@ -84,6 +86,40 @@ async def test_latency_delays_an_open_stream_both_ways_and_keeps_its_order(fault
     await stream.write(CallFrame(number=200))
     assert [(await stream.read()).number for _ in range(200)] == list(range(1, 201))
     stream.cancel()
+
+
+@pytest.mark.parametrize("iteration_s", [0.0001, 0.002])
+async def test_a_busy_event_loop_does_not_lengthen_the_latency(faults, channel, monkeypatch, iteration_s):
+    """The clock advances by `iteration_s` with each iteration of the loop, as if other work took that long."""
+    loop = asyncio.get_running_loop()
+    timers = {}
+    now_s = 0.0
+
+    def call_later(after_s, callback):
+        timer = asyncio.Handle(callback, (), loop)
+        timers[timer] = (now_s + after_s, callback)
+        return timer
+
+    async def time_call():
+        started_s = now_s
+        await channel.call("Node", "Call", CallFrame(), timeout_s=60)
+        return now_s - started_s
+
+    faults.add(Rule("latency", ("n2",), amount_s=0.02, id="latency"))
+    delays_s = []
+    with monkeypatch.context() as patch:
+        patch.setattr(network, "time", SimpleNamespace(monotonic=lambda: now_s))
+        patch.setattr(loop, "call_later", call_later)
+        for _ in range(60):
+            call = asyncio.create_task(time_call())
+            while not call.done():
+                await asyncio.sleep(0)
+                now_s += iteration_s
+                for timer, (due_s, callback) in list(timers.items()):
+                    if due_s <= now_s and timers.pop(timer) and not timer.cancelled():
+                        loop.call_soon(callback)
+            delays_s.append(call.result())
+    assert fmean(delays_s[30:]) == pytest.approx(0.04, abs=0.001)
 
 
 @pytest.mark.parametrize(("direction", "received"), [("out", []), ("in", [1])])

@@ -1,0 +1,87 @@
+"""`python -m tenfold.bench.manual PAGE REPORT.json...`: copy the figures of benchmark reports into a Markdown page.
+
+The page marks the place for a benchmark's figures with the lines `<!-- figures: NAME -->` and `<!-- end -->`. A report
+of targets replaces the rows that it has measured and keeps the others, so the parts of `compare` can run separately.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+from tenfold.bench.report import Document
+
+TARGET_COLUMNS = ("measurement", "result", "lowest and highest round", "bound")
+MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport")
+"""The sections of the replication report that the manual quotes."""
+
+
+def update_page(page: str, report: Document) -> str:
+    """Return `page` with the figures of `report`. Raises LookupError if the page has no place for them."""
+    name = report["benchmark"]
+    block = re.search(rf"^<!-- figures: {re.escape(name)} -->\n(.*?)^<!-- end -->$", page, re.MULTILINE | re.DOTALL)
+    if block is None:
+        raise LookupError(f"the page has no block for the benchmark {name!r}")
+    figures = _render_replication(report) if name == "replication" else _merge_targets(block[1], report["findings"])
+    return f"{page[: block.start(1)]}{figures}\n{page[block.end(1) :]}"
+
+
+def _render_row(cells: Sequence[str]) -> str:
+    return f"| {' | '.join(cells)} |"
+
+
+def _render_table(columns: Sequence[str], rows: Sequence[str]) -> str:
+    return "\n".join([_render_row(columns), "|" + "---|" * len(columns), *rows])
+
+
+def _render_replication(report: Document) -> str:
+    machine = report["machine"]
+    within = sum(check["within"] for check in report["checks"])
+    blocks = [
+        f"These figures are from {machine['cpus']} cores, Python {machine['python']}, and a disk that syncs in "
+        f"{report['disk_fsync_ms']:.2f} ms. The lowest and the highest round are in parentheses.\n"
+        f"Of {len(report['checks'])} commit latencies with injected delay, {within} were within the tolerance."
+    ]
+    for section in report["sections"]:
+        if section["topic"] in MANUAL_TOPICS:
+            table = section["tables"][0]
+            finding = section["findings"][0].replace(". ", ".\n")
+            blocks.append(f"**{section['question']}**\n{finding}")
+            blocks.append(_render_table([table["title"], *table["columns"][1:]], list(map(_render_row, table["rows"]))))
+    return "\n\n".join(blocks)
+
+
+def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
+    rows = {row.split("|")[1].strip(): row for row in old_table.splitlines()[2:]}
+    for target in targets:
+        if target["figure"] is not None:
+            unit = target["unit"]
+            spread = " to ".join(map(_format_number, target.get("spread") or ()))
+            result = f"{_format_number(target['figure'])} {unit}".rstrip()
+            bound = f"{target['bound_is']} {target['bound']:,g}"
+            rows[target["name"]] = _render_row([target["name"], result, spread, bound])
+    return _render_table(TARGET_COLUMNS, list(rows.values()))
+
+
+def _format_number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.1f}" if value >= 10 else f"{value:.2f}"
+
+
+def main(arguments: Sequence[str]) -> None:
+    if len(arguments) < 2:
+        sys.exit("usage: python -m tenfold.bench.manual PAGE REPORT.json...")
+    page_path, *report_paths = map(Path, arguments)
+    page = page_path.read_text(encoding="utf-8")
+    for path in report_paths:
+        try:
+            page = update_page(page, json.loads(path.read_bytes()))
+        except (OSError, ValueError, LookupError) as error:
+            sys.exit(f"{path}: {error}")
+    page_path.write_text(page, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

@@ -1,0 +1,58 @@
+"""h2load, nghttp2's load generator, as a native gRPC client. It shows what a server does without Python's cost."""
+
+from __future__ import annotations
+
+import math
+import shutil
+import struct
+import tempfile
+from pathlib import Path
+
+from tenfold.bench.load import Phase, ProcessUsage, default_warmup_s
+from tenfold.bench.peers.servers import capture_stdout
+
+CONNECTIONS_MAX = 4
+GRPC_HEADERS = ("content-type: application/grpc", "te: trailers")
+GRPC_PREFIX = struct.Struct(">?I")
+"""What precedes a gRPC message: whether it is compressed, and its length."""
+
+
+def describe_missing() -> str:
+    """Return a message about what is not installed, or "" if everything is."""
+    return "" if shutil.which("h2load") else "h2load is not installed (package nghttp2-client)"
+
+
+async def measure_grpc(url: str, message: bytes, callers: int, usage: ProcessUsage, seconds: float) -> Phase:
+    """Repeat one unary call with `callers` in flight, after a warm-up. Raises RuntimeError if none is answered.
+
+    A call counts if its HTTP status is 200, which it also is for most gRPC errors. The CPU times include the warm-up.
+    """
+    connections = math.gcd(callers, CONNECTIONS_MAX)
+    phase = Phase()
+    with tempfile.TemporaryDirectory(prefix="tenfold-bench-") as directory:
+        body = _write_body(Path(directory), message)
+        log = Path(directory, "log")
+        options = [f"--header={header}" for header in GRPC_HEADERS]
+        options += [f"--clients={connections}", f"--max-concurrent-streams={callers // connections}"]
+        options += [f"--warm-up-time={default_warmup_s(seconds) * 1000:.0f}ms", f"--duration={seconds * 1000:.0f}ms"]
+        phase.start_timers(usage)
+        output = await capture_stdout("h2load", *options, f"--data={body}", f"--log-file={log}", url)
+        phase.stop_timers(usage)
+        phase.latencies = _read_latencies(log)
+    if not phase.latencies:
+        raise RuntimeError(f"h2load: {output[-300:]}")
+    phase.operations = len(phase.latencies)
+    phase.seconds = seconds
+    return phase
+
+
+def _write_body(directory: Path, message: bytes) -> Path:
+    path = directory / "body"
+    path.write_bytes(GRPC_PREFIX.pack(False, len(message)) + message)
+    return path
+
+
+def _read_latencies(log: Path) -> list[float]:
+    """Return the seconds of each answered request. A line of the log has its start, status and microseconds."""
+    rows = [line.split("\t") for line in log.read_text().splitlines()] if log.exists() else []
+    return [int(duration_us) / 1e6 for _, status, duration_us, *_ in rows if status == "200"]

@@ -1,0 +1,157 @@
+"""`tenfold bench replication`: what replicas, slow links, slow disks and failed followers cost each service.
+
+`plan` turns the options into `cases`, and `runner` measures them on a `testbed` per cluster. `findings` and `page`
+turn the `results` into the report.
+"""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tenfold.bench.cluster import VALUE_BYTES
+from tenfold.bench.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
+from tenfold.bench.replication.cases import BASE_REPLICAS, READS, WRITES_BY_SERVICE
+from tenfold.bench.replication.page import build_sections, render_text, write_page
+from tenfold.bench.replication.plan import GRID_CALLERS, Plan
+from tenfold.bench.replication.plots import plot_by_callers, plot_latency_by_throughput
+from tenfold.bench.replication.results import Results
+from tenfold.bench.replication.runner import run_plan
+from tenfold.bench.replication.testbed import describe_missing_postgres
+from tenfold.bench.report import DEFAULT_OUT, Column, Document, OutOption, QuickOption, publish, render_rows
+from tenfold.chaos.report.plots import NO_PLOT
+from tenfold.client.cli.command import command
+from tenfold.client.cli.output import Output, note
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.limits import DEFAULT
+
+app = typer.Typer()
+
+PAGE = "replication.html"
+PLOTS = {"replication.svg": plot_by_callers, "replication-costs.svg": plot_latency_by_throughput}
+CALLERS = (1, 4, 16, 64, 256)
+REPLICAS_MAX = 7
+RTT_MS_MAX = 400
+FSYNC_MS_MAX = 200
+"""Longer delays would come close to the election timeout of one second."""
+BATCH_MAX = 1000
+RATE_PER_S_MAX = 50_000
+ROUNDS = 3
+SECONDS = 0.15
+QUICK_ROUNDS = 2
+QUICK_SECONDS = 0.03
+GRID_COLUMNS = (
+    Column("replicas", "factor"),
+    Column("operation", "work"),
+    Column("callers", "callers"),
+    Column("operations/s", "operations_per_s", "d"),
+    Column("p50 ms", "p50_ms", ".2f"),
+    Column("p99 ms", "p99_ms", ".2f"),
+    Column("node CPU us/op", "nodes_cpu_us_per_operation", ".1f"),
+    Column("client CPU us/op", "client_cpu_us_per_operation", ".1f"),
+    Column("failed", "failed"),
+)
+
+Replicas = Annotated[str, typer.Option("--replicas", help="Compare these replication factors. 3 is always included.")]
+Rtts = Annotated[str, typer.Option("--rtt", help="Add these round trips between nodes, in milliseconds.")]
+Fsyncs = Annotated[str, typer.Option("--fsync", help="Add these times to each fsync, in milliseconds.")]
+Consistencies = Annotated[str, typer.Option("--consistency", help="Read keys at these consistency levels.")]
+Batches = Annotated[str, typer.Option("--batch", help="Write keys in batches of these sizes.")]
+ValueSizes = Annotated[str, typer.Option("--value-size", help="Write values of these sizes, in bytes or KiB.")]
+Rates = Annotated[str, typer.Option("--rate", help="Send puts in an open loop at two or more rates per second.")]
+Services = Annotated[
+    str | None,
+    typer.Option(
+        "--service",
+        help=f"Compare the writes of these services: {', '.join(WRITES_BY_SERVICE)}. Default: all that are installed.",
+    ),
+]
+Rounds = Annotated[
+    int | None, typer.Option("--rounds", min=2, max=100, help=f"Measure each point this often. Default: {ROUNDS}.")
+]
+Seconds = Annotated[
+    float | None,
+    typer.Option("--seconds", help=f"Measure a point for at least this many seconds per round. Default: {SECONDS}."),
+]
+
+
+@command(app)
+async def replication(
+    output: Output,
+    out: OutOption = DEFAULT_OUT,
+    quick: QuickOption = False,
+    service: Services = None,
+    replicas: Replicas = "1,3,5",
+    rtt: Rtts = "0,2,40ms",
+    fsync: Fsyncs = "0,2,10ms",
+    consistency: Consistencies = "linearizable,lease,stale",
+    batch: Batches = "1,10,100,1000",
+    value_size: ValueSizes = "100,16KiB,256KiB",
+    rate: Rates = "200,2000,8000",
+    rounds: Rounds = None,
+    seconds: Seconds = None,
+) -> None:
+    """Measure what replication costs, and write a page that explains it.
+
+    The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
+    fsync time, read consistency, batch size, value size, arrival rate and transport. It shows the results beside the
+    theoretical minimum in replication.html. The default run takes less than three minutes.
+    """
+    if seconds is not None and not 0 < seconds <= 60:
+        raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
+    plan = Plan(
+        writes=tuple(work for name in _choose_services(service) for work in WRITES_BY_SERVICE[name]),
+        reads=tuple(READS[level] for level in parse_names("--consistency", consistency, READS)),
+        replicas=tuple(sorted({BASE_REPLICAS, *parse_integers("--replicas", replicas, COUNT, 1, REPLICAS_MAX)})),
+        rtts_ms=tuple(sorted({0.0, *parse_numbers("--rtt", rtt, MILLISECONDS, 0, RTT_MS_MAX)})),
+        fsyncs_ms=tuple(sorted({0.0, *parse_numbers("--fsync", fsync, MILLISECONDS, 0, FSYNC_MS_MAX)})),
+        batches=tuple(sorted({1, *parse_integers("--batch", batch, COUNT, 1, BATCH_MAX)})),
+        value_sizes=tuple(
+            sorted({VALUE_BYTES, *parse_integers("--value-size", value_size, BYTES, 1, DEFAULT.value_bytes_max)})
+        ),
+        rates_per_s=parse_integers("--rate", rate, COUNT, 1, RATE_PER_S_MAX),
+        callers=GRID_CALLERS if quick else CALLERS,
+        rounds=rounds or (QUICK_ROUNDS if quick else ROUNDS),
+        seconds=seconds or (QUICK_SECONDS if quick else SECONDS),
+    )
+    if len(plan.rates_per_s) < 2:
+        raise invalid("--rate", "give at least two rates to compare, as in 200,2000")
+    if find_spec("matplotlib") is None:  # Importing it before the run would affect the figures.
+        note(f"bench: {NO_PLOT}")
+    out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
+    _report(output, out, await run_plan(plan))
+
+
+def _choose_services(option: str | None) -> list[str]:
+    """Return the services that `--service` names, or by default all that this host can run."""
+    services = list(WRITES_BY_SERVICE) if option is None else parse_names("--service", option, WRITES_BY_SERVICE)
+    if "postgres" in services and (reason := describe_missing_postgres()):
+        if option is not None:
+            raise invalid("--service", reason)
+        note(f"bench: Postgres is left out: {reason}")
+        services.remove("postgres")
+    return services
+
+
+def _report(output: Output, out: Path, results: Results) -> None:
+    """Write the page and the plots, and publish the figures as JSON and text."""
+    sections = build_sections(results)
+    write_page(out / PAGE, results, sections)
+    cells: list[Document] = [results.to_row(case) for case in results.plan.grid()]
+    plots = [out / name for name, plot in PLOTS.items() if plot(out / name, cells)]
+    grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
+    text = f"{grid}\n\n{render_text(results, sections)}\n\nOpen {out / PAGE} for the charts."
+    document = {
+        "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
+        "cells": cells,
+        "rounds": results.plan.rounds,
+        "disk_fsync_ms": round(results.disk_fsync_ms, 3),
+        "points": [results.to_row(case) for case in results.rounds],
+        "checks": [check.to_document() for check in results.checks()],
+        "sections": [section.to_document() for section in sections],
+        "page": str(out / PAGE),
+    }
+    publish(output, out, "replication", document, text, "", out / PAGE, *plots)

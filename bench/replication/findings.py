@@ -1,0 +1,291 @@
+"""The sentences of the report.
+
+Each topic has a fixed explanation of the mechanism, which is true of any run, and findings that are computed from the
+figures. A finding calls two figures different only if their rounds do not overlap, so noise is not reported as a cost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from tenfold.bench.replication.cases import BASE_REPLICAS, SLOW_FOLLOWER_MS, Case, Followers, Setup, Work, erasure_code
+from tenfold.bench.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
+from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, Figure, Results
+from tenfold.bench.replication.testbed import BLOB_BYTES
+
+NOISE = "a difference within this run's noise"
+TOLERANCE = f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms"
+WAITED_SHARE_MIN = 0.25
+"""A request has waited for a delayed node if it has become slower by at least this share of the delay."""
+
+
+class Topic(NamedTuple):
+    """A section of the report. The first of its findings answers the question."""
+
+    question: str
+    explanation: str
+    find: Callable[[Results], list[str]]
+
+
+def format_ms(milliseconds: float) -> str:
+    decimals = 2 if milliseconds < 1 else 1 if milliseconds < 100 else 0
+    return f"{milliseconds:,.{decimals}f} ms"
+
+
+def compare_latencies(figure: Figure, baseline: Figure) -> str:
+    """Return a phrase such as "3.0 ms instead of 2.0 ms (50% longer)"."""
+    if not figure.differs_from(baseline):
+        return f"{format_ms(figure.median)} against {format_ms(baseline.median)}, {NOISE}"
+    change = _describe_change(figure.median / baseline.median, "longer", "shorter", "as long")
+    return f"{format_ms(figure.median)} instead of {format_ms(baseline.median)} ({change})"
+
+
+def compare_rates(figure: Figure, baseline: Figure) -> str:
+    """Return a phrase such as "3,000 puts per second instead of 4,000 (25% fewer)"."""
+    if not figure.differs_from(baseline):
+        return f"{figure.median:,.0f} puts per second against {baseline.median:,.0f}, {NOISE}"
+    change = _describe_change(figure.median / baseline.median, "more", "fewer", "as many")
+    return f"{figure.median:,.0f} puts per second instead of {baseline.median:,.0f} ({change})"
+
+
+def _describe_change(ratio: float, above: str, below: str, multiple: str) -> str:
+    if ratio >= 2:
+        return f"{ratio:.{1 if ratio < 10 else 0}f} times {multiple}"
+    return f"{abs(ratio - 1):.0%} {above if ratio > 1 else below}"
+
+
+def _name_requests(works: Sequence[Work]) -> str:
+    return ", ".join(f"“{work}”" for work in works)
+
+
+def _compare_setups(results: Results, work: Work, setup: Setup, baseline: Setup) -> str:
+    return compare_latencies(results.figure(Case(work, setup)), results.figure(Case(work, baseline)))
+
+
+def _describe_who_waited(results: Results, setup: Setup, baseline: Setup, delay_ms: float, node: str) -> str:
+    """Return a sentence on which writes became slower by a large part of the `delay_ms` of one `node`."""
+    slower = []
+    for work in results.plan.writes:
+        figure, before = results.figure(Case(work, setup)), results.figure(Case(work, baseline))
+        if figure.differs_from(before) and figure.median - before.median >= WAITED_SHARE_MIN * delay_ms:
+            slower.append(work)
+    threshold = format_ms(WAITED_SHARE_MIN * delay_ms)
+    if not slower:
+        return f"With {node}, no kind of write was slower by {threshold} or more beyond the noise."
+    return f"With {node}, these were slower by {threshold} or more: {_name_requests(slower)}."
+
+
+def _find_replicas(results: Results) -> list[str]:
+    plan = results.plan
+    work = plan.writes[0]
+    findings = []
+    steps = list(zip(plan.replicas, plan.replicas[1:], strict=False))
+    for fewer, more in reversed(steps):
+        rates = [results.figure(Case(Work.PUT, Setup(n), MANY_CALLERS), Metric.THROUGHPUT) for n in (more, fewer)]
+        findings.append(
+            f"With {more} replicas instead of {fewer}, a {work} takes "
+            f"{_compare_setups(results, work, Setup(more), Setup(fewer))}. "
+            f"{MANY_CALLERS} callers get {compare_rates(*rates)}. "
+            f"The data takes {more / fewer:.1f} times the disk space, and the number of nodes that may fail goes from "
+            f"{(fewer - 1) // 2} to {(more - 1) // 2}."
+        )
+    if rtt_ms := plan.rtts_ms[-1]:
+        fewer, more = steps[-1]
+        puts = _compare_setups(results, Work.PUT, Setup(more, rtt_ms=rtt_ms), Setup(fewer, rtt_ms=rtt_ms))
+        findings.append(f"Over links of {rtt_ms:g} ms, a put to {more} replicas instead of {fewer} takes {puts}.")
+    if Work.BLOB_CODED in plan.writes:
+        for nodes in (replicas for replicas in plan.replicas if replicas >= BASE_REPLICAS):
+            data, parity = erasure_code(nodes)
+            coded, copies = (results.figure(Case(kind, Setup(nodes))) for kind in (Work.BLOB_CODED, Work.BLOB_COPIES))
+            findings.append(
+                f"On {nodes} nodes, {data}+{parity} erasure coding stores {nodes / data:.1f} times an object's size, "
+                f"and copies store {nodes} times. Compared with copies, writing {format_size(BLOB_BYTES)} takes "
+                f"{compare_latencies(coded, copies)}."
+            )
+    return findings
+
+
+def _describe_delay(results: Results, setup: Setup, delay_ms: float, cause: str, unit: str) -> list[str]:
+    """Return what the delay of `setup` costs the first kind of write, and how often each kind pays it."""
+    checks = [results.check(Case(work, setup)) for work in results.plan.writes]
+    first = checks[0]
+    paid = "; ".join(f"{check.case.work} {(check.measured_ms - check.undelayed_ms) / delay_ms:.1f}" for check in checks)
+    return [
+        f"With {cause}, a {first.case.work} takes {_compare_setups(results, first.case.work, setup, Setup())}. "
+        f"The theoretical minimum is {format_ms(first.case.minimum_ms(results.disk_fsync_ms))}. "
+        f"A caller that waits for each reply gets about {1000 / first.measured_ms:,.0f} writes per second.",
+        f"The added latency, counted in {unit} of {delay_ms:g} ms: {paid}.",
+    ]
+
+
+def _find_rtt(results: Results) -> list[str]:
+    rtt_ms = results.plan.rtts_ms[-1]
+    cause = f"a round trip of {rtt_ms:g} ms between the nodes"
+    return _describe_delay(results, Setup(rtt_ms=rtt_ms), rtt_ms, cause, "round trips")
+
+
+def _find_fsync(results: Results) -> list[str]:
+    fsync_ms = results.plan.fsyncs_ms[-1]
+    cause = f"{fsync_ms:g} ms added to each fsync"
+    return _describe_delay(results, Setup(fsync_ms=fsync_ms), fsync_ms, cause, "fsyncs")
+
+
+def _find_zones(results: Results) -> list[str]:
+    near, mixed, far = results.plan.zone_layouts.values()
+    work = results.plan.writes[0]
+    return [
+        f"Near is a round trip of {near.rtt_ms:g} ms, and far one of {far.rtt_ms:g} ms. With one follower far away, "
+        f"a {work} takes {_compare_setups(results, work, mixed, near)}. "
+        f"With both far away, it takes {format_ms(results.figure(Case(work, far)).median)}.",
+        _describe_who_waited(results, mixed, near, far.rtt_ms - near.rtt_ms, "one far follower"),
+    ]
+
+
+def _find_followers(results: Results) -> list[str]:
+    work = results.plan.writes[0]
+    slow = Setup(followers=Followers.ONE_SLOW)
+    all_slow = results.figure(Case(work, Setup(followers=Followers.ALL_SLOW)))
+    dead = Setup(followers=Followers.ONE_DEAD)
+    return [
+        "A commit needs only a majority, and the leader and the faster follower are two of three. "
+        f"With one follower's disk {SLOW_FOLLOWER_MS:g} ms slower, a {work} takes "
+        f"{_compare_setups(results, work, slow, Setup())}. With both followers slow, every majority includes a slow "
+        f"one, and it takes {format_ms(all_slow.median)}.",
+        _describe_who_waited(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
+        f"With one follower dead, a {work} takes {_compare_setups(results, work, dead, Setup())}.",
+    ]
+
+
+def _find_reads(results: Results) -> list[str]:
+    far = Setup(rtt_ms=results.plan.rtts_ms[-1])
+    return [
+        f"With a round trip of {far.rtt_ms:g} ms, “{work}” takes {_compare_setups(results, work, far, Setup())}."
+        for work in results.plan.reads
+    ]
+
+
+def _find_batches(results: Results) -> list[str]:
+    smallest, *_, largest = (Case(Work.PUT, batch=size) for size in results.plan.batches)
+    rates = compare_rates(results.figure(largest, Metric.THROUGHPUT), results.figure(smallest, Metric.THROUGHPUT))
+    return [
+        f"With batches of {largest.batch:,} instead of {smallest.batch:,}, one caller gets {rates}. "
+        f"A request takes {compare_latencies(results.figure(largest), results.figure(smallest))}."
+    ]
+
+
+def _find_values(results: Results) -> list[str]:
+    smallest, *_, largest = results.plan.value_sizes
+    findings = []
+    for replicas in results.plan.replicas:
+        large, small = (results.figure(Case(Work.PUT, Setup(replicas), value_bytes=n)) for n in (largest, smallest))
+        findings.append(
+            f"With {format_replicas(replicas)}, a put of {format_size(largest)} instead of {format_size(smallest)} "
+            f"takes {compare_latencies(large, small)}."
+        )
+    return findings
+
+
+def _find_open_loop(results: Results) -> list[str]:
+    lowest, *_, highest = results.plan.rates_per_s
+    busy, calm = (results.figure(Case(Work.PUT, rate_per_s=rate), Metric.P99) for rate in (highest, lowest))
+    findings = [
+        f"At {highest:,} puts per second instead of {lowest:,}, the 99th percentile is {compare_latencies(busy, calm)}."
+    ]
+    if rtt_ms := results.plan.rtts_ms[-1]:
+        far = Setup(rtt_ms=rtt_ms)
+        arriving, alone = (results.figure(Case(Work.PUT, far, rate_per_s=rate)) for rate in (lowest, 0))
+        findings.append(
+            f"With a round trip of {rtt_ms:g} ms and {lowest:,} puts per second instead of one at a time, the median "
+            f"is {compare_latencies(arriving, alone)}."
+        )
+    return findings
+
+
+def _find_transport(results: Results) -> list[str]:
+    socket = Setup(transport="socket")
+    rates = [results.figure(Case(Work.PUT, setup, MANY_CALLERS), Metric.THROUGHPUT) for setup in (socket, Setup())]
+    return [
+        f"Over sockets instead of gRPC, a put takes {_compare_setups(results, Work.PUT, socket, Setup())}. "
+        f"{MANY_CALLERS} callers get {compare_rates(*rates)}."
+    ]
+
+
+def summarize_checks(results: Results) -> str:
+    """Return a sentence on how many latencies with injected delay are as the theory expects."""
+    checks = results.checks()
+    if not checks:
+        return "No delay was injected."
+    within = sum(check.is_within for check in checks)
+    return (
+        f"{within} of {len(checks)} commit latencies with injected delay are within {TOLERANCE} of the theoretical "
+        "minimum plus the latency without delay."
+    )
+
+
+TOPICS = {
+    "replicas": Topic(
+        "What do more replicas cost?",
+        "A write commits when a majority of the replicas has it on disk: 2 of 3, or 3 of 5. The leader sends it to "
+        "its followers in parallel, so more of them add work but no further round trip. "
+        "Here all replicas share one host's cores and "
+        "disk, so that work costs more latency and throughput than it would on separate hosts.",
+        _find_replicas,
+    ),
+    "rtt": Topic(
+        "What does a slow link cost?",
+        "The leader cannot acknowledge a write before a follower has confirmed it, so every commit pays one round "
+        "trip. The delay is injected only between nodes. The client is next to all of them, and sends a blob's data "
+        "directly to each.",
+        _find_rtt,
+    ),
+    "zones": Topic(
+        "What does a replica in a far zone cost?",
+        "The leader waits for the nearest majority. One near follower is enough, and the far one catches up in the "
+        "background. The far link counts once every majority has to cross it, as after the near follower fails.",
+        _find_zones,
+    ),
+    "followers": Topic(
+        "What does a slow or dead follower cost?",
+        "The leader does not wait for the slowest replica. It sends to the followers that have answered first, and "
+        "the measurement starts once it has had half a second to find them. Erasure coding is the exception: a write "
+        "needs every fragment, so it waits for a slow node, and falls back on copies while a node is dead.",
+        _find_followers,
+    ),
+    "fsync": Topic(
+        "What does a slow disk cost?",
+        "A Raft leader syncs its log while its followers sync theirs, so a commit pays for one fsync. Blobs need two "
+        "in a row, for the data and then the metadata. So does Postgres, whose primary sends only what it has synced.",
+        _find_fsync,
+    ),
+    "reads": Topic(
+        "What does read consistency cost?",
+        "For a linearizable read, the leader asks a majority whether it still leads, which takes a round trip but no "
+        "fsync. A lease read trusts the clocks instead. A stale read takes whatever one replica has.",
+        _find_reads,
+    ),
+    "batches": Topic(
+        "What does batching gain?",
+        "The puts of a batch share one request, one round trip and one fsync.",
+        _find_batches,
+    ),
+    "values": Topic(
+        "What do large values cost?",
+        "Every byte is sent to each replica and written to its disk, so size costs more with more replicas.",
+        _find_values,
+    ),
+    "open_loop": Topic(
+        "What if requests do not wait for each other?",
+        "In the other sections, a caller sends a request only after its last reply, so a slow system gets less load. "
+        "Here requests arrive at random times at a fixed rate (an open loop), and latency counts from when a request "
+        "was due. A client has one call per shard in flight, so a request also waits for the rest of the previous "
+        "commit: half a round trip on average.",
+        _find_open_loop,
+    ),
+    "transport": Topic(
+        "What does gRPC between the nodes cost?",
+        "Nodes use gRPC by default, as they do across hosts. On one host, “tenfold up --transport socket” connects "
+        "them by Unix sockets instead.",
+        _find_transport,
+    ),
+}

@@ -1,0 +1,168 @@
+"""The report of the replication benchmark as sections, and as one HTML page and plain text made of them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.bench.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks
+from tenfold.bench.replication.plan import Metric, Sweep
+from tenfold.bench.replication.results import Check, Figure, Results
+from tenfold.bench.report import describe_machine
+from tenfold.chaos.report.markup import Content, Html, badge, details, element, section, table
+from tenfold.chaos.report.page import CurveChart, Heading, Page, Series
+from tenfold.client.cli.output import render_table
+
+HEADLINE_TOPICS = ("replicas", "rtt", "followers")
+CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
+
+
+class Table(NamedTuple):
+    title: str
+    columns: Sequence[str]
+    rows: Sequence[Sequence[str]]
+
+
+class Section(NamedTuple):
+    """The findings of one topic, and a table for each of its sweeps."""
+
+    topic: str
+    question: str
+    findings: Sequence[str]
+    tables: Sequence[Table]
+
+    def to_document(self) -> dict[str, object]:
+        return {**self._asdict(), "tables": [figures._asdict() for figures in self.tables]}
+
+
+def build_sections(results: Results) -> list[Section]:
+    return [
+        Section(name, TOPICS[name].question, TOPICS[name].find(results), [_tabulate(results, s) for s in sweeps])
+        for name, sweeps in results.plan.sweeps().items()
+    ]
+
+
+def _tabulate(results: Results, sweep: Sweep) -> Table:
+    rows = []
+    for label, cases in sweep.lines.items():
+        figures = [results.figure(case, sweep.metric) if case.is_possible else None for case in cases]
+        rows.append([label, *(_format_figure(figure, sweep.metric) for figure in figures)])
+    for label, cases in sweep.minimums.items():
+        rows.append([label, *(format_ms(case.minimum_ms(results.disk_fsync_ms)) for case in cases)])
+    return Table(sweep.title, ["", *sweep.ticks], rows)
+
+
+def _format_figure(figure: Figure | None, metric: Metric) -> str:
+    """Format a median with the range of its rounds, as in "2.1 ms (1.9 to 2.6)"."""
+    if figure is None:
+        return "-"
+    if metric is Metric.THROUGHPUT:
+        return f"{figure.median:,.0f} ({figure.low:,.0f} to {figure.high:,.0f})"
+    low, high = (format_ms(value).removesuffix(" ms") for value in (figure.low, figure.high))
+    return f"{format_ms(figure.median)} ({low} to {high})"
+
+
+def _format_check(check: Check) -> list[str]:
+    setup = check.case.setup
+    delay = f"round trip {setup.rtt_ms:g} ms" if setup.rtt_ms else f"fsync {setup.fsync_ms:g} ms"
+    latencies = map(format_ms, (check.minimum_ms, check.undelayed_ms, check.expected_ms, check.measured_ms))
+    outside = "slower" if check.measured_ms > check.expected_ms else "faster"
+    return [check.case.work_name, delay, *latencies, "within" if check.is_within else outside]
+
+
+def render_text(results: Results, sections: Sequence[Section]) -> str:
+    blocks = []
+    for part in sections:
+        blocks.append("\n".join([part.question, *(f"  {finding}" for finding in part.findings)]))
+        blocks += [f"{figures.title}\n{render_table(figures.columns, figures.rows)}" for figures in part.tables]
+    if checks := results.checks():
+        blocks.append(render_table(CHECK_COLUMNS, [_format_check(check) for check in checks]))
+    return "\n\n".join([*blocks, summarize_checks(results)])
+
+
+def write_page(path: Path, results: Results, sections: Sequence[Section]) -> None:
+    """Write a page that needs no other file and no network."""
+    page = Page(duration_s=0.0, bands=())
+    sweeps = results.plan.sweeps()
+    cards = [_render_section(page, results, part, sweeps[part.topic]) for part in sections]
+    path.parent.mkdir(parents=True, exist_ok=True)
+    page.write(path, _build_heading(results, sections), [*cards, _render_checks(results), _render_method(results)])
+
+
+def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
+    machine = describe_machine()
+    failures = results.count_failures()
+    is_as_expected = not failures and all(check.is_within for check in results.checks())
+    headlines = [part for part in sections if part.topic in HEADLINE_TOPICS]
+    advice = "" if is_as_expected else " If other programs were running, measure again without them."
+    return Heading(
+        subject=summarize_checks(results) + advice,
+        verdict="What replication costs",
+        tone="good" if is_as_expected else "warning",
+        sentence="A commit waits for the nearest majority and for an fsync.",
+        notes=[(element("strong", part.question), " ", part.findings[0]) for part in headlines],
+        figures=[
+            ("cores for all nodes and the client", str(machine["cpus"])),
+            ("fsync of this disk", format_ms(results.disk_fsync_ms)),
+            ("Python", str(machine["python"])),
+            ("rounds", str(results.plan.rounds)),
+            ("failed requests", f"{failures:,}"),
+        ],
+    )
+
+
+def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Html:
+    articles = [
+        element(
+            "article",
+            element("h3", sweep.title),
+            page.chart(_build_chart(results, sweep)),
+            details("Figures, with their lowest and highest round", table(*figures[1:], numbers=sweep.ticks)),
+        )
+        for sweep, figures in zip(sweeps, part.tables, strict=True)
+    ]
+    findings = element("ul", (element("li", finding) for finding in part.findings))
+    return section(part.question, TOPICS[part.topic].explanation, findings, articles)
+
+
+def _build_chart(results: Results, sweep: Sweep) -> CurveChart:
+    positions = sweep.positions or range(len(sweep.ticks))
+    is_latency = sweep.metric is not Metric.THROUGHPUT
+    divisor = 1000 if is_latency else 1  # A chart takes latencies in seconds.
+    series = []
+    for tone, (label, cases) in enumerate(sweep.lines.items()):
+        values = [results.figure(case, sweep.metric).median / divisor if case.is_possible else None for case in cases]
+        series.append(Series(label, list(zip(positions, values, strict=True)), tone))
+    for dash, (label, cases) in enumerate(sweep.minimums.items(), 1):
+        values = [case.minimum_ms(results.disk_fsync_ms) / divisor for case in cases]
+        series.append(Series(label, list(zip(positions, values, strict=True)), "muted", dash))
+    ticks = list(zip(positions, sweep.ticks, strict=True))
+    return CurveChart(sweep.title, series, ticks, is_latency, sweep.is_logarithmic)
+
+
+def _render_checks(results: Results) -> Html | None:
+    rows: list[list[Content]] = []
+    for check in results.checks():
+        *cells, verdict = _format_check(check)
+        rows.append([*cells, badge(verdict, "good" if check.is_within else "warning")])
+    if not rows:
+        return None
+    introduction = (
+        "With a delay injected, a commit should take the theoretical minimum plus the latency without delay, within "
+        f"{TOLERANCE}. A protocol that spent an extra round trip would be slower by the whole delay. A busy machine "
+        "can cause deviations in either direction. The minimum here counts only the injected delay."
+    )
+    checks = table(CHECK_COLUMNS, rows, numbers=CHECK_COLUMNS[2:-1])
+    return section("How close is each service to the minimum?", introduction, checks)
+
+
+def _render_method(results: Results) -> Html:
+    plan = results.plan
+    return section(
+        "How this was measured",
+        "Each cluster has one real process per replica on this host, a single shard, and fsync on. Unless a chart "
+        "says otherwise, there are three replicas, one caller and values of 100 bytes. Each point was measured in "
+        f"{plan.rounds} rounds of at least {plan.seconds:g} s, and the charts show the median round. Two figures count "
+        "as different only if their rounds do not overlap. For steadier figures, raise --seconds and --rounds.",
+    )

@@ -1,0 +1,212 @@
+"""The settings of a run, and the sweeps that they give. A sweep varies one setting and becomes one chart."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import TypeVar
+
+from tenfold.bench.replication.cases import BASE_REPLICAS, READS, Case, Followers, Setup, Work
+
+GRID_CALLERS = (1, 64)
+GRID_BATCH = 100
+MANY_CALLERS = 64
+TRANSPORTS = ("grpc", "socket")
+
+Line = TypeVar("Line")
+Tick = TypeVar("Tick")
+
+
+class Metric(Enum):
+    P50 = auto()
+    P99 = auto()
+    THROUGHPUT = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Sweep:
+    """Lines of cases, with one case for each tick of the horizontal axis."""
+
+    title: str
+    ticks: Sequence[str]
+    lines: Mapping[str, Sequence[Case]]
+    metric: Metric = Metric.P50
+    positions: Sequence[float] = ()
+    """The places of the ticks on a linear axis. Without them, the ticks are evenly spaced."""
+    minimums: Mapping[str, Sequence[Case]] = field(default_factory=dict)
+    """Lines that show the theoretical minimum of their cases. These need no measurement."""
+    is_logarithmic: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The values of each setting, in ascending order, and the time spent on a case.
+
+    `replicas` contains BASE_REPLICAS, `writes` is not empty, and both lists of delays start with 0.
+    """
+
+    writes: tuple[Work, ...]
+    reads: tuple[Work, ...]
+    replicas: tuple[int, ...]
+    rtts_ms: tuple[float, ...]
+    fsyncs_ms: tuple[float, ...]
+    batches: tuple[int, ...]
+    value_sizes: tuple[int, ...]
+    rates_per_s: tuple[int, ...]
+    callers: tuple[int, ...]
+    rounds: int
+    seconds: float
+
+    @property
+    def zone_layouts(self) -> dict[str, Setup]:
+        """Three placements of the followers. Far is the longest round trip, and near the one before it."""
+        if len(self.rtts_ms) < 2:
+            return {}
+        near_ms, far_ms = self.rtts_ms[-2:]
+        return {
+            "both near": Setup(rtt_ms=near_ms),
+            "one near, one far": Setup(rtt_ms=near_ms, far_rtt_ms=far_ms),
+            "both far": Setup(rtt_ms=far_ms),
+        }
+
+    def grid(self) -> list[Case]:
+        """Return the cases of the report's `cells`: keys by replication factor, operation and number of callers."""
+        cases: list[Case] = []
+        for setup in map(Setup, self.replicas):
+            cases += [Case(Work.PUT, setup, callers) for callers in self.callers]
+            cases += [Case(Work.PUT, setup, callers, batch=GRID_BATCH) for callers in GRID_CALLERS]
+            cases += [Case(work, setup, callers) for work in self.reads for callers in GRID_CALLERS]
+        return cases
+
+    def sweeps(self) -> dict[str, list[Sweep]]:
+        """Return the sweeps of each topic. A topic whose setting has nothing to vary is left out."""
+        topics = {
+            "replicas": _sweep_replicas(self),
+            "rtt": _sweep_rtts(self),
+            "zones": _sweep_zones(self),
+            "followers": _sweep_followers(self),
+            "fsync": _sweep_fsyncs(self),
+            "reads": _sweep_reads(self),
+            "batches": _sweep_batches(self),
+            "values": _sweep_values(self),
+            "open_loop": _sweep_rates(self),
+            "transport": _sweep_transports(self),
+        }
+        return {topic: sweeps for topic, sweeps in topics.items() if len(sweeps[0].ticks) > 1}
+
+    def cases(self) -> list[Case]:
+        """Return every case that the report needs, once."""
+        lines = [line for sweeps in self.sweeps().values() for sweep in sweeps for line in sweep.lines.values()]
+        cases = [*self.grid(), *(case for line in lines for case in line)]
+        return [case for case in dict.fromkeys(cases) if case.is_possible]
+
+
+def format_replicas(replicas: int) -> str:
+    return "1 replica" if replicas == 1 else f"{replicas} replicas"
+
+
+def format_size(size_bytes: int) -> str:
+    return f"{size_bytes // 1024} KiB" if size_bytes % 1024 == 0 else f"{size_bytes:,} bytes"
+
+
+def _cross(
+    lines: Mapping[str, Line], ticks: Sequence[Tick], build_case: Callable[[Line, Tick], Case]
+) -> dict[str, list[Case]]:
+    return {label: [build_case(line, tick) for tick in ticks] for label, line in lines.items()}
+
+
+def _lines_by_work(works: Sequence[Work], setups: Sequence[Setup]) -> dict[str, list[Case]]:
+    return _cross({work.value: work for work in works}, setups, Case)
+
+
+def _setups_by_replicas(plan: Plan) -> dict[str, Setup]:
+    return {format_replicas(replicas): Setup(replicas) for replicas in plan.replicas}
+
+
+def _commit_minimum(setups: Sequence[Setup]) -> dict[str, list[Case]]:
+    return {"theoretical minimum": [Case(Work.PUT, setup) for setup in setups]}
+
+
+def _sweep_replicas(plan: Plan) -> list[Sweep]:
+    setups = _setups_by_replicas(plan)
+    latencies = _lines_by_work(plan.writes, list(setups.values()))
+    throughputs = _cross(setups, plan.callers, lambda setup, callers: Case(Work.PUT, setup, callers))
+    callers = ["1 caller" if count == 1 else f"{count} callers" for count in plan.callers]
+    return [
+        Sweep("Median latency of one caller", list(setups), latencies, minimums=_commit_minimum([*setups.values()])),
+        Sweep("Puts per second", callers, throughputs, Metric.THROUGHPUT),
+    ]
+
+
+def _sweep_delays(title: str, works: Sequence[Work], setups: Mapping[float, Setup]) -> Sweep:
+    """Return a sweep over the injected delays in `setups`, on a linear axis."""
+    ticks = [f"{delay_ms:g} ms" for delay_ms in setups]
+    lines = _lines_by_work(works, list(setups.values()))
+    minimums = _commit_minimum(list(setups.values()))
+    if any(setup.fsync_ms for setup in setups.values()) and any(work.fsyncs == 2 for work in works):
+        minimums["minimum with two fsyncs"] = [Case(Work.INSERT, setup) for setup in setups.values()]
+    return Sweep(title, ticks, lines, positions=list(setups), minimums=minimums)
+
+
+def _sweep_rtts(plan: Plan) -> list[Sweep]:
+    setups = {rtt_ms: Setup(rtt_ms=rtt_ms) for rtt_ms in plan.rtts_ms}
+    by_service = _sweep_delays("Median latency by the round trip between nodes", plan.writes, setups)
+    lines = _cross(
+        _setups_by_replicas(plan), plan.rtts_ms, lambda setup, rtt_ms: Case(Work.PUT, replace(setup, rtt_ms=rtt_ms))
+    )
+    return [by_service, replace(by_service, title="The same for a put, by replication factor", lines=lines)]
+
+
+def _sweep_fsyncs(plan: Plan) -> list[Sweep]:
+    setups = {fsync_ms: Setup(fsync_ms=fsync_ms) for fsync_ms in plan.fsyncs_ms}
+    return [_sweep_delays("Median latency by the time added to each fsync", plan.writes, setups)]
+
+
+def _sweep_reads(plan: Plan) -> list[Sweep]:
+    setups = [Setup(rtt_ms=rtt_ms) for rtt_ms in plan.rtts_ms]
+    ticks = [f"{rtt_ms:g} ms" for rtt_ms in plan.rtts_ms]
+    minimums = {"one round trip": [Case(READS["linearizable"], setup) for setup in setups]}
+    title = "Median latency by the round trip between nodes"
+    return [Sweep(title, ticks, _lines_by_work(plan.reads, setups), positions=plan.rtts_ms, minimums=minimums)]
+
+
+def _sweep_zones(plan: Plan) -> list[Sweep]:
+    setups = list(plan.zone_layouts.values())
+    title = "Median latency by where the two followers are"
+    lines = _lines_by_work(plan.writes, setups)
+    return [Sweep(title, list(plan.zone_layouts), lines, minimums=_commit_minimum(setups))]
+
+
+def _sweep_followers(plan: Plan) -> list[Sweep]:
+    lines = _lines_by_work(plan.writes, [Setup(followers=followers) for followers in Followers])
+    return [Sweep("Median latency by the condition of the two followers", list(map(str, Followers)), lines)]
+
+
+def _sweep_batches(plan: Plan) -> list[Sweep]:
+    lines = _cross(_setups_by_replicas(plan), plan.batches, lambda setup, size: Case(Work.PUT, setup, batch=size))
+    ticks = [f"{size:,}" for size in plan.batches]
+    return [Sweep("Puts per second of one caller, by batch size", ticks, lines, Metric.THROUGHPUT)]
+
+
+def _sweep_values(plan: Plan) -> list[Sweep]:
+    setups = _setups_by_replicas(plan)
+    lines = _cross(setups, plan.value_sizes, lambda setup, size: Case(Work.PUT, setup, value_bytes=size))
+    return [Sweep("Median latency of a put, by value size", list(map(format_size, plan.value_sizes)), lines)]
+
+
+def _sweep_rates(plan: Plan) -> list[Sweep]:
+    setups = {f"{rtt_ms:g} ms round trip": Setup(rtt_ms=rtt_ms) for rtt_ms in (0.0, plan.rtts_ms[-1])}
+    lines = _cross(setups, plan.rates_per_s, lambda setup, rate: Case(Work.PUT, setup, rate_per_s=rate))
+    ticks = [f"{rate:,}/s" for rate in plan.rates_per_s]
+    return [
+        Sweep("Median latency of puts, by arrival rate", ticks, lines, is_logarithmic=True),
+        Sweep("99th percentile of the same", ticks, lines, Metric.P99, is_logarithmic=True),
+    ]
+
+
+def _sweep_transports(plan: Plan) -> list[Sweep]:
+    setups = {transport: Setup(BASE_REPLICAS, transport) for transport in TRANSPORTS}
+    lines = _cross(setups, plan.callers, lambda setup, callers: Case(Work.PUT, setup, callers))
+    ticks = ["1 caller" if count == 1 else f"{count} callers" for count in plan.callers]
+    return [Sweep("Puts per second", ticks, lines, Metric.THROUGHPUT)]

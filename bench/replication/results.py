@@ -1,0 +1,112 @@
+"""The figures of a run, each with its spread over the rounds, and their comparison with the theoretical minimum."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from statistics import median
+from typing import NamedTuple
+
+from tenfold.bench.load import Phase
+from tenfold.bench.replication.cases import Case, Setup, Work
+from tenfold.bench.replication.plan import Metric, Plan
+
+TOLERANCE_SHARE = 0.2
+TOLERANCE_MS = 3.0
+"""A latency is as expected if it is within TOLERANCE_SHARE or TOLERANCE_MS of the expected one."""
+DIFFERENCE_SHARE_MIN = 0.05
+"""Two figures that are closer than this share count as equal, however steady they are."""
+
+
+class Figure(NamedTuple):
+    """The median of the rounds' results, and the lowest and the highest of them."""
+
+    median: float
+    low: float
+    high: float
+
+    def differs_from(self, other: Figure) -> bool:
+        """Return whether every round of one figure is above every round of the other."""
+        are_apart = self.low > other.high or other.low > self.high
+        return are_apart and abs(self.median - other.median) > DIFFERENCE_SHARE_MIN * other.median
+
+
+class Check(NamedTuple):
+    """The latency of a case with injected delay, beside the minimum plus the latency without delay.
+
+    The minimum counts only the injected delay, because the latency without delay includes the real fsyncs.
+    """
+
+    case: Case
+    minimum_ms: float
+    undelayed_ms: float
+    measured_ms: float
+
+    @property
+    def expected_ms(self) -> float:
+        return self.minimum_ms + self.undelayed_ms
+
+    @property
+    def is_within(self) -> bool:
+        return is_within_tolerance(self.measured_ms, self.expected_ms)
+
+    def to_document(self) -> dict[str, object]:
+        return {
+            "work": self.case.work_name,
+            "rtt_ms": self.case.setup.rtt_ms,
+            "fsync_ms": self.case.setup.fsync_ms,
+            "minimum_ms": round(self.minimum_ms, 3),
+            "undelayed_ms": round(self.undelayed_ms, 3),
+            "measured_ms": round(self.measured_ms, 3),
+            "within": self.is_within,
+        }
+
+
+def is_within_tolerance(measured_ms: float, expected_ms: float) -> bool:
+    return abs(measured_ms - expected_ms) <= max(TOLERANCE_MS, TOLERANCE_SHARE * expected_ms)
+
+
+@dataclass(frozen=True, slots=True)
+class Results:
+    """The rounds of each case of `plan`. `disk_fsync_ms` is the time of an fsync on this host."""
+
+    plan: Plan
+    rounds: Mapping[Case, Sequence[Phase]]
+    disk_fsync_ms: float
+
+    def figure(self, case: Case, metric: Metric = Metric.P50) -> Figure:
+        """Return a latency in milliseconds, or a throughput in operations per second."""
+        if metric is Metric.THROUGHPUT:
+            values = [phase.per_second for phase in self.rounds[case]]
+        else:
+            values = [phase.latency_ms(0.5 if metric is Metric.P50 else 0.99) for phase in self.rounds[case]]
+        return Figure(median(values), min(values), max(values))
+
+    def check(self, case: Case) -> Check:
+        undelayed_ms = self.figure(case.without_faults).median
+        return Check(case, case.minimum_ms(disk_fsync_ms=0.0), undelayed_ms, self.figure(case).median)
+
+    def checks(self) -> list[Check]:
+        """Return the check of each kind of write at each injected delay."""
+        setups = [Setup(rtt_ms=rtt_ms) for rtt_ms in self.plan.rtts_ms[1:]]
+        setups += [Setup(fsync_ms=fsync_ms) for fsync_ms in self.plan.fsyncs_ms[1:]]
+        return [self.check(Case(work, setup)) for work in self.plan.writes for setup in setups]
+
+    def count_failures(self) -> int:
+        return sum(phase.failures.total() for phases in self.rounds.values() for phase in phases)
+
+    def to_row(self, case: Case) -> dict[str, object]:
+        """Return the JSON of one case: its settings, the totals of its rounds, and the spread of its median."""
+        p50 = self.figure(case)
+        settings = asdict(case.setup)
+        is_blob = case.work in (Work.BLOB_COPIES, Work.BLOB_CODED)
+        return {
+            "factor": settings.pop("replicas"),
+            "work": case.work_name,
+            "callers": None if case.rate_per_s else case.callers,
+            "rate_per_s": case.rate_per_s or None,
+            "value_bytes": None if is_blob else case.value_bytes,
+            **settings,
+            **Phase.total(self.rounds[case]).to_document(),
+            "rounds_p50_ms": {name: round(value, 3) for name, value in p50._asdict().items()},
+        }

@@ -1,0 +1,149 @@
+"""Measure the cases of a plan.
+
+All clusters run from the start, and each round visits every case once. A drift in the machine's speed therefore shows
+as spread between the rounds, instead of as a difference between two cases.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import AsyncExitStack
+from statistics import median
+
+from tenfold.bench.load import LoadGenerator, Phase, measure, measure_open_loop
+from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
+from tenfold.bench.replication.plan import Plan, format_replicas
+from tenfold.bench.replication.results import Results
+from tenfold.bench.replication.testbed import Testbed, open_testbed
+from tenfold.client.cli.output import note
+from tenfold.cluster.errors import Code, TenfoldError
+
+SAMPLES_MIN = 5
+"""A measurement lasts until it has this many latencies, even if its time is up."""
+SAMPLES_POLL_S = 0.005
+SAMPLES_TIMEOUT_S = 60.0
+WARMUP_SHARE = 0.2
+OPEN_LOOP_WINDOWS = 3
+"""An open loop runs this many times longer than a closed one, so that a backlog can build up."""
+SETTLE_S = 0.5
+"""The time in which a busy leader finds out which follower answers first. See cluster/raft/thrift.py."""
+FSYNC_SAMPLES = 50
+
+
+async def run_plan(plan: Plan) -> Results:
+    """Measure every case in every round, and print the progress. Raises TenfoldError if a case gets no replies."""
+    disk_fsync_ms = measure_disk_fsync_ms()
+    works_by_cluster: dict[Setup, set[Work]] = defaultdict(set)
+    for case in plan.cases():
+        works_by_cluster[case.setup.without_faults].add(case.work)
+    steps = schedule_steps(plan)
+    total = sum(map(len, steps))
+    rounds: dict[Case, list[Phase]] = defaultdict(list)
+    async with AsyncExitStack() as stack:
+        testbeds = {}
+        for setup, works in works_by_cluster.items():
+            note(f"bench: starting a cluster with {describe_setup(setup)}")
+            testbeds[setup] = await stack.enter_async_context(open_testbed(setup, works))
+        for cases in steps:
+            done = sum(map(len, rounds.values()))
+            first = cases[0]
+            load = "under load" if first.is_heavy else "one caller"
+            note(f"bench: {done / total:4.0%}  round {len(rounds[first]) + 1}, {load}: {describe_setup(first.setup)}")
+            phases = await measure_setup(testbeds[first.setup.without_faults], cases, plan.seconds)
+            for case, phase in phases.items():
+                rounds[case].append(phase)
+    return Results(plan, dict(rounds), disk_fsync_ms)
+
+
+def schedule_steps(plan: Plan) -> list[list[Case]]:
+    """Return the steps of all rounds in their order. The cases of a step share a setup.
+
+    Light cases finish all their rounds before heavy ones begin. A killed follower stays dead, so its cases come last.
+    """
+    steps: dict[tuple[Setup, bool], list[Case]] = defaultdict(list)
+    for case in plan.cases():
+        steps[case.setup, case.is_heavy].append(case)
+
+    def rank(cases: list[Case]) -> tuple[bool, bool]:
+        return cases[0].setup.followers is Followers.ONE_DEAD, cases[0].is_heavy
+
+    return sorted(list(steps.values()) * plan.rounds, key=rank)
+
+
+def describe_setup(setup: Setup) -> str:
+    parts = [format_replicas(setup.replicas)]
+    if setup.transport != Setup().transport:
+        parts.append(f"{setup.transport} transport")
+    if setup.rtt_ms:
+        parts.append(f"{setup.rtt_ms:g} ms round trip")
+    if setup.far_rtt_ms:
+        parts.append(f"one follower {setup.far_rtt_ms:g} ms away")
+    if setup.fsync_ms:
+        parts.append(f"fsync {setup.fsync_ms:g} ms slower")
+    if setup.followers is Followers.ONE_DEAD:
+        parts.append("one follower dead")
+    elif setup.followers is not Followers.HEALTHY:
+        parts.append(f"followers: {setup.followers} by {SLOW_FOLLOWER_MS:g} ms")
+    return ", ".join(parts)
+
+
+async def measure_setup(testbed: Testbed, cases: Sequence[Case], seconds: float) -> Mapping[Case, Phase]:
+    """Measure cases that share a setup. Its faults are injected once for each node that leads some of them."""
+    setup = cases[0].setup
+    leaders = {work: await testbed.find_leader(work) for work in {case.work for case in cases}}
+    phases = {}
+    for leader in sorted(set(leaders.values())):
+        led_cases = [case for case in cases if leaders[case.work] == leader]
+        async with testbed.inject(setup, leader):
+            has_unequal_followers = setup.far_rtt_ms or setup.followers in (Followers.ONE_SLOW, Followers.ONE_DEAD)
+            if has_unequal_followers and any(case.work is not Work.INSERT for case in led_cases):
+                put = testbed.operation(Case(Work.PUT))
+                await measure(put, 1, testbed.cluster.usage(), seconds=SETTLE_S, warmup_s=0.0)
+            for case in led_cases:
+                phases[case] = await _measure_case(testbed, case, seconds)
+    return phases
+
+
+async def _measure_case(testbed: Testbed, case: Case, seconds: float) -> Phase:
+    operation = testbed.operation(case)
+    usage = testbed.cluster.usage()
+    if case.rate_per_s:
+        open_seconds = max(OPEN_LOOP_WINDOWS * seconds, SAMPLES_MIN / case.rate_per_s)
+        return await measure_open_loop(operation, case.rate_per_s, usage, seconds=open_seconds)
+    generator = LoadGenerator(operation, case.callers, usage)
+    try:
+        await _wait_for_samples(case, await generator.start_phase("warm-up", WARMUP_SHARE * seconds), case.callers)
+        phase = await generator.start_phase("measured", seconds)
+        await _wait_for_samples(case, phase, max(SAMPLES_MIN, 2 * case.callers))
+        return phase
+    finally:
+        await generator.stop()
+
+
+async def _wait_for_samples(case: Case, phase: Phase, count: int) -> None:
+    give_up_at = time.monotonic() + SAMPLES_TIMEOUT_S
+    while len(phase.latencies) < count:
+        if time.monotonic() > give_up_at:
+            raise TenfoldError(
+                Code.UNAVAILABLE,
+                f"{case.work_name} with {describe_setup(case.setup)}: only {len(phase.latencies)} requests succeeded "
+                f"in {SAMPLES_TIMEOUT_S:g} s; failures: {dict(phase.failures)}",
+            )
+        await asyncio.sleep(SAMPLES_POLL_S)
+
+
+def measure_disk_fsync_ms() -> float:
+    """Return the median time of a small append and its fdatasync, on the disk that temporary clusters use."""
+    durations_ms = []
+    with tempfile.TemporaryFile(buffering=0) as file:
+        for _ in range(FSYNC_SAMPLES):
+            started = time.perf_counter()
+            file.write(bytes(128))
+            os.fdatasync(file.fileno())
+            durations_ms.append((time.perf_counter() - started) * 1000)
+    return median(durations_ms)

@@ -1,0 +1,163 @@
+"""The replication benchmark's options, sentences and reports, on figures from a model instead of from clusters."""
+
+import json
+import sys
+from dataclasses import replace
+from xml.etree import ElementTree
+
+import pytest
+
+from tenfold import compose
+from tenfold.bench import manual, replication
+from tenfold.bench.load import Phase
+from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
+from tenfold.bench.replication.findings import NOISE, compare_latencies
+from tenfold.bench.replication.results import Figure, Results
+from tenfold.bench.replication.runner import schedule_steps
+from tenfold.chaos.report.plots import NO_PLOT
+from tenfold.client.cli.output import Exit, run_app
+from tests.tidy import tree
+
+PLOTS = {"replication-costs.svg", "replication.svg"}
+
+
+def ideal_ms(case):
+    """Return the latency of a system that takes the theoretical minimum plus a millisecond per replica."""
+    waits_for_slow = case.setup.followers is Followers.ALL_SLOW
+    return case.setup.replicas + case.minimum_ms(0.0) + (SLOW_FOLLOWER_MS if waits_for_slow else 0)
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch, capsys):
+    """Run the command with the latencies of a model, and return its JSON. `run.plan` is the plan of that run."""
+
+    def run(*options, model=ideal_ms, plots=False):
+        async def run_plan(plan):
+            assert (NO_PLOT in capsys.readouterr().err) != plots, "the warning comes before the long run"
+            run.plan = plan
+            rounds = {}
+            for case in (case for step in schedule_steps(plan) for case in step):
+                latency_s = model(case) / 1000
+                phase = Phase("", latency_s, case.callers * case.batch, latencies=[latency_s])
+                rounds.setdefault(case, []).append(phase)
+            return Results(plan, rounds, disk_fsync_ms=0.1)
+
+        arguments = ["bench", "replication", "--json", "--out", str(tmp_path / "deep" / "er"), *options]
+        assert run_with(run_plan, arguments, plots) == 0
+        return json.loads(capsys.readouterr().out)
+
+    def run_with(run_plan, arguments, plots):
+        if not plots:
+            monkeypatch.setitem(sys.modules, "matplotlib", None)
+        monkeypatch.setattr(replication, "describe_missing_postgres", lambda: "")
+        monkeypatch.setattr(replication, "run_plan", run_plan)
+        return run_app(compose(arguments), arguments)
+
+    return run
+
+
+def findings(report, topic):
+    return " ".join(next(section["findings"] for section in report["sections"] if section["topic"] == topic))
+
+
+@pytest.mark.parametrize("plots", [pytest.param(True, marks=pytest.mark.long), False])
+def test_the_report_is_json_text_a_page_and_plots_if_matplotlib_is_installed(run, plots, tmp_path):
+    report = run(plots=plots)
+    written = {path.name: path for path in (tmp_path / "deep" / "er").iterdir()}
+    assert json.loads(written.pop("replication.json").read_text()) == report
+    assert report["benchmark"] == "replication" and report["machine"]["cpus"] and report["seconds_per_cell"]
+    first_cell = {"factor": 1, "work": "put", "callers": 1, "operations_per_s": 1000, "p50_ms": 1, "failures": {}}
+    assert first_cell.items() <= report["cells"][0].items()
+    works = {"put", "batch of 100", "get, linearizable", "get, lease", "get, stale"}
+    assert {cell["work"] for cell in report["cells"]} == works
+    assert written.pop("replication.txt").read_text().splitlines()[2].split()[:5] == ["1", "put", "1", "1000", "1.00"]
+    assert "What does a slow link cost?" in written.pop("replication.html").read_text()
+    assert written.keys() == (PLOTS if plots else set())
+    for path in written.values():
+        assert any(str(tag.get("id")).startswith("axes_") for tag in ElementTree.parse(path).iter())
+
+
+def test_the_sentences_answer_the_three_questions(run):
+    report = run()
+    assert "With 5 replicas instead of 3, a put takes 5.0 ms instead of 3.0 ms (67% longer)" in findings(
+        report, "replicas"
+    )
+    assert "a put takes 43.0 ms instead of 3.0 ms (14 times as long)" in findings(report, "rtt")
+    assert f"40 ms slower, a put takes 3.0 ms against 3.0 ms, {NOISE}" in findings(report, "followers")
+    assert "no kind of write was slower" in findings(report, "followers")
+    assert len(report["checks"]) == 24 and all(check["within"] for check in report["checks"])
+
+
+def test_an_extra_round_trip_and_a_wait_for_the_slow_follower_are_reported(run):
+    def wasteful_ms(case):
+        waits_ms = case.setup.rtt_ms + (SLOW_FOLLOWER_MS if case.setup.followers is Followers.ONE_SLOW else 0)
+        return ideal_ms(case) + (waits_ms if case.work is Work.SEND else 0)
+
+    report = run(model=wasteful_ms)
+    outside = [(check["work"], check["rtt_ms"]) for check in report["checks"] if not check["within"]]
+    assert outside == [("queue send", 40)]
+    assert "put 1.0; queue send 2.0" in findings(report, "rtt")
+    assert "slower by 10.0 ms or more: “queue send”." in findings(report, "followers")
+
+
+@pytest.mark.parametrize(
+    ("figure", "phrase"),
+    [
+        (Figure(4.0, 2.4, 5.0), f"4.0 ms against 2.0 ms, {NOISE}"),
+        (Figure(3.0, 2.6, 5.0), "3.0 ms instead of 2.0 ms (50% longer)"),
+        (Figure(1.0, 0.9, 1.4), "1.0 ms instead of 2.0 ms (50% shorter)"),
+    ],
+)
+def test_figures_differ_only_if_their_rounds_do_not_overlap(figure, phrase):
+    assert compare_latencies(figure, Figure(2.0, 1.5, 2.5)) == phrase
+
+
+def test_a_topic_without_two_values_is_left_out_and_the_baselines_are_added(run):
+    lists = {"service": "blobs", "replicas": "3", "rtt": "0", "fsync": "0.1s, 5", "batch": "1", "value-size": "100"}
+    report = run(*(f"--{name}={value}" for name, value in lists.items()), "--consistency=stale")
+    assert [section["topic"] for section in report["sections"]] == ["followers", "fsync", "open_loop", "transport"]
+    assert run.plan.fsyncs_ms == (0, 5, 100) and run.plan.writes == (Work.BLOB_COPIES, Work.BLOB_CODED)
+    assert len(run("--service=queues", "--replicas=2", "--rtt=7", "--quick")["sections"]) == 10
+
+
+def test_every_case_is_measured_in_every_round_and_a_follower_is_killed_last(run):
+    run()
+    steps = schedule_steps(replace(run.plan, rounds=2))
+    cases = [case for step in steps for case in step]
+    assert sorted(cases, key=repr) == sorted(run.plan.cases() * 2, key=repr)
+    assert [step[0].setup.followers is Followers.ONE_DEAD for step in steps[-3:]] == [False, True, True]
+    assert Case(Work.BLOB_CODED, Setup(1)) not in cases
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ("--rtt=0,fast", "'fast' is not valid"),
+        ("--rtt=2s", "2s must be from 0 to 400 ms"),
+        ("--fsync=", "'' is not valid"),
+        ("--replicas=2.5", "not a whole number"),
+        ("--value-size=2MiB", "must be from 1 to 1,048,576 B"),
+        ("--service=mail", "'mail' is not one of keys"),
+        ("--rate=100", "at least two rates"),
+        ("--seconds=nan", "must be above 0"),
+    ],
+)
+def test_a_bad_option_is_named_before_anything_starts(option, message, tmp_path, capsys):
+    arguments = ["bench", "replication", option, "--out", str(tmp_path / "out")]
+    assert run_app(compose(arguments), arguments) == Exit.USAGE
+    error = capsys.readouterr().err
+    assert option.partition("=")[0] in error and message in error and not (tmp_path / "out").exists()
+
+
+def test_the_manual_takes_its_figures_from_reports(run):
+    target = {"name": "x", "unit": "times", "figure": 2.5, "spread": [2, 3], "bound": 1.0, "bound_is": "at least"}
+    text = manual.update_page(tree.read("docs/benchmarks.md"), run())
+    for measured in (
+        [target, target | {"name": "y"}],
+        [target | {"figure": 9}, target | {"name": "y", "figure": None}],
+    ):
+        text = manual.update_page(text, {"benchmark": "compare", "findings": measured})
+    assert "| put | 3.0 ms (3.0 to 3.0) | 5.0 ms (5.0 to 5.0) | 43.0 ms (43.0 to 43.0) |" in text
+    assert "| x | 9.00 times | 2.00 to 3.00 | at least 1 |\n| y | 2.50 times |" in text
+    with pytest.raises(LookupError, match="no block"):
+        manual.update_page(text, {"benchmark": "other"})

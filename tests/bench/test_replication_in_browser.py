@@ -1,0 +1,45 @@
+"""The page of the replication benchmark in Chromium."""
+
+import pytest
+from playwright.sync_api import expect
+
+from tenfold.bench.load import Phase
+from tenfold.bench.replication.cases import Work
+from tenfold.bench.replication.page import build_sections, write_page
+from tenfold.bench.replication.plan import Plan
+from tenfold.bench.replication.results import Results
+from tests.browser import browser, page
+
+__all__ = ["browser", "page"]
+
+pytestmark = pytest.mark.long
+
+PLAN = Plan(
+    writes=(Work.PUT, Work.BLOB_COPIES, Work.BLOB_CODED),
+    reads=(Work.GET_LEASE,),
+    replicas=(1, 3),
+    rtts_ms=(0, 40),
+    fsyncs_ms=(0, 10),
+    batches=(1, 100),
+    value_sizes=(100, 1024),
+    rates_per_s=(10, 100),
+    callers=(1, 64),
+    rounds=1,
+    seconds=1,
+)
+
+
+def test_the_page_draws_every_chart_by_itself(page, tmp_path):
+    rounds = {case: [Phase("", 1, 10, latencies=[(3 + case.setup.rtt_ms) / 1000])] for case in PLAN.cases()}
+    results = Results(PLAN, rounds, disk_fsync_ms=0.1)
+    sections = build_sections(results)
+    path = tmp_path / "page.html"
+    write_page(path, results, sections)
+    requests = []
+    page.on("request", lambda request: requests.append(request.url))
+    page.goto(path.as_uri())
+    expect(page.locator(".chart:has(.chart-dot)")).to_have_count(sum(len(section.tables) for section in sections))
+    chart = page.locator("section", has_text="What does a slow link cost?").locator(".chart").first
+    chart.locator(".chart-plot").focus()
+    expect(chart.locator(".chart-readout")).to_contain_text("40 msput43 ms")
+    assert requests == [path.as_uri()]
