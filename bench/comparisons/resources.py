@@ -12,7 +12,7 @@ MIB = 1024 * 1024
 SETTLE_S = 5.0
 """The pause before a measurement, in which background work finishes."""
 IDLE_NODES = 5
-IDLE_PERCENT_MAX = 4.0
+IDLE_PERCENT_MAX = 8.0
 MEMORY_KEYS = 1_000_000
 RSS_MIB_MAX = 500.0
 

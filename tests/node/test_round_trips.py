@@ -3,7 +3,6 @@
 Nothing else takes time here, so a request's latency divided by the injected delay is that count.
 """
 
-import asyncio
 from dataclasses import replace
 from itertools import permutations
 
