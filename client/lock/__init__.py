@@ -29,7 +29,7 @@ from copy import copy
 
 from tenfold.client.core.arguments import as_int, to_milliseconds
 from tenfold.client.core.context import ClientContext
-from tenfold.client.core.fencing import TOKEN_MAX, check_lock_name
+from tenfold.client.core.fencing import TOKEN_MAX, check_lock_name, parse_fences
 from tenfold.client.core.retry import backoff_s, should_retry
 from tenfold.client.kv import Kv
 from tenfold.client.lock.arguments import DEFAULT_HOW, How, Mode, Wait, to_lease_ttl_ms, to_period_ms
@@ -42,7 +42,7 @@ from tenfold.client.lock.release import RELEASE_TASK_PREFIX
 from tenfold.client.lock.session import LockSession
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.validation import require_in_range
-from tenfold.proto.gen.lock_pb2 import LockCommand, LockForceRelease
+from tenfold.proto.gen.lock_pb2 import LockCommand, LockForceRelease, LockRenew
 
 
 class Lock:
@@ -221,6 +221,24 @@ class Lock:
         command = LockCommand(force_release=LockForceRelease(name=self._check_name(name), token=token or 0))
         result = await self._calls.command(self._calls.shard_of(name), command, deadline_s)
         return result.released
+
+    async def renew_token(
+        self, name: str, token: int, lease: int, *, ttl: float | None = None, ttl_ms: int | None = None
+    ) -> None:
+        """Extend the lease of the lock that is held with `token`, from any process.
+
+        `lease` is `Held.lease`. The lease then lasts for `ttl` seconds, 10 by default, from the start of this call.
+        Raises LeaseLost if the lock is no longer held with that token.
+        """
+        limits = self._context.limits
+        renewal = LockRenew(lease=as_int(lease, "lease", 1, TOKEN_MAX), ttl_ms=to_lease_ttl_ms(ttl, ttl_ms, limits))
+        fences = parse_fences((name, token), limits)
+        try:
+            await self._calls.command(self._calls.shard_of(name), LockCommand(renew=renewal), fences=fences)
+        except TenfoldError as error:
+            if error.code in (Code.UNKNOWN_LEASE, Code.STALE_TOKEN):
+                raise TenfoldError(Code.LEASE_LOST, f"{name!r} is no longer held with token {token}") from None
+            raise
 
     async def release_token(self, name: str, token: int, *, deadline_s: float | None = None) -> bool:
         """Release the lock that is held with `token`, from any process. Return False if the lock is free.

@@ -18,6 +18,7 @@ from tenfold.client.core.retry import backoff_s, error_from_reply
 from tenfold.client.core.shard_stream import follow_changes
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen.entry_pb2 import Fence
 from tenfold.proto.gen.lock_pb2 import LockAnswer, LockCommand, LockEvent, LockQuery, LockResult, LockState
 
 Fields = dict[str, Any]
@@ -96,9 +97,11 @@ class LockCalls:
         size = REQUEST_OVERHEAD_BYTES + sum(map(len, strings))
         return self.context.send(shard, self._lock_requests, (kind, fields), size, deadline, keys=(key,))
 
-    async def command(self, shard: int, command: LockCommand, deadline_s: float | None = None) -> LockResult:
+    async def command(
+        self, shard: int, command: LockCommand, deadline_s: float | None = None, *, fences: Sequence[Fence] = ()
+    ) -> LockResult:
         """Send a command by itself, without batching."""
-        reply = await self.context.call(shard, _COMMAND, command.SerializeToString(), deadline_s)
+        reply = await self.context.call(shard, _COMMAND, command.SerializeToString(), deadline_s, fences=fences)
         return LockResult.FromString(reply.body)
 
     async def query(self, shard: int, query: LockQuery, deadline_s: float | None = None) -> tuple[LockAnswer, int]:

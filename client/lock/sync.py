@@ -76,6 +76,7 @@ class SyncLock(SyncWrapper[Lock]):
     check = blocking(Lock.check)
     list = blocking(Lock.list)
     force_release = blocking(Lock.force_release)
+    renew_token = blocking(Lock.renew_token)
 
     def release(self, held: SyncHeld) -> bool:
         """Release `held` and return whether it was still held. See `Held.release`."""

@@ -23,6 +23,7 @@ LEVELS = {
     "Node/Watch": Level.CLIENT,
     "Node/WatchMap": Level.CLIENT,
     "Node/Status": Level.CLIENT,
+    **dict.fromkeys(("Keys", "Locks", "Queues", "Streams", "Blobs"), Level.CLIENT),
     "Node/Join": Level.NODE,
     "Peer": Level.NODE,
     "Trust": Level.OWNER,

@@ -19,8 +19,9 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 import structlog
-from grpc_health.v1 import health_pb2, health_pb2_grpc
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_health.v1.health import aio as health_aio
+from grpc_reflection.v1alpha import reflection
 from structlog.typing import FilteringBoundLogger
 
 from tenfold.cluster.errors import Code, TenfoldError
@@ -37,6 +38,8 @@ from tenfold.node.transport.context import Context, GrpcServerStream, ServerStre
 from tenfold.node.transport.local import LocalServer
 from tenfold.node.transport.tls_port import BACKLOG, ServerTls, TlsPort
 
+PUBLIC_PACKAGE = "tenfold.api."
+"""Reflection lists the services of this protobuf package. Like the health check, it needs no credential."""
 STREAMS_PER_PEER = 4  # the open streams allowed for each other node
 
 
@@ -122,6 +125,8 @@ class Server:
         # A relayed connection takes three descriptors, and the limit allows for two.
         self._tls_port = tls and TlsPort(self._server, tls, max_connections_for(limits.callers_max) * 2 // 3)
         health_pb2_grpc.add_HealthServicer_to_server(self._health, self._server)
+        public_services = [name for name in tables if name.startswith(PUBLIC_PACKAGE)]
+        reflection.enable_server_reflection([*public_services, health.SERVICE_NAME], self._server)
         for full_name, table in tables.items():
             self._server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(full_name, table),))
 
@@ -315,6 +320,7 @@ def _grpc_handler(method: Method, behaviour: Callable[..., Any]) -> Any:
     factories = {  # by whether the client streams and whether the server streams
         (False, False): grpc.unary_unary_rpc_method_handler,
         (False, True): grpc.unary_stream_rpc_method_handler,
+        (True, False): grpc.stream_unary_rpc_method_handler,
         (True, True): grpc.stream_stream_rpc_method_handler,
     }
     return factories[method.client_streaming, method.server_streaming](

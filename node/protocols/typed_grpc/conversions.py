@@ -1,0 +1,18 @@
+"""Conversions of fields that several typed services share."""
+
+from __future__ import annotations
+
+from tenfold.cluster.validation import require_in_range
+
+PAGE_SIZE_DEFAULT = 100
+PAGE_SIZE_MAX = 1000
+
+
+def page_size(requested: int) -> int:
+    """Return the number of entries for a page. 0 selects the default. Raises InvalidArgument above the limit."""
+    return require_in_range("page_size", requested, 0, PAGE_SIZE_MAX) or PAGE_SIZE_DEFAULT
+
+
+def seconds(milliseconds: int) -> float:
+    """Convert a duration of the API into the unit of the Python client."""
+    return milliseconds / 1000

@@ -1,0 +1,141 @@
+"""The handlers of the typed services: access control, injected faults and metrics around each method.
+
+A method is implemented by the function of the same name in the module that is named after its service. Those modules
+need the whole Python client, so they are imported on the first call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from functools import cached_property, partial
+from types import ModuleType, SimpleNamespace
+from typing import Any
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.wire.services import Method, methods_of
+from tenfold.node.faults.hook import INJECTED, REJECTIONS, RequestHook
+from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.typed_grpc.rights import ACTIONS, Action, Message, authorize, redact
+from tenfold.node.services.native_hook import FIRST_FAILURE_CODE, INJECTED_CODES
+from tenfold.node.transport.context import Context
+
+SERVICES = ("Keys", "Locks", "Queues", "Streams", "Blobs")
+
+
+class TypedGateway:
+    """Serves the typed services of one node through the client that its endpoints share."""
+
+    def __init__(self, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
+        self._modules: dict[str, ModuleType] = {}
+        self._is_open = asyncio.Event()
+
+    def open(self) -> None:
+        """Start serving. The node's port accepts calls before its endpoints are open, and those calls wait."""
+        self._is_open.set()
+
+    @property
+    def handlers(self) -> list[tuple[str, object]]:
+        """The name and the handler object of each service, for the RPC server."""
+        return [(service, self._handler_object(service)) for service in SERVICES]
+
+    def _handler_object(self, service: str) -> object:
+        handlers = {}
+        for method in methods_of(service):
+            serve = self._serve_stream if method.server_streaming else self._serve_call
+            handlers[method.attribute] = partial(serve, method, ACTIONS[service, method.name])
+        return SimpleNamespace(**handlers)
+
+    @cached_property
+    def _hook(self) -> RequestHook:
+        return self._endpoints.hook("native")
+
+    async def _serve_call(self, method: Method, action: Action, request: Message, context: Context) -> Message:
+        """Serve a method with one response. Streamed requests are authorized by the first of them."""
+        arguments = [await _first_request(request), request] if method.client_streaming else [request]
+        implementation = await self._load(method)
+        credential = self._admit(action, arguments[0], context)
+        with self._counted(action):
+            fault = await self._inject_rejection(action, arguments[0])
+            response = await implementation(*arguments)
+            if fault is Kind.LOSE_REPLY:
+                raise _injected_error(fault)
+        return response if credential is None else redact(credential, response)
+
+    async def _serve_stream(
+        self, method: Method, action: Action, request: Message, context: Context
+    ) -> AsyncIterator[Message]:
+        """Serve a method with streamed responses. Its metrics cover the time until it has been admitted."""
+        implementation = await self._load(method)
+        credential = self._admit(action, request, context)
+        with self._counted(action):
+            if fault := await self._inject_rejection(action, request):
+                raise _injected_error(fault)
+        async with aclosing(implementation(request)) as responses:
+            async for response in responses:
+                if credential is None:
+                    yield response
+                    continue
+                authorize(credential, action, request)  # It may have been revoked since.
+                if (visible := redact(credential, response)) is not None:
+                    yield visible
+
+    async def _load(self, method: Method) -> Callable[..., Any]:
+        """Return the function that implements a method, with the client as its first argument."""
+        await self._is_open.wait()
+        client = await self._endpoints.client()
+        if method.service not in self._modules:
+            module_name = f"{__package__}.{method.service.lower()}"
+            self._modules[method.service] = await asyncio.to_thread(importlib.import_module, module_name)
+        return partial(getattr(self._modules[method.service], method.attribute), client)
+
+    def _admit(self, action: Action, request: Message, context: Context) -> Credential | None:
+        """Return the caller's named credential, or None for the cluster's owner. Raises PermissionDenied."""
+        identity = context.identity
+        if identity is None or identity.is_admin:
+            return None
+        credential = self._endpoints.node.access.cached(identity.name)
+        if credential is None:
+            raise TenfoldError(Code.UNAUTHENTICATED, f"the credential {identity.name!r} is no longer valid")
+        authorize(credential, action, request)
+        return credential
+
+    async def _inject_rejection(self, action: Action, request: Message) -> Kind | None:
+        """Apply the fault rules: delay the request, or raise the error that rejects it. Return any other fault."""
+        hook = self._hook
+        if not hook.has_rules:
+            return None
+        fault = await hook.intercept(hook.describe(action.operation, action.resources_of(request)))
+        if fault in REJECTIONS:
+            raise _injected_error(fault)
+        return fault
+
+    @contextmanager
+    def _counted(self, action: Action) -> Iterator[None]:
+        """Count the block as one request in the metrics."""
+        started_at = time.monotonic()
+        failed = False
+        try:
+            yield
+        except TenfoldError as error:
+            failed = error.code >= FIRST_FAILURE_CODE
+            raise
+        finally:
+            self._hook.count(action.operation, time.monotonic() - started_at, failed=failed)
+
+
+async def _first_request(requests: AsyncIterator[Message]) -> Message:
+    first = await anext(requests, None)
+    if first is None or not first.HasField("start"):
+        raise invalid("start", "is required in the first request of an upload")
+    return first
+
+
+def _injected_error(fault: Kind) -> TenfoldError:
+    return TenfoldError(INJECTED_CODES[fault], f"{fault} fault, {INJECTED}")

@@ -1,0 +1,102 @@
+"""The service `Keys`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from tenfold.client.client import Client
+from tenfold.client.kv.reads import Consistency
+from tenfold.client.kv.watch import Change
+from tenfold.cluster.errors import invalid
+from tenfold.node.protocols.typed_grpc.conversions import page_size
+from tenfold.proto.gen import api_pb2 as api
+
+PAGE_BYTES = 2 << 20
+"""A page ends once it has this many bytes. With one more value it still fits the 4 MiB that gRPC clients accept."""
+
+CONSISTENCIES: dict[int, Consistency] = {api.LINEARIZABLE: "linearizable", api.LEASE: "lease", api.STALE: "stale"}
+WATCH_KINDS = {
+    Change.PUT: api.WatchResponse.PUT,
+    Change.DELETE: api.WatchResponse.DELETE,
+    Change.EXPIRE: api.WatchResponse.EXPIRE,
+}
+
+
+async def put(client: Client, request: api.PutRequest) -> api.PutResponse:
+    version = await client.kv.put(
+        request.key,
+        request.value,
+        ttl_ms=request.ttl_ms or None,
+        if_version=request.if_version if request.HasField("if_version") else None,
+        if_fence=_fence(request),
+    )
+    return api.PutResponse(version=version)
+
+
+async def get(client: Client, request: api.GetRequest) -> api.GetResponse:
+    stored = await client.kv.get(request.key, consistency=_consistency(request.consistency))
+    if stored is None:
+        return api.GetResponse(found=False)
+    return api.GetResponse(found=True, value=stored.value, version=stored.version, stale_ms=stored.stale_ms)
+
+
+async def delete(client: Client, request: api.DeleteRequest) -> api.DeleteResponse:
+    if_version = request.if_version if request.HasField("if_version") else None
+    existed = await client.kv.delete(request.key, if_version=if_version, if_fence=_fence(request))
+    return api.DeleteResponse(found=existed)
+
+
+async def increment(client: Client, request: api.IncrementRequest) -> api.IncrementResponse:
+    delta = request.delta if request.HasField("delta") else 1
+    value = await client.kv.increment(request.key, delta, ttl_ms=request.ttl_ms or None, if_fence=_fence(request))
+    return api.IncrementResponse(value=value)
+
+
+async def scan(client: Client, request: api.ScanRequest) -> api.ScanResponse:
+    entries_max = page_size(request.page_size)
+    key_range = client.kv.scan(
+        prefix=request.prefix,
+        limit=entries_max + 1,  # The extra key shows whether another page follows.
+        keys_only=request.keys_only,
+        cursor=request.page_token or None,
+        consistency=_consistency(request.consistency),
+    )
+    page = api.ScanResponse()
+    page_bytes = 0
+    cursor_of_full_page = None
+    async for item in key_range:
+        if cursor_of_full_page is not None:
+            page.next_page_token = cursor_of_full_page
+            break
+        page.entries.append(_entry(item.key, item.value, item.version))
+        page_bytes += len(item.key) + len(item.value)
+        if len(page.entries) == entries_max or page_bytes >= PAGE_BYTES:
+            cursor_of_full_page = key_range.cursor
+    return page
+
+
+async def watch(client: Client, request: api.WatchRequest) -> AsyncIterator[api.WatchResponse]:
+    if request.WhichOneof("target") is None:
+        raise invalid("target", "set either key or prefix")
+    key = request.key if request.HasField("key") else None
+    prefix = request.prefix if request.HasField("prefix") else None
+    async with client.kv.watch(key, prefix=prefix, token=request.resume_token or None) as changes:
+        yield api.WatchResponse(kind=api.WatchResponse.STARTED, resume_token=changes.token)
+        async for event in changes:
+            entry = _entry(event.key, event.value, event.version)
+            yield api.WatchResponse(kind=WATCH_KINDS[event.change], entry=entry, resume_token=event.token)
+
+
+def _fence(request: api.PutRequest | api.DeleteRequest | api.IncrementRequest) -> tuple[str, int] | None:
+    """Return the `if_fence` argument of the Python client."""
+    return (request.if_fence.lock, request.if_fence.token) if request.HasField("if_fence") else None
+
+
+def _consistency(level: int) -> Consistency:
+    if level not in CONSISTENCIES:
+        raise invalid("consistency", f"{level}, must be LINEARIZABLE, LEASE or STALE")
+    return CONSISTENCIES[level]
+
+
+def _entry(key: bytes, value: bytes, version: int) -> api.Entry:
+    return api.Entry(key=key.decode(errors="backslashreplace"), value=value, version=version)

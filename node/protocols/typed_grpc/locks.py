@@ -1,0 +1,48 @@
+"""The service `Locks`.
+
+The node keeps nothing about a lock after it has answered. The caller renews the lease, so any node can take the next
+call, and the lock expires if the caller dies.
+"""
+
+from __future__ import annotations
+
+import re
+
+from tenfold.client.client import Client
+from tenfold.client.lock.arguments import DEFAULT_TTL_MS, How
+from tenfold.cluster.errors import invalid
+from tenfold.proto.gen import api_pb2 as api
+
+LEASE_PATTERN = re.compile(r"[0-9a-f]{1,16}")
+"""A lease's 64-bit ID travels as text, because JavaScript would round the number."""
+
+
+async def acquire(client: Client, request: api.AcquireRequest) -> api.Grant:
+    ttl_ms = request.ttl_ms or DEFAULT_TTL_MS
+    held = await client.lock.acquire(request.name, ttl_ms, request.wait_ms, how=How(owner=request.owner or None))
+    if request.wait_ms:
+        await held.run_out()  # The wait may have used up most of the lease.
+    grant = api.Grant(name=held.name, token=held.token, lease=f"{held.lease:x}", ttl_ms=ttl_ms)
+    held.abandon()
+    return grant
+
+
+async def renew(client: Client, request: api.Grant) -> api.RenewResponse:
+    if not LEASE_PATTERN.fullmatch(request.lease):
+        raise invalid("lease", "must be the value that Acquire returned")
+    await client.lock.renew_token(request.name, request.token, int(request.lease, 16), ttl_ms=request.ttl_ms)
+    return api.RenewResponse()
+
+
+async def release(client: Client, request: api.Grant) -> api.ReleaseResponse:
+    if not request.token:
+        raise invalid("token", "must be the value that Acquire returned")
+    return api.ReleaseResponse(was_held=await client.lock.force_release(request.name, request.token))
+
+
+async def inspect(client: Client, request: api.InspectRequest) -> api.InspectResponse:
+    lock = await client.lock.check(request.name)
+    response = api.InspectResponse(waiters=lock.waiters_count)
+    for holder in lock.holders:
+        response.holders.add(owner=holder.owner, token=holder.token, remaining_ms=holder.remaining_ms)
+    return response

@@ -1,0 +1,103 @@
+"""What each typed method does, in the terms of access control, fault rules and metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import Right
+from tenfold.cluster.access.keys import can_read_key, require_key
+from tenfold.proto.gen import api_pb2 as api
+
+Message = Any
+"""A request or response of proto/api.proto."""
+
+
+class Action(NamedTuple):
+    """The meaning of one method.
+
+    `operation` is its name in cluster/faults/operations.py, and starts with the service on which `right` is needed.
+    `name_of` returns the name, or the prefix of all names, that a request touches.
+    """
+
+    operation: str
+    right: Right
+    name_of: Callable[[Message], str]
+
+    @property
+    def service(self) -> str:
+        return self.operation.partition(".")[0]
+
+    def resources_of(self, request: Message) -> list[str]:
+        """Return the names by which fault rules select a request. An object can also be selected by its bucket."""
+        name = self.name_of(request)
+        return [name.partition("/")[0], name] if self.service == "blob" else [name]
+
+
+def _field(name: str) -> Callable[[Message], str]:
+    return lambda request: str(getattr(request, name))
+
+
+def _whole_bucket(request: api.BucketRequest) -> str:
+    return f"{request.bucket}/"
+
+
+def _object(request: api.ObjectRequest | api.UploadRequest.Start) -> str:
+    return f"{request.bucket}/{request.key}"
+
+
+ACTIONS: Mapping[tuple[str, str], Action] = {
+    ("Keys", "Put"): Action("kv.put", Right.WRITE, _field("key")),
+    ("Keys", "Get"): Action("kv.get", Right.READ, _field("key")),
+    ("Keys", "Delete"): Action("kv.delete", Right.WRITE, _field("key")),
+    ("Keys", "Increment"): Action("kv.increment", Right.WRITE, _field("key")),
+    ("Keys", "Scan"): Action("kv.scan", Right.READ, _field("prefix")),
+    ("Keys", "Watch"): Action("kv.scan", Right.READ, lambda request: str(request.key or request.prefix)),
+    ("Locks", "Acquire"): Action("lock.acquire", Right.WRITE, _field("name")),
+    ("Locks", "Renew"): Action("lock.renew", Right.WRITE, _field("name")),
+    ("Locks", "Release"): Action("lock.release", Right.WRITE, _field("name")),
+    ("Locks", "Inspect"): Action("lock.inspect", Right.READ, _field("name")),
+    ("Queues", "CreateQueue"): Action("queue.manage", Right.ADMIN, _field("queue")),
+    ("Queues", "DeleteQueue"): Action("queue.manage", Right.ADMIN, _field("queue")),
+    ("Queues", "Send"): Action("queue.send", Right.WRITE, _field("queue")),
+    ("Queues", "Receive"): Action("queue.receive", Right.WRITE, _field("queue")),
+    ("Queues", "Acknowledge"): Action("queue.ack", Right.WRITE, _field("queue")),
+    ("Queues", "Extend"): Action("queue.change_visibility", Right.WRITE, _field("queue")),
+    ("Queues", "Requeue"): Action("queue.change_visibility", Right.WRITE, _field("queue")),
+    ("Streams", "CreateTopic"): Action("stream.manage", Right.ADMIN, _field("topic")),
+    ("Streams", "DeleteTopic"): Action("stream.manage", Right.ADMIN, _field("topic")),
+    ("Streams", "DescribeTopic"): Action("stream.inspect", Right.READ, _field("topic")),
+    ("Streams", "Produce"): Action("stream.append", Right.WRITE, _field("topic")),
+    ("Streams", "Fetch"): Action("stream.read", Right.READ, _field("topic")),
+    ("Blobs", "CreateBucket"): Action("blob.manage", Right.ADMIN, _whole_bucket),
+    ("Blobs", "DeleteBucket"): Action("blob.manage", Right.ADMIN, _whole_bucket),
+    ("Blobs", "Upload"): Action("blob.put", Right.WRITE, lambda request: _object(request.start)),
+    ("Blobs", "Download"): Action("blob.get", Right.READ, _object),
+    ("Blobs", "DeleteObject"): Action("blob.delete", Right.WRITE, _object),
+    ("Blobs", "ListObjects"): Action("blob.list", Right.READ, lambda request: f"{request.bucket}/{request.prefix}"),
+}
+"""The action of each method, by service and method. A method without one cannot be served."""
+
+
+def authorize(credential: Credential, action: Action, request: Message) -> None:
+    """Raise PermissionDenied unless the credential has the rights on everything that a request touches."""
+    name = action.name_of(request)
+    if action.service == "kv":
+        require_key(credential, action.right, name.encode())
+    else:
+        credential.require(action.right, action.service, name)
+    if isinstance(request, api.PutRequest | api.DeleteRequest | api.IncrementRequest) and request.HasField("if_fence"):
+        credential.require(Right.WRITE, "lock", request.if_fence.lock)  # A high token would fence the holder out.
+    if isinstance(request, api.CreateQueueRequest) and request.dead_letter_queue:
+        credential.require(Right.WRITE, "queue", request.dead_letter_queue)
+
+
+def redact(credential: Credential, response: Message) -> Message | None:
+    """Return a response without the keys in which other services keep their settings, or None if nothing is left."""
+    if isinstance(response, api.ScanResponse):
+        entries = [entry for entry in response.entries if can_read_key(credential, entry.key.encode())]
+        return api.ScanResponse(entries=entries, next_page_token=response.next_page_token)
+    if isinstance(response, api.WatchResponse) and response.HasField("entry"):
+        return response if can_read_key(credential, response.entry.key.encode()) else None
+    return response

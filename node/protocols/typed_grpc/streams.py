@@ -1,0 +1,53 @@
+"""The service `Streams`."""
+
+from __future__ import annotations
+
+from tenfold.client.client import Client
+from tenfold.node.protocols.typed_grpc.conversions import seconds
+from tenfold.proto.gen import api_pb2 as api
+
+
+async def create_topic(client: Client, request: api.CreateTopicRequest) -> api.CreateTopicResponse:
+    await client.stream.create(
+        request.topic,
+        partitions=request.partitions or 1,
+        retention=seconds(request.retention_ms),
+        compacted=request.compacted,
+    )
+    return api.CreateTopicResponse()
+
+
+async def delete_topic(client: Client, request: api.DeleteTopicRequest) -> api.DeleteTopicResponse:
+    await client.stream.drop(request.topic)
+    return api.DeleteTopicResponse()
+
+
+async def describe_topic(client: Client, request: api.DescribeTopicRequest) -> api.DescribeTopicResponse:
+    response = api.DescribeTopicResponse()
+    for state in await client.stream.describe(request.topic):
+        response.partitions.add(partition=state.partition, start_offset=state.start, end_offset=state.end)
+    return response
+
+
+async def produce(client: Client, request: api.ProduceRequest) -> api.ProduceResponse:
+    place = await client.stream.produce(
+        request.topic,
+        request.value if request.HasField("value") else None,
+        key=request.key if request.HasField("key") else None,
+        headers=[(header.name, header.value if header.HasField("value") else None) for header in request.headers],
+        partition=request.partition if request.HasField("partition") else None,
+    )
+    return api.ProduceResponse(partition=place.partition, offset=place.offset)
+
+
+async def fetch(client: Client, request: api.FetchRequest) -> api.FetchResponse:
+    records, next_offset = await client.stream.page(
+        request.topic, request.partition, request.offset, wait=seconds(request.wait_ms)
+    )
+    response = api.FetchResponse(next_offset=next_offset)
+    for record in records:
+        headers = [api.Header(name=name, value=value) for name, value in record.headers]
+        response.records.add(
+            offset=record.offset, time_ms=record.time_ms, key=record.key, value=record.value, headers=headers
+        )
+    return response

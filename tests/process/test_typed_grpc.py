@@ -1,0 +1,251 @@
+"""The typed gRPC services, called as a program in another language would: through reflection, without our client."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import grpc
+import pytest
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message_factory import GetMessageClass
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+
+from tenfold.client.sync import SyncClient
+from tenfold.client.sync_cluster import SyncLocalCluster
+
+REPOSITORY = Path(__file__).parents[2]
+TIMEOUT_S = 60
+
+
+class Api:
+    """Calls methods by name on one node, with the schemas that its reflection service returns."""
+
+    def __init__(self, address, token=None):
+        self.channel = grpc.insecure_channel(address)
+        self.database = ProtoReflectionDescriptorDatabase(self.channel)
+        self._pool = DescriptorPool(self.database)
+        self._metadata = [("authorization", f"Bearer {token}")] if token else []
+
+    def __call__(self, name, /, *streamed_requests, **fields):
+        service, _, method_name = name.partition(".")
+        method = self._pool.FindServiceByName(f"tenfold.api.v1.{service}").methods_by_name[method_name]
+        request, response = GetMessageClass(method.input_type), GetMessageClass(method.output_type)
+        kind = "_".join("stream" if flag else "unary" for flag in (method.client_streaming, method.server_streaming))
+        call = getattr(self.channel, kind)(
+            f"/tenfold.api.v1.{service}/{method_name}", request.SerializeToString, response.FromString
+        )
+        argument = (request(**part) for part in streamed_requests) if method.client_streaming else request(**fields)
+        return call(argument, timeout=TIMEOUT_S, metadata=self._metadata)
+
+    def refusal(self, name, /, *streamed_requests, **fields):
+        """Return the status name and the message with which a call fails."""
+        with pytest.raises(grpc.RpcError) as failure:
+            response = self(name, *streamed_requests, **fields)
+            next(response)  # A stream fails when it is read.
+        return failure.value.code().name, failure.value.details()
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """Yield a cluster in which no node has a replica of every shard."""
+    with SyncLocalCluster(nodes=3, shards=3, replicas=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster):
+    apis = [Api(address) for address in cluster.addresses.values()]
+    yield apis
+    for api in apis:
+        api.channel.close()
+
+
+@pytest.fixture(scope="module")
+def native(cluster):
+    with SyncClient.from_directory(cluster.layout.root, deadline_s=TIMEOUT_S) as client:
+        yield client
+
+
+def test_reflection_lists_only_the_public_services(nodes):
+    services = [name for name in nodes[0].database.get_services() if name.startswith("tenfold.")]
+    assert sorted(services) == [f"tenfold.api.v1.{name}" for name in ("Blobs", "Keys", "Locks", "Queues", "Streams")]
+
+
+def test_the_schemas_compile_as_shipped(tmp_path):
+    sources = sorted(path.name for path in (REPOSITORY / "proto").glob("*.proto"))
+    protoc = [sys.executable, "-m", "grpc_tools.protoc", "-I.", f"--descriptor_set_out={tmp_path / 'all.pb'}"]
+    subprocess.run([*protoc, *sources], cwd=REPOSITORY / "proto", check=True)
+    assert b"tenfold.api.v1" in (tmp_path / "all.pb").read_bytes()
+
+
+def test_any_node_answers_for_any_key(nodes, native):
+    keys = [f"any/{number:02}" for number in range(12)]
+    for number, key in enumerate(keys):
+        version = nodes[number % 3]("Keys.Put", key=key, value=key.encode()).version
+        assert {(reply.value, reply.version) for reply in (api("Keys.Get", key=key) for api in nodes)} == {
+            (key.encode(), version)
+        }
+    assert native.kv.get("any/03").value == b"any/03"
+
+    pages = [nodes[0]("Keys.Scan", prefix="any/", page_size=4)]
+    while pages[-1].next_page_token:
+        token = pages[-1].next_page_token
+        pages.append(nodes[len(pages) % 3]("Keys.Scan", prefix="any/", page_size=4, page_token=token))
+    assert [[entry.key for entry in page.entries] for page in pages] == [keys[:4], keys[4:8], keys[8:]]
+
+
+def test_conditions_counters_and_bad_input(nodes):
+    api = nodes[0]
+    version = api("Keys.Put", key="once", value=b"1", if_version=0).version
+    assert api.refusal("Keys.Put", key="once", value=b"2", if_version=0)[0] == "FAILED_PRECONDITION"
+    assert api("Keys.Delete", key="once", if_version=version).found
+    assert not api("Keys.Get", key="once").found
+    assert [api("Keys.Increment", key="n", **fields).value for fields in ({}, {"delta": 0}, {"delta": -3})] == [
+        1,
+        1,
+        -2,
+    ]
+    for method, fields, field in [
+        ("Keys.Put", {}, "key"),
+        ("Keys.Get", {"key": "k", "consistency": 9}, "consistency"),
+        ("Keys.Scan", {"page_size": 1001}, "page_size"),
+        ("Keys.Watch", {}, "target"),
+        ("Locks.Release", {"name": "x"}, "token"),
+        ("Queues.Acknowledge", {"queue": "q", "receipt": "x"}, "receipt"),
+    ]:
+        status, message = api.refusal(method, **fields)
+        assert (status, message.partition(":")[0]) == ("INVALID_ARGUMENT", field)
+
+
+def test_a_watch_resumes_on_another_node(nodes):
+    watch = nodes[0]("Keys.Watch", prefix="watched/")
+    assert next(watch).kind == 0
+    nodes[1]("Keys.Put", key="watched/a", value=b"1")
+    first = next(watch)
+    watch.cancel()
+    nodes[1]("Keys.Delete", key="watched/a")
+    resumed = nodes[2]("Keys.Watch", prefix="watched/", resume_token=first.resume_token)
+    _, second = next(resumed), next(resumed)
+    resumed.cancel()
+    assert [(event.kind, event.entry.key) for event in (first, second)] == [(1, "watched/a"), (2, "watched/a")]
+
+
+def as_fields(message):
+    return {field.name: value for field, value in message.ListFields()}
+
+
+def test_a_lock_is_renewed_and_released_through_other_nodes(nodes):
+    grant = as_fields(nodes[0]("Locks.Acquire", name="report", ttl_ms=60_000, owner="first"))
+    assert nodes[0].refusal("Locks.Acquire", name="report")[0] == "FAILED_PRECONDITION"
+    nodes[1]("Locks.Renew", **grant | {"ttl_ms": 600_000})
+    (holder,) = nodes[2]("Locks.Inspect", name="report").holders
+    assert (holder.owner, holder.token, holder.remaining_ms > 60_000) == ("first", grant["token"], True)
+    assert nodes[2]("Locks.Release", **grant).was_held
+    assert not nodes[2]("Locks.Release", **grant).was_held
+    assert nodes[1].refusal("Locks.Renew", **grant)[0] == "FAILED_PRECONDITION"
+
+
+def test_a_lock_expires_unless_its_caller_renews_it(nodes):
+    first = nodes[0]("Locks.Acquire", name="expiring", ttl_ms=1000)
+    second = nodes[1]("Locks.Acquire", name="expiring", ttl_ms=60_000, wait_ms=TIMEOUT_S * 1000)
+    nodes[2]("Keys.Put", key="guarded", if_fence={"lock": "expiring", "token": second.token})
+    stale_fence = {"lock": "expiring", "token": first.token}
+    assert nodes[2].refusal("Keys.Put", key="guarded", if_fence=stale_fence)[0] == "FAILED_PRECONDITION"
+
+
+def test_a_message_is_redelivered_until_it_is_acknowledged(nodes):
+    nodes[0]("Queues.CreateQueue", queue="jobs", visibility_ms=600_000)
+    sent = nodes[0]("Queues.Send", queue="jobs", body=b"resize")
+    (first,) = nodes[1]("Queues.Receive", queue="jobs", wait_ms=20_000).messages
+    assert nodes[2]("Queues.Extend", queue="jobs", receipt=first.receipt, hide_ms=700_000).was_current
+    assert nodes[2]("Queues.Requeue", queue="jobs", receipt=first.receipt).was_current
+    (second,) = nodes[0]("Queues.Receive", queue="jobs", wait_ms=20_000).messages
+    assert (second.id, second.body, second.delivery_count) == (sent.id, b"resize", 2)
+    assert not nodes[1]("Queues.Acknowledge", queue="jobs", receipt=first.receipt).was_current
+    assert nodes[1]("Queues.Acknowledge", queue="jobs", receipt=second.receipt).was_current
+    nodes[2]("Queues.DeleteQueue", queue="jobs")
+
+
+def test_records_keep_their_keys_headers_and_tombstones(nodes):
+    nodes[0]("Streams.CreateTopic", topic="clicks", partitions=3)
+    headers = [{"name": "via", "value": b"app"}]
+    place = nodes[1]("Streams.Produce", topic="clicks", key=b"ann", value=b"", headers=headers)
+    nodes[2]("Streams.Produce", topic="clicks", key=b"ann")
+    page = nodes[0]("Streams.Fetch", topic="clicks", partition=place.partition, offset=place.offset)
+    assert [(record.key, record.HasField("value")) for record in page.records] == [(b"ann", True), (b"ann", False)]
+    assert ([as_fields(header) for header in page.records[0].headers], page.next_offset) == (headers, 2)
+    partitions = nodes[1]("Streams.DescribeTopic", topic="clicks").partitions
+    assert sorted(partition.end_offset for partition in partitions) == [0, 0, 2]
+    nodes[2]("Streams.DeleteTopic", topic="clicks")
+
+
+def test_an_object_larger_than_a_message_is_streamed_and_a_short_upload_stores_nothing(nodes, native):
+    megabyte = os.urandom(1 << 20)
+    nodes[0]("Blobs.CreateBucket", bucket="photos")
+    start = {"bucket": "photos", "key": "big", "size": 5 << 20, "content_type": "image/png", "metadata": {"by": "ann"}}
+    nodes[1]("Blobs.Upload", {"start": start}, *[{"data": megabyte}] * 5)
+    for parts in (4, 6):
+        status, message = nodes[1].refusal("Blobs.Upload", {"start": start}, *[{"data": bytes(1 << 20)}] * parts)
+        assert (status, message.partition(":")[0]) == ("INVALID_ARGUMENT", "size")
+    first, *rest = nodes[2]("Blobs.Download", bucket="photos", key="big")
+    assert (first.info.content_type, dict(first.info.metadata)) == ("image/png", {"by": "ann"})
+    assert b"".join(part.data for part in rest) == megabyte * 5 == native.blob.get("photos", "big")
+
+    nodes[0]("Blobs.Upload", {"start": {"bucket": "photos", "key": "empty"}})
+    page = nodes[0]("Blobs.ListObjects", bucket="photos", page_size=1)
+    last = nodes[1]("Blobs.ListObjects", bucket="photos", page_size=1, page_token=page.next_page_token)
+    assert ([info.key for info in (*page.objects, *last.objects)], last.next_page_token) == (["big", "empty"], "")
+    for key in ("big", "empty"):
+        nodes[0]("Blobs.DeleteObject", bucket="photos", key=key)
+    assert nodes[0].refusal("Blobs.Download", bucket="photos", key="big")[1].startswith("NoSuchKey")
+    nodes[0]("Blobs.DeleteBucket", bucket="photos")
+
+
+def test_a_lost_reply_reaches_the_caller_after_the_write_took_effect(cluster, nodes):
+    with cluster.faults.lose_reply("native", op="kv.increment", first=1):
+        assert nodes[0].refusal("Keys.Increment", key="lost")[0] == "UNKNOWN"
+    assert nodes[0]("Keys.Get", key="lost").value == b"1"
+
+
+def test_a_named_credential_has_only_its_rights_until_it_is_revoked(cluster, nodes, native):
+    credential = native.access.create("typed", "read:kv", "write:kv:mine/", "admin:queue:mine-", "write:blob:pub/a/")
+    native.kv.put("{postgres}/secret", "private")
+    nodes[0]("Blobs.CreateBucket", bucket="pub")
+    api = Api(next(iter(cluster.addresses.values())), credential.token)
+    with api.channel:
+        api("Keys.Put", key="mine/1", value=b"1")
+        api("Blobs.Upload", {"start": {"bucket": "pub", "key": "a/1"}})
+        keys = [entry.key for entry in api("Keys.Scan", page_size=1000).entries]
+        assert "mine/1" in keys and "{postgres}/secret" not in keys
+        for method, fields in [
+            ("Keys.Put", {"key": "other"}),
+            ("Keys.Get", {"key": "{postgres}/secret"}),
+            ("Keys.Put", {"key": "mine/2", "if_fence": {"lock": "report", "token": 2**60}}),
+            ("Locks.Acquire", {"name": "mine/1"}),
+            ("Queues.CreateQueue", {"queue": "mine-1", "max_receives": 1, "dead_letter_queue": "other"}),
+            ("Streams.Fetch", {"topic": "mine-1"}),
+            ("Blobs.ListObjects", {"bucket": "pub"}),
+            ("Blobs.Download", {"bucket": "pub", "key": "b/1"}),
+        ]:
+            assert api.refusal(method, **fields)[0] == "PERMISSION_DENIED", method
+        assert api.refusal("Blobs.Upload", {"start": {"bucket": "pub", "key": "b/1"}})[0] == "PERMISSION_DENIED"
+
+        watch = api("Keys.Watch", prefix="mine/")
+        next(watch)
+        native.access.revoke("typed")
+        native.kv.put("mine/after", "1")
+        with pytest.raises(grpc.RpcError):
+            next(watch)
+        assert api.refusal("Keys.Get", key="mine/1")[0] == "UNAUTHENTICATED"
+
+
+@pytest.mark.skipif(shutil.which("grpcurl") is None, reason="grpcurl is not installed")
+def test_the_grpcurl_commands_of_the_manual_run(cluster):
+    (script,) = re.findall(r"```sh\n(grpcurl -plaintext.*?)```", (REPOSITORY / "docs/grpc.md").read_text(), re.DOTALL)
+    environment = os.environ | {"ADDRESS": next(iter(cluster.addresses.values()))}
+    output = subprocess.run(["bash", "-ec", script], env=environment, capture_output=True, text=True, check=True).stdout
+    assert "tenfold.api.v1.Keys" in output
+    assert '"value": "aGVsbG8="' in output
