@@ -54,6 +54,8 @@ async def test_a_query_fixes_the_partition_and_narrows_the_sort_key_from_the_lef
         assert keys == [key for key in SORT_KEYS if matches(*key)], condition
     own_query = db.client.items.table("table").query(("ab", "c"), index="multi", low=10)
     assert [item["r2"] async for item in own_query] == ["x", "xy", "z"]
+    await db.call("UpdateItem", TableName="table", Key={"id": {"S": "0"}}, UpdateExpression="REMOVE r2")
+    assert (await db.call("Query", **query("h2 = :h2")))["Count"] == len(SORT_KEYS) - 1
     assert "HASH key attribute needs an equality" in await db.refusal("Query", **query("h2 > :h2"))
     assert "r1 needs an equality" in await db.refusal("Query", **query("h2 = :h2 AND r2 = :s", s="x"))
 
