@@ -13,13 +13,17 @@ import typer
 from tenfold.chaos.run_directory import create_run_directory
 from tenfold.chaos.user_test import command_line as user_test
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
-from tenfold.client.cli.command import Group, command
+from tenfold.client.cli.command import Group, command, was_passed
+from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
 
 if TYPE_CHECKING:
     from tenfold.chaos.checkers.result import CheckResult
+    from tenfold.chaos.experiment import Options
+    from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
 
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
@@ -53,7 +57,7 @@ app = typer.Typer(no_args_is_help=True)
 nemesis_app = typer.Typer(no_args_is_help=True, cls=Group)
 run_app = typer.Typer(no_args_is_help=True, cls=PresetGroup)
 RUN_HELP = (
-    "Run a chaos experiment on a temporary cluster.\n\n"
+    "Run a chaos experiment on a temporary cluster, or on the one that TENFOLD_ADDRESS or --dir names.\n\n"
     "An experiment starts a cluster, runs a workload while it injects faults, heals the cluster, and checks the "
     "recorded history. Name one of the preset experiments, or pass the options of `any` directly.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
@@ -75,6 +79,14 @@ Seed = Annotated[
 ]
 Out = Annotated[
     Path | None, typer.Option(help="Write the results to this directory. Default: a directory under build/chaos.")
+]
+RunningCluster = Annotated[
+    Path | None,
+    typer.Option(
+        "--dir",
+        help="Use the empty, running cluster in this directory. Default: that of TENFOLD_ADDRESS, or else a temporary "
+        "one.",
+    ),
 ]
 
 
@@ -108,6 +120,7 @@ def _parse_faults(text: str, choices: Iterable[str]) -> tuple[str, ...]:
 
 async def run(
     output: Output,
+    context: typer.Context,
     name: str = "",
     load: Workloads = DEFAULT_WORKLOAD,
     faults: Annotated[
@@ -145,6 +158,7 @@ async def run(
             "prevents."
         ),
     ] = True,
+    directory: RunningCluster = None,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options."""
     from tenfold.chaos import experiment
@@ -165,13 +179,49 @@ async def run(
         faults=kinds,
         workloads=workloads,
     )
-    directory = create_run_directory(out, f"{name or '-'.join(workloads)}-{options.seed}")
-    outcome = await experiment.run(options, directory, note)
-    code = _print_verdict(outcome.check, output, directory / experiment.REPORT)
+    run_name = f"{name or '-'.join(workloads)}-{options.seed}"
+    if directory is None and not target_in_environment():
+        results = create_run_directory(out, run_name)
+        outcome = await experiment.run(options, results, note)
+        advice = f"its files are in {results / 'cluster'}"
+    else:
+        async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
+            options = await _prepare_running_cluster(cluster, options, context)
+            results = create_run_directory(out, run_name)
+            outcome = await experiment.run_on(cluster, options, results, note)
+        advice = "see `tenfold status`"
+    code = _print_verdict(outcome.check, output, results / experiment.REPORT)
     if outcome.recovery_error:
-        note(f"error: the cluster never healed: {outcome.recovery_error}; its files are in {directory / 'cluster'}")
+        note(f"error: the cluster never healed: {outcome.recovery_error}; {advice}")
         return Exit.NEVER_HEALED if code != Exit.FAILED else code
     return code
+
+
+async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, context: typer.Context) -> Options:
+    """Claim a running cluster for an experiment, and return the options with its size and the faults it allows.
+
+    A preset's kills and pauses are dropped if the nodes' processes cannot be reached and other faults remain.
+    """
+    import msgspec
+
+    from tenfold.chaos import experiment, running_cluster
+    from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
+
+    for size_option in ("nodes", "replicas", "shards"):
+        if was_passed(context, size_option):
+            raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
+    faults = options.faults
+    if rounds := [fault for fault in faults if fault in experiment.ROUNDS]:
+        raise invalid("faults", f"{rounds[0]} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+    others = tuple(fault for fault in faults if fault not in running_cluster.PROCESS_FAULTS)
+    if others and others != faults and not cluster.controls_processes and not was_passed(context, "faults"):
+        note(f"no node is killed or paused: {NO_CONTROL_MESSAGE}")
+        faults = others
+    running_cluster.require_possible(cluster, faults)
+    await running_cluster.claim_empty_cluster(cluster)
+    settings = cluster.cluster
+    size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
+    return msgspec.structs.replace(options, faults=faults, **size)
 
 
 class Preset(NamedTuple):

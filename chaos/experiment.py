@@ -39,10 +39,13 @@ from tenfold.chaos.report import summary
 from tenfold.chaos.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.report.experiment_page import write_experiment_report
 from tenfold.chaos.report.page import HTML_REPORT
+from tenfold.chaos.running_cluster import with_stable_endpoints
 from tenfold.chaos.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.renamed import standard_fault_name
@@ -127,6 +130,20 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
     return Outcome(check, recovery_error)
 
 
+async def run_on(cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> Outcome:
+    """Run an experiment on an empty cluster that is running, and leave it healed, with the workloads' data in it."""
+    (directory / "options.json").write_bytes(msgspec.json.format(msgspec.json.encode(options)) + b"\n")
+    progress(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}")
+    recovery_error = ""
+    timeline = ClusterTimeline()
+    try:
+        async with with_stable_endpoints(cluster):
+            await _Experiment(cluster, options, directory, progress).record_history(timeline)
+    except RecoveryError as error:
+        recovery_error = str(error)
+    return Outcome(check_run(directory, progress, timeline), recovery_error)
+
+
 def _repair_after_s(options: Options) -> float | None:
     """Return how long a node may be away before it is replaced, or None to use the default."""
     if "members" not in options.faults:
@@ -137,8 +154,9 @@ def _repair_after_s(options: Options) -> float | None:
 class _Experiment:
     """The part of an experiment in which the cluster is running."""
 
-    def __init__(self, cluster: LocalCluster, options: Options, directory: Path, progress: Progress) -> None:
+    def __init__(self, cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> None:
         self._cluster = cluster
+        self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
         self._clocks = Clocks(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
         self._options = options
         self._progress = progress
@@ -157,7 +175,8 @@ class _Experiment:
         try:
             async with AsyncExitStack() as stack:
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
-                await stack.enter_async_context(timeline.watching(lambda: self._cluster.addresses, recorder.now_ns()))
+                watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
+                await stack.enter_async_context(watching)
                 slots = await open_client_slots(stack, self._cluster)
                 workloads = [
                     await self._open_workload(name, stack, recorder, slots) for name in self._options.workloads
@@ -211,7 +230,7 @@ class _Experiment:
         faults = self._inject_faults(injector, recorder)
         try:
             await run_under_load(self._cluster, workloads, recorder, injector, faults, self._progress)
-            await ChunkInspector(self._cluster.layout, client).wait_until_intact()
+            await ChunkInspector(self._layout, client).wait_until_intact()
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
             recorder.record_fault("fail", "healed", error=str(error))
             raise
@@ -228,20 +247,20 @@ class _Experiment:
             await injector.start()
             await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds), phase_s)
             await injector.settle()
-        keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
         for kind in round_kinds:
+            assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
+            keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
             rounds = ROUNDS[kind](self._cluster, recorder, options.seed, self._progress, keep_node_log)
             await rounds.run(phase_s, options.rounds)
 
 
-async def open_client_slots(stack: AsyncExitStack, cluster: LocalCluster) -> list[ClientSlot]:
+async def open_client_slots(stack: AsyncExitStack, cluster: ClusterHandle) -> list[ClientSlot]:
     """Open `CLIENTS` clients, each with its own connections and session. `stack` closes them."""
-    addresses = list(cluster.addresses.values())
-    return [ClientSlot(await stack.enter_async_context(Client(addresses)), start_task) for _ in range(CLIENTS)]
+    return [ClientSlot(await stack.enter_async_context(create_client(cluster)), start_task) for _ in range(CLIENTS)]
 
 
 async def run_under_load(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     workloads: Sequence[BaseWorkload],
     recorder: Recorder,
     injector: FaultInjector,
@@ -292,7 +311,7 @@ async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInj
         previous_operations = operations
 
 
-async def describe_cluster(cluster: LocalCluster) -> dict[str, object]:
+async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
     """Return the nodes and the replicas of each shard, for the header of a history."""
     shard_map = await cluster.shard_map()
     replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}

@@ -59,10 +59,10 @@ class _Leadership(NamedTuple):
 class LeaderWatch:
     """Records the leader changes of all shards as events of the process `WATCH`."""
 
-    def __init__(self, recorder: Recorder, addresses: Mapping[str, str]) -> None:
+    def __init__(self, recorder: Recorder, addresses: Mapping[str, str], nodes: NodeClient | None = None) -> None:
         self._recorder = recorder
         self._addresses = dict(addresses)
-        self._client = NodeClient()
+        self._client = nodes or NodeClient()
         self._established: dict[int, _Leadership] = {}  # by shard
         self._elected: dict[int, _Leadership] = {}  # by shard: the newest leader, which may not be ready yet
 

@@ -43,13 +43,14 @@ class _ReadOnlyFolder(RealFolder):
 
 
 class ChunkInspector:
-    """Inspects the chunk files of a local cluster."""
+    """Inspects the chunk files of a cluster: on disk if it has a local `layout`, and otherwise through its nodes."""
 
-    def __init__(self, layout: Layout, client: Client) -> None:
+    def __init__(self, layout: Layout | None, client: Client) -> None:
         self._layout = layout
         self._blob = client.blob
 
     def folder(self, node: str) -> Path:
+        assert self._layout is not None, "only a local cluster has its folders on this host"
         return self._layout.node_directory(node) / "chunks"
 
     async def wait_until_intact(self) -> None:
@@ -93,6 +94,8 @@ class ChunkInspector:
 
         As a side effect, a bad copy is requested from its node, so that the node notices it and starts the repair.
         """
+        if self._layout is None:
+            return all([await self._can_serve(node, name) for node in self._blob.bodies.stores.holders(name)])
         for node in self._blob.bodies.stores.holders(name):
             await asyncio.sleep(0)  # the reads below block, so let other tasks run
             files = ChunkFiles(_ReadOnlyFolder(self.folder(node)))
@@ -101,10 +104,17 @@ class ChunkInspector:
                 while blocks := files.read_blocks(name, block_number, BLOCKS_PER_READ):
                     block_number += len(blocks)
             except (FileNotFoundError, Damaged):
-                with suppress(*CHUNK_STORE_ERRORS):  # makes the node notice now, instead of in its next scrub
-                    async for _ in self._blob.bodies.stores.on(node).read_range(name, 0, CHUNK_BYTES):
-                        pass
+                await self._can_serve(node, name)  # makes the node notice now, instead of in its next scrub
                 return False
+        return True
+
+    async def _can_serve(self, node: str, name: str) -> bool:
+        """Return whether a node delivers a whole file, whose checksums it verifies as it reads."""
+        try:
+            async for _ in self._blob.bodies.stores.on(node).read_range(name, 0, CHUNK_BYTES):
+                pass
+        except CHUNK_STORE_ERRORS:
+            return False
         return True
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 
 from tenfold.chaos.faults.steps import RecoveryError
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.health import CatchUpGoal, changing_shards, first_health_problem, voters_by_shard
-from tenfold.cluster.local.local_cluster import LocalCluster
 
 POLL_S = 0.1
 
 
-async def wait_until_converged(cluster: LocalCluster, timeout_s: float) -> None:
+async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None:
     """Wait until all nodes respond, no replica moves, every shard has a leader, and all replicas have caught up.
 
     Raises RecoveryError with the remaining problem after `timeout_s`.

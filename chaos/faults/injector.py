@@ -30,9 +30,9 @@ from tenfold.chaos.history import Recorder
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.health import CatchUpGoal, describe_quarantined, voters_by_shard
 from tenfold.cluster.local.launcher import Condition
-from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.renamed import standard_fault_name
 from tenfold.proto.gen import node_pb2
@@ -79,7 +79,7 @@ class FaultInjector:
 
     def __init__(
         self,
-        cluster: LocalCluster,
+        cluster: ClusterHandle,
         recorder: Recorder,
         progress: Callable[[str], None] = lambda line: None,
         *,

@@ -11,10 +11,12 @@ from dataclasses import dataclass
 
 from tenfold.chaos.report.markup import Html, details, format_count, format_time, omission, section, table
 from tenfold.chaos.report.page import Lane, LaneChart, LegendEntry, Page, Span
+from tenfold.cluster.ports import Dial
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category, Event
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import Sample
 from tenfold.cluster.types import META_SHARD
+from tenfold.cluster.wire import channel
 
 SAMPLE_EVERY_S = 0.25
 SAMPLE_TIMEOUT_S = 1.0
@@ -84,7 +86,9 @@ class ClusterTimeline:
         return max(lengths_s, default=0.0)
 
     @asynccontextmanager
-    async def watching(self, addresses: Callable[[], Mapping[str, str]], now_ns: int) -> AsyncIterator[None]:
+    async def watching(
+        self, addresses: Callable[[], Mapping[str, str]], now_ns: int, dial: Dial = channel.dial
+    ) -> AsyncIterator[None]:
         """Sample the nodes in the background for as long as the block runs. `now_ns` is the history's clock."""
         self.origin_s = time.time() - now_ns / 1e9
 
@@ -92,7 +96,7 @@ class ClusterTimeline:
             async for sample in sampler.samples(SAMPLE_EVERY_S):
                 self.add(sample)
 
-        async with Sampler(addresses, timeout_s=SAMPLE_TIMEOUT_S) as sampler:
+        async with Sampler(addresses, timeout_s=SAMPLE_TIMEOUT_S, dial=dial) as sampler:
             task = asyncio.create_task(watch(), name="cluster timeline")
             try:
                 yield

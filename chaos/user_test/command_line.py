@@ -60,7 +60,11 @@ async def chaos_test(
     shards: Annotated[int | None, typer.Option(min=1, help="Split the data into this many shards. Default: 3.")] = None,
     directory: Annotated[
         Path | None,
-        typer.Option("--dir", help="Use the running cluster in this directory, and heal it. Default: a fresh cluster."),
+        typer.Option(
+            "--dir",
+            help="Use the running cluster in this directory, and heal it. Default: that of TENFOLD_ADDRESS, or else "
+            "a fresh one.",
+        ),
     ] = None,
     minimize: Annotated[
         bool,

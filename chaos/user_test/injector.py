@@ -19,12 +19,13 @@ from tenfold.chaos.user_test.commands import Commands
 from tenfold.chaos.user_test.experiment import KILL, PAUSE, Experiment, Fault, NodeChoice, Scope
 from tenfold.chaos.user_test.processes import Replica
 from tenfold.chaos.user_test.sampling import SampleLog
-from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.targets import operations_for
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 EXPIRY_MARGIN_S = 30.0
@@ -67,7 +68,7 @@ class Injector:
     """
 
     def __init__(
-        self, experiment: Experiment, cluster: LocalCluster, commands: Commands, replicas: Mapping[str, list[Replica]]
+        self, experiment: Experiment, cluster: ClusterHandle, commands: Commands, replicas: Mapping[str, list[Replica]]
     ) -> None:
         self.injected: list[Injected] = []
         self.problems: list[str] = []
@@ -139,7 +140,7 @@ class Injector:
     async def _resource_exists(self, injected: Injected) -> bool:
         """Return whether a table or a key starts as the `resource` of a stale-reads fault does, up to any `*`."""
         stem, wildcard, _ = injected.entry.resource.partition("*")
-        async with Client(list(self._cluster.addresses.values())) as client:
+        async with create_client(self._cluster) as client:
             if injected.target == "dynamodb":
                 names = [name for name in await client.items.names() if name.startswith(stem)]
             else:
@@ -244,7 +245,8 @@ class Injector:
         faults = self._cluster.faults
         handle: Handle
         if fault.kind in (KILL, PAUSE):
-            self._cluster.launcher.running([node])  # Raises if the node is down.
+            if isinstance(self._cluster, LocalCluster):
+                self._cluster.launcher.running([node])  # Raises if the node is down.
             # The program may exit as soon as the signal is sent, so the record comes first.
             injected = self._record(fault, request, node)
             handle = await (faults.kill(node) if fault.kind == KILL else faults.pause(node))
@@ -258,8 +260,8 @@ class Injector:
             raise
         injected.end_s = time.time()
         await handle.remove()
-        if fault.kind == Kind.DISK_FULL:  # A node may exit when its disk is full.
-            await self._cluster.launcher.start([node])
+        if fault.kind == Kind.DISK_FULL and isinstance(self._cluster, LocalCluster):
+            await self._cluster.launcher.start([node])  # A node may exit when its disk is full.
 
     async def _choose_node(self, fault: Fault) -> str:
         """Return the node that a fault's target stands for at this moment. It is never one of the fault's peers."""
@@ -275,6 +277,8 @@ class Injector:
 
     def _nodes_by_connections(self) -> list[str]:
         """Return the nodes to which the user's commands have TCP connections, the one with the most first."""
+        if not isinstance(self._cluster, LocalCluster):  # The sockets of other hosts cannot be seen.
+            return []
         clients = [process for command in self._commands.running() for process in command.processes()]
         client_ends = {ports for process in clients for ports in _tcp_connections(process)}
         counts = Counter[str]()

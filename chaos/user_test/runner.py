@@ -11,6 +11,7 @@ from pathlib import Path
 
 from tenfold.chaos.faults.convergence import wait_until_converged
 from tenfold.chaos.faults.steps import RecoveryError
+from tenfold.chaos.running_cluster import with_stable_endpoints
 from tenfold.chaos.user_test.commands import Commands, RunningCommand
 from tenfold.chaos.user_test.experiment import Command, Experiment, Process, Until
 from tenfold.chaos.user_test.injector import Injector
@@ -21,6 +22,7 @@ from tenfold.chaos.user_test.sampling import SampleLog, sampling
 from tenfold.client.cli.cluster.status_view import unavailable_text
 from tenfold.client.cli.output import format_count
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.process import descendants, is_alive
@@ -62,17 +64,20 @@ def _copy_node_logs(cluster: LocalCluster, logs: Path) -> None:
 
 
 @asynccontextmanager
-async def borrowed_cluster(cluster: LocalCluster) -> AsyncIterator[LocalCluster]:
+async def borrowed_cluster(cluster: ClusterHandle) -> AsyncIterator[None]:
     """Use a running cluster during the block, and leave it healed however the block ends."""
-    with janitor(Chore.HEAL, cluster.layout.root):
+    async with AsyncExitStack() as stack:
+        if isinstance(cluster, LocalCluster):  # On other hosts, the rules of a killed runner expire.
+            stack.enter_context(janitor(Chore.HEAL, cluster.layout.root))
+        await stack.enter_async_context(with_stable_endpoints(cluster))
         try:
-            yield cluster
+            yield
         finally:
             await cluster.faults.heal()
             await cluster.wait_ready()
 
 
-async def run_experiment(experiment: Experiment, cluster: LocalCluster, out: Path, progress: Progress) -> Outcome:
+async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Path, progress: Progress) -> Outcome:
     """Run an experiment on a running cluster. The commands' output goes to `out`/logs.
 
     No command is left running when this returns or is cancelled. After a cancellation, the cluster may have faults.
@@ -101,7 +106,9 @@ async def run_experiment(experiment: Experiment, cluster: LocalCluster, out: Pat
     )
 
 
-def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path, unavailable: Iterable[str]) -> Commands:
+def _prepare_commands(
+    experiment: Experiment, cluster: ClusterHandle, out: Path, unavailable: Iterable[str]
+) -> Commands:
     """Create the directories and the environment that the user's commands get."""
     logs = out / "logs"
     scratch = out.absolute() / "scratch"
@@ -109,7 +116,7 @@ def _prepare_commands(experiment: Experiment, cluster: LocalCluster, out: Path, 
     scratch.mkdir()
     variables = {
         **cluster.env(),
-        "TENFOLD_DIR": str(cluster.layout.root),
+        **({"TENFOLD_DIR": str(cluster.directory)} if cluster.directory else {}),
         "TENFOLD_SEED": str(experiment.seed),
         "TENFOLD_SCRATCH": str(scratch),
         **experiment.env,
@@ -123,7 +130,7 @@ class _Run:
     def __init__(
         self,
         experiment: Experiment,
-        cluster: LocalCluster,
+        cluster: ClusterHandle,
         commands: Commands,
         sample_log: SampleLog,
         progress: Progress,

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
-from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import Sample
 
@@ -41,7 +41,7 @@ class SampleLog:
 
 
 @asynccontextmanager
-async def sampling(cluster: LocalCluster, duration_s: float) -> AsyncIterator[SampleLog]:
+async def sampling(cluster: ClusterHandle, duration_s: float) -> AsyncIterator[SampleLog]:
     """Sample the cluster periodically during the block, and once at its end."""
     interval_s = max(INTERVAL_S_MIN, duration_s / SAMPLES_PER_DURATION)
 
@@ -50,7 +50,7 @@ async def sampling(cluster: LocalCluster, duration_s: float) -> AsyncIterator[Sa
             await log.take()
             await asyncio.sleep(interval_s)
 
-    async with Sampler(lambda: cluster.addresses) as sampler:
+    async with Sampler(lambda: cluster.addresses, dial=cluster.dial) as sampler:
         log = SampleLog(sampler)
         task = asyncio.create_task(sample_forever(log))
         try:

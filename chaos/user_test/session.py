@@ -6,20 +6,26 @@ import re
 import shlex
 import shutil
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from pathlib import Path
 
 from tenfold.chaos.run_directory import create_run_directory
-from tenfold.chaos.user_test.experiment import Experiment, Fault
+from tenfold.chaos.running_cluster import PROCESS_FAULTS, require_possible
+from tenfold.chaos.user_test.experiment import Experiment, Fault, Scope
 from tenfold.chaos.user_test.experiment_file import format_experiment, format_timeline_entry
 from tenfold.chaos.user_test.minimize import find_minimal_failure, split_into_parts
 from tenfold.chaos.user_test.options import Options, build_experiment
 from tenfold.chaos.user_test.outcome import Outcome, Verdict
 from tenfold.chaos.user_test.reports import Report
 from tenfold.chaos.user_test.runner import Progress, borrowed_cluster, run_experiment, temporary_cluster
+from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Output, fail, format_count, note
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
+from tenfold.cluster.remote.target import ADDRESS_VARIABLE, target_in_environment
 
 MINIMAL_EXPERIMENT = "minimal.yaml"
 MINIMAL_RUN = "minimal"
@@ -30,17 +36,20 @@ async def run_session(options: Options, out: Path | None, minimize: bool, output
     """Run the test, print its result and return the exit code. Raises InvalidArgument before anything starts."""
     async with AsyncExitStack() as stack:
         existing = None
-        if options.directory is not None:
-            existing = _open_running_cluster(options, minimize)
-            stack.push_async_callback(existing.close)
+        if options.directory is not None or target_in_environment():
+            _refuse_options_for_fresh_clusters(options, minimize)
+            existing = await stack.enter_async_context(open_cluster(options.directory or DEFAULT_DIRECTORY))
+            _require_running(existing)
         experiment = build_experiment(options, existing.nodes if existing else None)
+        if existing is not None:
+            experiment = _with_possible_faults(experiment, existing)
         name = re.sub(r"[^\w.-]+", "-", experiment.name)[:NAME_LENGTH_MAX]
         directory = create_run_directory(out, f"test-{name}-{experiment.seed}")
         if existing is None:
             note(f"starting {format_count(experiment.nodes, 'node', 'nodes')}; seed {experiment.seed}")
             outcome = await _run_on_fresh_cluster(experiment, directory, note)
         else:
-            note(f"using the cluster in {existing.layout.root}; seed {experiment.seed}")
+            note(f"using the cluster {existing.location}; seed {experiment.seed}")
             async with borrowed_cluster(existing):
                 outcome = await run_experiment(experiment, existing, directory, note)
     report = Report(outcome, directory, options.repeat_command(experiment.seed))
@@ -57,19 +66,30 @@ async def run_session(options: Options, out: Path | None, minimize: bool, output
     return outcome.exit_code
 
 
-def _open_running_cluster(options: Options, minimize: bool) -> LocalCluster:
-    """Return the cluster in `--dir`, after refusing the options that need a fresh one."""
-    assert options.directory is not None
+def _refuse_options_for_fresh_clusters(options: Options, minimize: bool) -> None:
+    chosen_by = ADDRESS_VARIABLE if options.directory is None else "--dir"
     if minimize:
-        raise invalid("minimize", "each of its runs needs an empty cluster, so it cannot be combined with --dir")
+        raise invalid("minimize", f"each of its runs needs an empty cluster, so it cannot be combined with {chosen_by}")
     for name, value in (("nodes", options.nodes), ("shards", options.shards)):
         if value is not None:
-            raise invalid(name, "sets the size of a fresh cluster, so it cannot be combined with --dir")
-    cluster = LocalCluster.at(options.directory)
-    if not cluster.launcher.processes(cluster.nodes):
-        root = cluster.layout.root
+            raise invalid(name, f"sets the size of a fresh cluster, so it cannot be combined with {chosen_by}")
+
+
+def _require_running(cluster: ClusterHandle) -> None:
+    if isinstance(cluster, LocalCluster) and not cluster.launcher.processes(cluster.nodes):
+        root = cluster.directory
         fail(Exit.USAGE, f"--dir: the cluster in {root} is down; start it with `tenfold up --dir {root}`")
-    return cluster
+
+
+def _with_possible_faults(experiment: Experiment, cluster: ClusterHandle) -> Experiment:
+    """Drop the default faults that need the nodes' processes, if those cannot be reached. Refuse requested ones."""
+    if experiment.faults_are_optional and not cluster.controls_processes:
+        note(f"no node is killed: {NO_CONTROL_MESSAGE}")
+        faults = tuple(fault for fault in experiment.faults if fault.kind not in PROCESS_FAULTS)
+        experiment = replace(experiment, faults=faults)
+    requested = [*experiment.faults, *experiment.timeline]
+    require_possible(cluster, [fault.kind for fault in requested if fault.scope is Scope.NODE])
+    return experiment
 
 
 async def _run_on_fresh_cluster(experiment: Experiment, directory: Path, progress: Progress) -> Outcome:

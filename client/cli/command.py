@@ -14,7 +14,7 @@ special. Like pytest's fixtures, their values are injected, and they add the opt
 | parameter | value | adds |
 |---|---|---|
 | `client` | a connected `Client`, closed afterwards | `--dir`, `--deadline` |
-| `cluster` | the `LocalCluster` in the directory, closed afterwards | `--dir` |
+| `cluster` | a `ClusterHandle`, closed afterwards; if declared as `LocalCluster`, any other is refused | `--dir` |
 | `output` | an `Output`, which prints the result as text or JSON | `--json` |
 | `context` | Typer's context, which knows which options were passed | |
 
@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from copy import copy
 from inspect import Parameter
 from pathlib import Path
@@ -39,6 +39,7 @@ from typer.models import OptionInfo
 
 from tenfold.client.cli.client_methods import ClientMethod, describe_method, is_method, set_signature, wrap_method
 from tenfold.client.cli.interrupts import run_interruptible
+from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, connect, open_cluster, require_local
 from tenfold.client.cli.output import USAGE_ERROR_CODES, ChosenExitCode, Exit, Output, error_name, fail, run_command
 from tenfold.client.cli.typer_classes import Command, Group
 from tenfold.client.cli.values import parse_seconds
@@ -46,9 +47,7 @@ from tenfold.cluster import renamed
 from tenfold.cluster.errors import TenfoldError
 
 if TYPE_CHECKING:
-    from tenfold.client.client import Client
-    from tenfold.cluster.local.layout import Layout
-    from tenfold.cluster.local.local_cluster import LocalCluster
+    from tenfold.cluster.handle import ClusterHandle
 
 __all__ = ["DEFAULT_DIRECTORY", "Dir", "Group", "command", "commands", "connect", "definite_failures", "method_command"]
 
@@ -59,10 +58,9 @@ F = TypeVar("F", bound=CommandFunction)
 Arguments = dict[str, Any]
 """Values by parameter name. Their types differ from command to command."""
 
-DEFAULT_DIRECTORY = Path(".tenfold")
 DEFAULT_DEADLINE_S = 10.0
 
-Dir = Annotated[Path, typer.Option("--dir", help="Use the cluster in this directory.")]
+Dir = Annotated[Path, typer.Option("--dir", help="Use the cluster in this directory, and not that of TENFOLD_ADDRESS.")]
 Deadline = Annotated[float, typer.Option("--deadline", help="Give up on an operation after this many seconds.")]
 JsonFlag = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 
@@ -145,13 +143,17 @@ def _unwrap_paragraphs(text: str) -> str:
 # -- the callback that Typer calls -------------------------------------------------------------------------------------
 
 
+class _LocalOnly:
+    """Stands for the annotation `LocalCluster`."""
+
+
 def _build_callback(function: CommandFunction, interrupted: str) -> Callable[..., int]:
     """Return the function that Typer inspects and calls in place of `function`.
 
     Its signature has options where `function` has injected parameters. It returns the exit code.
     """
-    # Command modules import these two classes only for type checking, because importing them is slow.
-    placeholders = {"Client": object, "LocalCluster": object}
+    # Command modules import these classes only for type checking, because importing them is slow.
+    placeholders = {"Client": object, "ClusterHandle": object, "LocalCluster": _LocalOnly}
     declared = inspect.signature(function, locals=placeholders, eval_str=True).parameters
 
     async def call_with_connections(context: typer.Context, arguments: Arguments, parsed: Arguments) -> int:
@@ -159,6 +161,8 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
         with _errors_naming_options(context):
             async with AsyncExitStack() as stack:
                 if "cluster" in declared:
+                    if declared["cluster"].annotation is _LocalOnly:
+                        require_local(parsed["directory"], context.command_path)
                     arguments["cluster"] = await stack.enter_async_context(_open_cluster(parsed["directory"]))
                 if "client" in declared:
                     client = connect(parsed["directory"], parsed["deadline"])
@@ -166,6 +170,8 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
                 return await function(**arguments) or 0
 
     def callback(context: typer.Context, **parsed: Any) -> int:
+        if parsed.get("directory") == DEFAULT_DIRECTORY and not was_passed(context, "directory"):
+            parsed["directory"] = DEFAULT_DIRECTORY
         arguments = {name: value for name, value in parsed.items() if name in declared}
         if "output" in declared:
             arguments["output"] = Output(parsed["json"])
@@ -183,6 +189,12 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
     set_signature(callback, [Parameter("context", Parameter.KEYWORD_ONLY, annotation=typer.Context), *visible])
     callback.__annotations__ = {parameter.name: parameter.annotation for parameter in visible}
     return callback
+
+
+def was_passed(context: typer.Context, parameter: str) -> bool:
+    """Return whether the user typed an option, as opposed to getting its default."""
+    source = context.get_parameter_source(parameter)
+    return source is not None and source.name == "COMMANDLINE"
 
 
 def _visible_parameters(declared: Mapping[str, Parameter]) -> list[Parameter]:
@@ -217,41 +229,11 @@ def _accept_duration_units(parameter: Parameter) -> Parameter:
 # -- injected values ---------------------------------------------------------------------------------------------------
 
 
-def connect(directory: Path, deadline_s: float) -> Client:
-    """Return a client of the cluster in `directory`. If no node is running, fail now instead of at the deadline."""
-    # Imported late, so that `--help` and commands without a client start fast.
-    from tenfold.client.client import Client
-    from tenfold.cluster.local.layout import Layout
-
-    layout = Layout(directory)
-    if not _has_running_node(layout):
-        fail(Exit.FAILED, f"the cluster in {layout.root} is down; start it with `tenfold up --dir {layout.root}`")
-    return Client.from_directory(directory, deadline_s=deadline_s)
-
-
-def _has_running_node(layout: Layout) -> bool:
-    """Return whether any node has a process. The launcher, which is slow to import, is asked only in case of doubt."""
-    nodes = layout.read().names
-    for node in nodes:
-        run = layout.read_run(node)
-        with suppress(OSError):
-            if run is not None and Path(f"/proc/{run.pid}/cwd").readlink() == layout.node_directory(node):
-                return True
-    from tenfold.cluster.local.launcher import Launcher
-
-    return bool(Launcher(layout).processes(nodes))
-
-
 @asynccontextmanager
-async def _open_cluster(directory: Path) -> AsyncIterator[LocalCluster]:
-    from tenfold.cluster.local.local_cluster import LocalCluster  # Imported late to keep start-up fast.
-
+async def _open_cluster(directory: Path) -> AsyncIterator[ClusterHandle]:
     with definite_failures():
-        cluster = LocalCluster.at(directory)
-        try:
+        async with open_cluster(directory) as cluster:
             yield cluster
-        finally:
-            await cluster.close()
 
 
 # -- errors ------------------------------------------------------------------------------------------------------------

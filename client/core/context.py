@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from tenfold.client.core.arguments import as_seconds
@@ -37,6 +37,8 @@ class ClientContext:
     """The source of unique IDs. Unlike `random`, it does not repeat its values in a forked process."""
     layout: Layout | None = None
     """The cluster's directory, if the client was created from one."""
+    remote_variables: Callable[[], Mapping[str, str]] | None = None
+    """Returns what `tenfold env` prints, if a tool has created the client for a remote cluster."""
 
     def deadline(self, deadline_s: float | None) -> float:
         """Convert a time limit in seconds to a time on the client's clock. None selects the client's default.
@@ -108,6 +110,11 @@ class ClientContext:
         cluster's directory if it is known, and otherwise from the process environment. Raises InvalidArgument if the
         protocol is not served or a variable is missing.
         """
+        if self.remote_variables is not None:
+            remote = self.remote_variables()
+            if not all(map(remote.get, names)):
+                raise invalid("client", f"the cluster does not serve {protocol}; see `tenfold status`")
+            return [remote[name] for name in names]
         variables = os.environ if self.layout is None else _read_endpoint_variables(self.layout, endpoint, protocol)
         for name in names:
             if not variables.get(name):

@@ -10,6 +10,7 @@ from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.local.local_cluster import LocalCluster
 
 REDRIVE_DEADLINE_S = 30.0
 
@@ -75,6 +76,8 @@ class AddNode(Action, tag="add-node", frozen=True):
         return connection.command_line("node", "add")
 
     async def run(self, connection: Connection) -> str:
+        if not isinstance(connection.cluster, LocalCluster):
+            raise invalid("action", "a node is added on its own host, with `tenfold serve --join`")
         (node,) = await connection.cluster.add()
         moves = await connection.cluster.rebalance()
         return f"Added {node} and moved {format_count(len(moves), 'replica', 'replicas')}."
@@ -86,7 +89,7 @@ class Heal(Action, tag="heal", frozen=True):
 
     async def run(self, connection: Connection) -> str:
         await connection.cluster.faults.heal()
-        return "Removed all faults. Every node is running."
+        return "Removed all faults. Every node is running." if connection.cluster.is_local else "Removed all faults."
 
 
 class InjectFault(Action, tag="inject-fault", frozen=True):

@@ -9,9 +9,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar, cast
 
 from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.controller import Faults
-from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 
 T = TypeVar("T")
@@ -25,11 +26,11 @@ DEADLINE_S = 3.0
 class Connection:
     """The handles on one cluster. `directory_option` is the `--dir` that a user needs to reach it, if any."""
 
-    def __init__(self, cluster: LocalCluster, directory_option: Sequence[str] = ()) -> None:
+    def __init__(self, cluster: ClusterHandle, directory_option: Sequence[str] = ()) -> None:
         self.cluster = cluster
         self.running: dict[str, str] = {}
         """The address of each node that was running, and not paused, at the monitor's last sample."""
-        self.faults = Faults(lambda: self.running)  # A paused node would delay every call.
+        self.faults = Faults(lambda: self.running, cluster.dial)  # A paused node would delay every call.
         self._directory_option = directory_option
         self._client: Client | None = None
         self._client_target: tuple[str, dict[str, str]] | None = None
@@ -50,7 +51,7 @@ class Connection:
 
     def create_client(self, deadline_s: float) -> Client:
         """Return a new client, which the caller has to start and close."""
-        return Client.from_directory(self.cluster.layout.root, deadline_s=deadline_s, principal=PRINCIPAL)
+        return create_client(self.cluster, deadline_s=deadline_s, principal=PRINCIPAL)
 
     async def client(self) -> Client:
         """Return a connected client. It is replaced if the nodes' addresses or the cluster itself have changed."""

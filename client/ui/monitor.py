@@ -19,6 +19,7 @@ from tenfold.client.ui.state import (
     summarize_operations,
 )
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.remote.remote_cluster import RemoteCluster
 from tenfold.cluster.telemetry.events import Event
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import Sample
@@ -53,7 +54,9 @@ class Monitor:
         self._sample_now = asyncio.Event()
 
     def _create_sampler(self) -> Sampler:
-        return Sampler(lambda: self._connection.cluster.addresses, timeout_s=NODE_TIMEOUT_S)
+        return Sampler(
+            lambda: self._connection.cluster.addresses, timeout_s=NODE_TIMEOUT_S, dial=self._connection.cluster.dial
+        )
 
     async def run(self) -> None:
         """Sample until cancelled."""
@@ -108,12 +111,17 @@ class Monitor:
         sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
         nodes = describe_nodes(connection, sample.nodes)
         running = (node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE))
+        previously_running = connection.running
         connection.running = {node.name: node.sample.address for node in running}
+        if isinstance(connection.cluster, RemoteCluster) and connection.running != previously_running:
+            with suppress(TenfoldError):  # The node whose endpoints the pages use may be the one that has failed.
+                await connection.cluster.refresh()
         may_hide_traffic = any(not node.has_telemetry for node in sample.nodes)
         if sample.protocols or sample.events or may_hide_traffic:
             self._mark_active()
         self._recent_samples.append(sample)
         self._snapshot = Snapshot(
+            is_local=connection.cluster.is_local,
             replication_factor=settings.replication_factor,
             nodes=nodes,
             shards=sample.shards,

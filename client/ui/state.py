@@ -12,6 +12,7 @@ from tenfold.client.ui.actions import Button, Kill, Pause, RemoveFault, Restart,
 from tenfold.client.ui.connection import Connection
 from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.local.launcher import Condition
+from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.telemetry.events import Event
 from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample, ShardSample, Traffic
 
@@ -70,6 +71,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The cluster at one sample. `problem` says why its directory cannot be read, in which case the rest is empty."""
 
     problem: str = ""
+    is_local: bool = True
     replication_factor: int = 0
     nodes: Sequence[NodeView] = ()
     shards: Sequence[ShardSample] = ()
@@ -92,6 +94,8 @@ class Update(msgspec.Struct, frozen=True):
 
 def describe_nodes(connection: Connection, samples: Sequence[NodeSample]) -> list[NodeView]:
     """Return the view of each node. Only the processes of nodes that did not reply are examined, which is slow."""
+    if not isinstance(connection.cluster, LocalCluster):  # Processes on other hosts cannot be seen or signalled.
+        return [NodeView(sample.node, NodeStatus(sample.state), "", sample, []) for sample in samples]
     launcher = connection.cluster.launcher
     local_nodes = connection.cluster.nodes
     silent = [sample.node for sample in samples if sample.state is not NodeState.UP and sample.node in local_nodes]

@@ -7,53 +7,34 @@ import secrets
 import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.handle import READY_TIMEOUT_S as READY_TIMEOUT_S  # first released in this module
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.handle import NodeStatus as NodeStatus
 from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster, parse_transport
 from tenfold.cluster.local.durable_files import make_directory
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.local.host import require_linux
-from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names, poll_until
+from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_faults import LocalFaults
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
-from tenfold.cluster.local.node_client import NodeClient, current_leaders
-from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
+from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.rolling import Restarted, RollingRestart
 from tenfold.cluster.protocols import parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
-from tenfold.cluster.types import META_SHARD
+from tenfold.cluster.wire import channel
 from tenfold.proto.gen import node_pb2
 
 REPLICAS = 3
-READY_TIMEOUT_S = 60.0
-READY_POLL_S = 0.02
 
 
-@dataclass(frozen=True, slots=True)
-class NodeStatus:
-    """The state of one node.
-
-    `pid` is None if the node is not running, and `reply` is None if it did not answer the status request. `trouble`
-    explains why a node failed to start. `metrics_url` is that of its last run, and empty for an older release.
-    """
-
-    node: str
-    zone: str
-    address: str
-    condition: Condition
-    pid: int | None
-    reply: node_pb2.StatusReply | None
-    trouble: str = ""
-    metrics_url: str = ""
-
-
-class LocalCluster(MemberOperations):
+class LocalCluster(MemberOperations, ClusterHandle):
     """Run a cluster of node processes on this host.
 
         async with LocalCluster(nodes=3) as cluster, Client(cluster.addresses) as client:
@@ -78,6 +59,10 @@ class LocalCluster(MemberOperations):
     Methods raise InvalidArgument for an unknown node, Unavailable for a node that is not running or fails to start, and
     DeadlineExceeded when a wait times out.
     """
+
+    faults: LocalFaults
+    is_local = True
+    controls_processes = True
 
     def __init__(
         self,
@@ -106,6 +91,7 @@ class LocalCluster(MemberOperations):
         self._temporary = dir is None
         self.layout = Layout(Path(tempfile.gettempdir()) / f"tenfold-{secrets.token_hex(6)}" if dir is None else dir)
         super().__init__(Launcher(self.layout, die_with_parent=die_with_parent), NodeClient())
+        self.dial = channel.dial
         self.faults = LocalFaults(self.launcher)
         """Injects faults, as in `async with cluster.faults.partition("n1")`."""
         # `doors` and `closed` are the old names of `protocols` and `auth`.
@@ -146,15 +132,15 @@ class LocalCluster(MemberOperations):
             if self._temporary:
                 shutil.rmtree(self.layout.root, ignore_errors=True)
 
-    async def close(self) -> None:
-        """Close the connections to the nodes. The nodes keep running."""
-        await self._node_client.close()
-        await self.faults.close()
-
     @property
     def cluster(self) -> ClusterFile:
         """The cluster's settings, as stored in its directory."""
         return self.layout.read()
+
+    @property
+    def directory(self) -> Path:
+        """The cluster's directory."""
+        return self.layout.root
 
     @property
     def nodes(self) -> list[str]:
@@ -194,6 +180,10 @@ class LocalCluster(MemberOperations):
         return {endpoint: f"{HOST}:{port}" for endpoint, port in ports.items() if endpoint in opened}, failures
 
     doors = endpoints  # The released name.
+
+    async def has_used_protocol(self, protocol: str) -> bool:
+        """Return whether any node has had a client of this protocol. Until then, no node has started it."""
+        return self.layout.has_used_protocol(protocol)
 
     async def up(self, timeout_s: float = READY_TIMEOUT_S) -> list[str]:
         """Create the cluster if necessary, start the nodes that are down, and wait until every shard has a leader.
@@ -245,14 +235,6 @@ class LocalCluster(MemberOperations):
         async with directory_lock(self.layout.lock_path):
             await self.launcher.stop(self.nodes)
             return self.layout.purge()
-
-    async def reset(self, timeout_s: float = RESET_TIMEOUT_S) -> None:
-        """Delete the data of every service without a restart. Addresses, secret and connections stay.
-
-        A majority of each shard must be running. Raises DeadlineExceeded after `timeout_s` seconds. A reset that has
-        begun is finished by the cluster itself, even if this call fails.
-        """
-        await reset_cluster(self._admin, timeout_s)
 
     async def kill(self, *nodes: str) -> None:
         """Kill the nodes with SIGKILL and wait until their processes have exited."""
@@ -342,47 +324,3 @@ class LocalCluster(MemberOperations):
             )
             statuses.append(status)
         return statuses
-
-    async def leaders(self) -> dict[int, str]:
-        """Return the leader's node name for each shard that has a leader. Shard 0 is the metadata shard."""
-        return current_leaders(status.reply for status in await self.status() if status.reply is not None)
-
-    async def wait_ready(
-        self, timeout_s: float = READY_TIMEOUT_S, progress: Callable[[int, int], None] | None = None
-    ) -> dict[int, str]:
-        """Wait until every shard has a leader, and return the leaders as `leaders` does.
-
-        `progress` is called with the number of shards that have a leader and the total. After `timeout_s` seconds,
-        raises DeadlineExceeded with a message that lists the shards without one.
-        """
-        shards = range(META_SHARD, self.cluster.shards + 1)
-        leaders: dict[int, str] = {}
-
-        async def is_ready() -> bool:
-            leaders.clear()
-            leaders.update(await self.leaders())
-            if progress is not None:
-                progress(len(leaders), len(shards))
-            return all(shard in leaders for shard in shards)
-
-        try:
-            await poll_until(is_ready, timeout_s, "", READY_POLL_S)
-        except TenfoldError:
-            leaderless = [shard for shard in shards if shard not in leaders]
-            raise await self._not_ready_error(leaderless, timeout_s) from None
-        return dict(leaders)
-
-    async def _not_ready_error(self, leaderless: Sequence[int], timeout_s: float) -> TenfoldError:
-        """Return an error that lists the shards without a leader and the nodes that do not respond."""
-        shards = ", ".join("meta" if shard == META_SHARD else str(shard) for shard in leaderless)
-        unresponsive = []
-        for status in await self.status():
-            if status.reply is None:
-                reason = f": {status.trouble}" if status.trouble else ""
-                unresponsive.append(f"{status.node} is {status.condition}{reason}")
-        details = f" ({', '.join(unresponsive)})" if unresponsive else ""
-        return TenfoldError(
-            Code.DEADLINE_EXCEEDED,
-            f"after {timeout_s:g} s these shards have no leader: {shards}{details}; "
-            "run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good",
-        )

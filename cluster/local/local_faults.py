@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from functools import partial
 
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
 from tenfold.cluster.faults.hits import Hit, read_logged_hits
+from tenfold.cluster.handle import ProcessFaults
 from tenfold.cluster.local.launcher import Condition, Launcher, check_node_names
 
 
@@ -22,7 +22,7 @@ def _running_addresses(launcher: Launcher) -> dict[str, str]:
     return {node: launcher.address(node) for node in _nodes_in(launcher, Condition.RUNNING)}
 
 
-class LocalFaults(Faults):
+class LocalFaults(ProcessFaults):
     """The `faults` attribute of `LocalCluster`."""
 
     def __init__(self, launcher: Launcher) -> None:

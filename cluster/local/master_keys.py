@@ -18,33 +18,23 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats import key_ring
+from tenfold.cluster.formats.key_ring import KEY_BYTES, Ring
 from tenfold.cluster.local.durable_files import replace_file
+from tenfold.cluster.local.layout import MASTER_KEYS
 
 FORMAT = 1
 NONCE_BYTES = 12
-KEY_BYTES = 32
 
 
-class MasterKeys:
-    """The master key file, which all nodes of a local cluster share."""
+class DataKeyCipher:
+    """Encrypts and decrypts data keys with a ring of master keys that is held in memory."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._cached_keys: dict[str, bytes] = {}
-        self._cached_mtime_ns: int | None = None
+    def __init__(self, ring: Ring) -> None:
+        self._ring = ring
 
-    def _load_keys(self) -> dict[str, bytes]:
-        """Return the keys by name, rereading the file if it has changed. The first process to need a key creates it."""
-        if not self._path.exists():
-            if self._path.is_symlink():  # For example, to a disk that is not mounted yet.
-                raise TenfoldError(Code.UNAVAILABLE, f"{self._path.name} links to {self._path.resolve()}: no such file")
-            self._update_file(lambda lines: lines or [_new_key_line()])
-        mtime_ns = self._path.stat().st_mtime_ns
-        if mtime_ns != self._cached_mtime_ns:
-            lines = [line.split() for line in self._path.read_text().splitlines() if line.strip()]
-            self._cached_keys = {name: bytes.fromhex(key) for name, key in lines}
-            self._cached_mtime_ns = mtime_ns
-        return self._cached_keys
+    def _load_keys(self) -> Ring:
+        return self._ring
 
     @property
     def names(self) -> list[str]:
@@ -66,13 +56,42 @@ class MasterKeys:
         """Decrypt a data key. Raises ConditionFailed if the master key `name` is missing or is the wrong key."""
         keys = self._load_keys()
         if name not in keys:
-            raise TenfoldError(Code.CONDITION_FAILED, f"the master key {name} is not in {self._path.name}")
+            raise TenfoldError(Code.CONDITION_FAILED, f"the master key {name} is not in {MASTER_KEYS}")
         try:
             return AESGCM(keys[name]).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
         except InvalidTag:
             raise TenfoldError(
                 Code.CONDITION_FAILED, f"the master key {name} is not the key that encrypted this data"
             ) from None
+
+
+class MasterKeys(DataKeyCipher):
+    """The master key file. All nodes of a local cluster share one, and otherwise each host has its own."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__({})
+        self._path = path
+        self._cached_version: tuple[int, int] | None = None
+
+    def _load_keys(self) -> Ring:
+        """Return the keys by name, rereading the file if it has changed. The first process to need a key creates it."""
+        if not self._path.exists():
+            if self._path.is_symlink():  # For example, to a disk that is not mounted yet.
+                raise TenfoldError(Code.UNAVAILABLE, f"{self._path.name} links to {self._path.resolve()}: no such file")
+            self._update_file(lambda lines: lines or [_new_key_line()])
+        status = self._path.stat()
+        if (status.st_mtime_ns, status.st_size) != self._cached_version:
+            self._ring = _parse(self._path.read_text().splitlines())
+            self._cached_version = (status.st_mtime_ns, status.st_size)
+        return self._ring
+
+    def merge(self, ring: Ring) -> Ring:
+        """Merge the keys of another host into the file, and return the result. This never creates a key."""
+        stored = self._load_keys() if self._path.exists() or self._path.is_symlink() else {}
+        if key_ring.merge(stored, ring) == stored:
+            return stored
+        self._update_file(lambda lines: format_ring(key_ring.merge(_parse(lines), ring)))
+        return self._load_keys()
 
     def renew(self) -> None:
         """Start a key rotation by adding a master key.
@@ -95,6 +114,15 @@ class MasterKeys:
             replace_file(path, "".join(f"{line}\n" for line in update(lines)).encode())
         finally:
             os.close(directory)
+
+
+def _parse(lines: list[str]) -> Ring:
+    return {name: bytes.fromhex(key) for name, key in (line.split() for line in lines if line.strip())}
+
+
+def format_ring(ring: Ring) -> list[str]:
+    """Return the lines of a master key file."""
+    return [f"{name} {key.hex()}" for name, key in ring.items()]
 
 
 def _new_key_line() -> str:

@@ -1,8 +1,7 @@
-"""Add, drain and remove the nodes of a local cluster, by combining launcher actions with admin RPCs.
+"""Add and remove the nodes of a local cluster, by combining launcher actions with admin RPCs.
 
 A node gets its directory before the cluster learns of it, and loses it only after the cluster has removed it. An
-interrupted operation can therefore be completed by repeating it. The cluster runs the moves itself, so they continue if
-the caller stops waiting. The "driver" is the placement driver, which runs them on the leader of the metadata shard.
+interrupted operation can therefore be completed by repeating it.
 
 The public method names are part of the released API of `LocalCluster`.
 """
@@ -10,67 +9,30 @@ The public method names are part of the released API of `LocalCluster`.
 from __future__ import annotations
 
 import asyncio
-import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.local.admin import AdminClient
 from tenfold.cluster.local.launcher import Launcher, check_node_names, poll_until
-from tenfold.cluster.local.moves import (
-    MoveTracker,
-    PlanCallback,
-    ProgressCallback,
-    describe_moves,
-    describe_unresponsive,
-    move_source,
-)
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.membership.state import MemberState, state_of
-from tenfold.cluster.ring.shard_map import first_map, shards_on
+from tenfold.cluster.local.placement import POLL_S, PlacementOperations
+from tenfold.cluster.ring.shard_map import first_map
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 JOIN_TIMEOUT_S = 60.0
 LEADER_TIMEOUT_S = 10.0
 ROLLBACK_TIMEOUT_S = 10.0
-MAP_TIMEOUTS_S = (1.0, 8.0)
-"""The first timeout is short, so that a hung node causes little delay. The second is for a busy machine."""
-STUCK_S = 30.0  # A drain or rebalance fails after this long without a move in progress.
-POLL_S = 0.25
 
 
-class _RemainingWork(NamedTuple):
-    """The state of a drain or a rebalance at one poll."""
-
-    replicas: int  # Replicas that still have to move.
-    done: int  # `done` of `total` moves are reported as finished.
-    total: int
-    activity: str  # A description of the moves in progress.
-    is_idle: bool  # No move is in progress.
-    obstacle: str  # What blocks the moves, or "".
-    files: int = 0  # Files that still have to be copied to other nodes.
-
-
-class MemberOperations:
-    """The methods of `LocalCluster` that add and remove nodes and move replicas."""
+class MemberOperations(PlacementOperations):
+    """The methods of `LocalCluster` that add and remove nodes."""
 
     def __init__(self, launcher: Launcher, node_client: NodeClient) -> None:
+        super().__init__(node_client, launcher.running_addresses)
         self.launcher = launcher
-        self._node_client = node_client
-        self._admin = AdminClient(node_client, launcher.running_addresses)
 
-    async def told_map(self) -> meta_pb2.ShardMap:
-        """Fetch the shard map from the running nodes and return the newest one.
-
-        Unlike `shard_map`, this never falls back on the initial map. Raises Unavailable if no node answers.
-        """
-        for timeout_s in MAP_TIMEOUTS_S:
-            if maps := await self._node_client.shard_maps(self.launcher.running_addresses(), timeout_s):
-                return max(maps, key=lambda shard_map: shard_map.epoch)
-        raise TenfoldError(
-            Code.UNAVAILABLE, "no node of the cluster responds; start the stopped nodes with `tenfold up`"
-        )
+    def _check_node_name(self, node: str) -> None:
+        check_node_names(self.launcher.cluster, [node])
 
     async def shard_map(self) -> meta_pb2.ShardMap:
         """Return the newest shard map that a running node knows, or the initial map if no node answers."""
@@ -124,66 +86,6 @@ class MemberOperations:
                     with suppress(TenfoldError):
                         await self.remove(node)
 
-    async def drain(
-        self, node: str, progress: ProgressCallback | None = None, begin: PlanCallback | None = None
-    ) -> int:
-        """Move all replicas and blob data off `node`, which may be down. Return how many replicas it held.
-
-        `begin` is called first with the planned moves. `progress` is called with the number done, the total and a
-        description. Raises Unavailable if the moves stall. Fails with the code MAP_CHANGED if `keep` cancels the drain.
-        """
-        check_node_names(self.launcher.cluster, [node])
-        initial_count = len(shards_on(await self.shard_map(), node))
-        epoch = (await self._admin.call("Drain", node_pb2.DrainRequest(node=node))).epoch
-        if begin is not None:
-            status = await self.driver_status()
-            begin([move for move in (*status.moving, *status.waiting) if move_source(move) == node])
-
-        async def poll() -> _RemainingWork:
-            status = await self.driver_status()
-            shard_map = await self.shard_map()
-            if shard_map.epoch >= epoch and not _is_leaving_or_removed(shard_map, node):
-                raise TenfoldError(Code.MAP_CHANGED, f"{node} stays in the cluster: its drain was cancelled")
-            count = len(shards_on(shard_map, node))
-            total = max(initial_count, count)  # The node may turn out to hold more than it did at first.
-            files = 0 if count else await self._count_remaining_files(shard_map, node)
-            obstacle = f"the files of {node} have not been copied to other nodes yet" if files else status.stuck
-            activity = _describe_activity(status, shard_map)
-            return _RemainingWork(
-                replicas=count,
-                done=total - count,
-                total=total,
-                activity=activity,
-                is_idle=not status.moving,
-                obstacle=obstacle,
-                files=files,
-            )
-
-        await self._wait_for_moves(poll, progress)
-        return initial_count
-
-    async def _count_remaining_files(self, shard_map: meta_pb2.ShardMap, node: str) -> int:
-        """Count the files that must still be copied off `node`, or return 0 if it does not reply.
-
-        A protocol whose data other nodes still need, such as Postgres, counts as one file.
-        """
-        address = next((member.address for member in shard_map.members if member.node == node), "")
-        status = await self._node_client.status(address) if address else None
-        if status is None or status.node != node:
-            return 0
-        return status.files + len(status.behind)  # `behind` lists the protocols that have not caught up.
-
-    async def keep(self, node: str) -> bool:
-        """Cancel the drain of `node` and return whether it was draining.
-
-        Replicas that have already moved do not return until a rebalance. Raises InvalidArgument if the node was
-        removed.
-        """
-        check_node_names(self.launcher.cluster, [node])
-        leaving = _is_leaving_or_removed(await self.shard_map(), node)
-        await self._admin.call("Drain", node_pb2.DrainRequest(node=node, undo=True))
-        return leaving
-
     async def remove(self, node: str) -> None:
         """Remove `node` from the cluster, stop it and delete its data.
 
@@ -210,95 +112,3 @@ class MemberOperations:
         """Wait for the metadata leader, then return whether `node` is a member in the newest map."""
         await self.driver_status()
         return node in {member.node for member in (await self.shard_map()).members}
-
-    async def planned(self) -> node_pb2.RebalanceReply:
-        """Return the moves that `rebalance` would make now, without making them."""
-        reply: node_pb2.RebalanceReply = await self._admin.call("Rebalance", node_pb2.RebalanceRequest(dry_run=True))
-        return reply
-
-    async def rebalance(
-        self, progress: ProgressCallback | None = None, begin: PlanCallback | None = None
-    ) -> list[node_pb2.Move]:
-        """Spread the replicas evenly over the nodes, wait until that is done, and return the moves that were made.
-
-        `begin` is called first with the plan, which may change later. `progress` is called as in `drain`. Raises
-        Unavailable if a move cannot be completed.
-        """
-        before = await self.shard_map()
-        in_progress = [move for move in (await self.driver_status()).moving if move.to]
-        reply: node_pb2.RebalanceReply = await self._admin.call("Rebalance", node_pb2.RebalanceRequest())
-        tracker = MoveTracker(before, (*in_progress, *reply.moves))
-        if begin is not None:
-            begin(tracker.planned)
-
-        async def poll() -> _RemainingWork:
-            status = await self.driver_status()
-            shard_map = await self.shard_map()
-            count = len(status.moving) + len(status.waiting)
-            is_unfinished = status.rebalancing or shard_map.epoch < status.epoch
-            # If the map and the status are from different epochs, a move could be counted twice or not at all.
-            if shard_map.epoch == status.epoch or not count:
-                tracker.update(shard_map, (*status.waiting, *status.moving))
-            if is_unfinished:
-                count = max(count, 1)  # Keep waiting until the driver has ended the rebalance and the map shows it.
-            return _RemainingWork(
-                replicas=count,
-                done=tracker.finished_count,
-                total=tracker.total_count,
-                activity=_describe_activity(status, shard_map),
-                is_idle=not status.moving,
-                obstacle=status.stuck,
-            )
-
-        await self._wait_for_moves(poll, progress)
-        return tracker.final_result(await self.shard_map())
-
-    async def driver_status(self, timeout_s: float = 30.0) -> node_pb2.DriverStatusReply:
-        """Return the running and pending replica moves, as reported by the leader of the metadata shard.
-
-        Raises DeadlineExceeded if that shard has no leader within `timeout_s` seconds.
-        """
-        reply: node_pb2.DriverStatusReply = await self._admin.call(
-            "DriverStatus", node_pb2.DriverStatusRequest(), timeout_s
-        )
-        return reply
-
-    async def _wait_for_moves(
-        self, poll: Callable[[], Awaitable[_RemainingWork]], progress: ProgressCallback | None
-    ) -> None:
-        """Poll until no work remains.
-
-        Raises Unavailable if for STUCK_S seconds no move is in progress and the remaining work does not shrink.
-        """
-        loop = asyncio.get_running_loop()
-        last_remaining = (sys.maxsize, 0)  # (replicas, files). The first poll always counts as progress.
-        last_progress_at = loop.time()
-        done = 0
-        while True:
-            work = await poll()
-            done = max(done, work.done)  # A failing member adds work, but reported progress must not go backwards.
-            if progress is not None and work.total:
-                progress(done, max(done, work.total), work.activity or work.obstacle)
-            if not (work.replicas or work.files):
-                return
-            remaining = (work.replicas, work.files)
-            if remaining < last_remaining or not work.is_idle:
-                last_remaining = remaining
-                last_progress_at = loop.time()
-            elif loop.time() - last_progress_at > STUCK_S:
-                reason = work.obstacle or "nothing moves"
-                amount = f"{work.replicas} replicas" if work.replicas else f"{work.files} files"
-                raise TenfoldError(Code.UNAVAILABLE, f"{amount} are left to move: {reason}")
-            await asyncio.sleep(POLL_S)
-
-
-def _is_leaving_or_removed(shard_map: meta_pb2.ShardMap, node: str) -> bool:
-    """Return whether `node` is draining or is no longer a member."""
-    states = {member.node: state_of(member) for member in shard_map.members}
-    return states.get(node, MemberState.LEAVING) is MemberState.LEAVING
-
-
-def _describe_activity(status: node_pb2.DriverStatusReply, shard_map: meta_pb2.ShardMap) -> str:
-    """Describe the moves in progress and the unresponsive nodes that are involved in a move."""
-    unresponsive = describe_unresponsive(shard_map, (*status.moving, *status.waiting))
-    return "; ".join(filter(None, (describe_moves(status.moving), unresponsive)))

@@ -21,6 +21,7 @@ from tenfold.client.cli.progress import Progress
 from tenfold.client.cli.values import JsonObject
 
 if TYPE_CHECKING:
+    from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.node.backup.file_format import ReportProgress
     from tenfold.node.backup.recover import Survey
@@ -51,7 +52,7 @@ def _progress(title: str) -> Iterator[ReportProgress]:
 
 @command(app, interrupted="interrupted; no backup is written")
 async def backup(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The file to write. An earlier backup is replaced.")],
 ) -> None:

@@ -9,10 +9,12 @@ from typing import NamedTuple
 
 from tenfold.client.blob.chunk_stores import RemoteChunkStore
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.master_keys import format_ring
 from tenfold.cluster.protocols import PROTOCOLS
-from tenfold.cluster.wire.channel import dial
+from tenfold.cluster.remote.master_keys import exchange_with_majority
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import copy_chunk_files, find_incomplete_chunks, list_chunk_files
 from tenfold.node.backup.file_format import (
@@ -68,20 +70,41 @@ def describe_cluster(layout: Layout) -> Manifest:
     )
 
 
-async def create_backup(cluster: LocalCluster, path: Path, report: ReportProgress) -> BackupSummary:
+async def _describe_any_cluster(cluster: ClusterHandle) -> Manifest:
+    """Return the manifest of a running cluster. Raises Unavailable if no node runs."""
+    if isinstance(cluster, LocalCluster):
+        if not cluster.launcher.processes(cluster.nodes):
+            raise TenfoldError(Code.UNAVAILABLE, "no node is running; start the cluster with `tenfold up`")
+        return describe_cluster(cluster.layout)
+    await cluster.status()  # Later calls then skip the nodes that do not respond.
+    shard_map = await cluster.told_map()
+    settings = cluster.cluster
+    return Manifest(
+        created_ms=time.time_ns() // 1_000_000,
+        cluster_id=settings.cluster_id,
+        shards=settings.shards,
+        replication_factor=min(settings.replication_factor, len(shard_map.members)),
+        zones=[member.zone for member in shard_map.members],
+        repair_after_s=settings.repair_after_s,
+        defaults=shard_map.defaults,
+        protocols=settings.doors,
+        used_protocols=[name for name in PROTOCOLS if await cluster.has_used_protocol(name)],
+    )
+
+
+async def create_backup(cluster: ClusterHandle, path: Path, report: ReportProgress) -> BackupSummary:
     """Back up a running cluster. Raises Unavailable, and leaves `path` as it was, if any part cannot be read."""
     settings = cluster.cluster
-    if not cluster.launcher.processes(settings.names):
-        raise TenfoldError(Code.UNAVAILABLE, "no node is running; start the cluster with `tenfold up`")
+    manifest = await _describe_any_cluster(cluster)
     async with AsyncExitStack() as stack:
-        writer = stack.enter_context(write_backup(path, describe_cluster(cluster.layout)))
-        channels = {node: dial(address) for node, address in cluster.addresses.items()}
+        writer = stack.enter_context(write_backup(path, manifest))
+        channels = {node: cluster.dial(address) for node, address in cluster.addresses.items()}
         for channel in channels.values():
             stack.push_async_callback(channel.close)
         # A rotation may remove a key after the freeze, or add one before it, so the keys are read on both sides.
-        keys_before = _read_master_keys(cluster.layout)
+        keys_before = await _read_master_keys(cluster)
         async with freeze(bytes.fromhex(settings.cluster_id), settings.shards, channels) as frozen:
-            master_keys = dict.fromkeys([*keys_before, *_read_master_keys(cluster.layout)])
+            master_keys = dict.fromkeys([*keys_before, *await _read_master_keys(cluster)])
             try:
                 steps, chunk_files = await _copy_frozen_data(frozen, len(channels), writer, report)
             except CALL_ERRORS as error:
@@ -89,7 +112,7 @@ async def create_backup(cluster: LocalCluster, path: Path, report: ReportProgres
         if master_keys:
             with writer.section(MasterKeysHeading()):
                 writer.write(b"".join(line + b"\n" for line in master_keys))
-        has_postgres = await postgres.copy_from_primary(cluster.layout, writer, steps.update)
+        has_postgres = await postgres.copy_from_primary(cluster, writer, steps.update)
         steps.advance()
     return BackupSummary(writer.size_bytes, settings.shards, chunk_files, has_postgres)
 
@@ -117,9 +140,12 @@ async def _copy_frozen_data(
     return steps, len(holders) - len(unreadable)
 
 
-def _read_master_keys(layout: Layout) -> list[bytes]:
+async def _read_master_keys(cluster: ClusterHandle) -> list[bytes]:
     """Return the lines of the master key file, the newest key last. A cluster that never encrypted has none."""
-    path = layout.root / MASTER_KEYS
+    if not isinstance(cluster, LocalCluster):
+        ring = await exchange_with_majority(cluster.dial, cluster.addresses.values(), {})
+        return [line.encode() for line in format_ring(ring)]
+    path = cluster.directory / MASTER_KEYS
     if not path.exists() and not path.is_symlink():
         return []
     return [line for line in path.read_bytes().splitlines() if line.strip()]

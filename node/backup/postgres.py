@@ -11,29 +11,29 @@ import os
 import pwd
 import shutil
 import tarfile
-import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import aclosing
 from pathlib import Path, PurePosixPath
 
 import msgspec
+from tenfold.proto.gen.cluster_pb2 import BaseBackupRequest
 
-from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.local.layout import Layout
-from tenfold.cluster.ports import View
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.ports import ChannelBroken, View
 from tenfold.node.backup.file_format import BackupWriter, PostgresHeading
-from tenfold.node.engines.postgres import programs
+from tenfold.node.engines.postgres.base_backup import PIECE_BYTES, read_base_backup
 from tenfold.node.engines.postgres.election import State
 from tenfold.node.engines.postgres.lease import LEASE_KEY, STATE_KEY
 from tenfold.node.engines.postgres.programs import DATA, FOLDER
-from tenfold.node.engines.postgres.settings import SUPERUSER
 from tenfold.node.replication.state_machine.interface import Stamp, StateMachine
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery
 
 PRIMARY_TIMEOUT_S = 60.0
 PRIMARY_POLL_S = 0.2
-PIECE_BYTES = 1 << 20
 TERM_JUMP = 1000
 """The data may be from a later term than the stored election state, because the two are not copied at one instant."""
 PROCESS_FILES = frozenset({"postmaster.pid", "postmaster.opts"})
@@ -43,24 +43,27 @@ PROCESS_FILES = frozenset({"postmaster.pid", "postmaster.opts"})
 # -- into a backup -----------------------------------------------------------------------------------------------------
 
 
-async def copy_from_primary(layout: Layout, writer: BackupWriter, on_progress: Callable[[], None]) -> bool:
+async def copy_from_primary(cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[], None]) -> bool:
     """Add a base backup of the running primary. Return False if Postgres has never been used. Raises Unavailable."""
-    primary = await _wait_for_primary(layout)
+    primary = await _wait_for_primary(cluster)
     if primary is None:
         return False
-    try:
-        program = programs.find(layout.root).folder / "pg_basebackup"
-    except LookupError as error:
-        raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {error}") from None
+    if isinstance(cluster, LocalCluster):  # Its node may run a release without the RPC.
+        pieces = read_base_backup(cluster.layout.node_directory(primary))
+    else:
+        pieces = _fetch_base_backup(cluster, primary)
     with writer.section(PostgresHeading()):
-        await _stream_base_backup(program, layout.node_directory(primary) / FOLDER, writer, on_progress)
+        async with aclosing(pieces):
+            async for piece in pieces:
+                writer.write(piece)
+                on_progress()
     return True
 
 
-async def _wait_for_primary(layout: Layout) -> str | None:
+async def _wait_for_primary(cluster: ClusterHandle) -> str | None:
     """Return the node whose server accepts clients, or None if no server ever has."""
     deadline = time.monotonic() + PRIMARY_TIMEOUT_S
-    async with Client.from_directory(layout.root) as client:
+    async with create_client(cluster) as client:
         while time.monotonic() < deadline:
             stored_state, lease = await client.kv.get_many([STATE_KEY, LEASE_KEY])
             state = msgspec.json.decode(stored_state.value, type=State) if stored_state is not None else None
@@ -76,38 +79,20 @@ async def _wait_for_primary(layout: Layout) -> str | None:
     )
 
 
-async def _stream_base_backup(
-    program: Path, socket_folder: Path, writer: BackupWriter, on_progress: Callable[[], None]
-) -> None:
-    """Run pg_basebackup against the server in `socket_folder`, and write its output to the current section."""
-    options = [
-        "--host=/proc/self/cwd",  # The folder's own path may be too long for a socket address.
-        "--port=1",
-        f"--username={SUPERUSER}",
-        "--pgdata=-",
-        "--format=tar",
-        "--wal-method=fetch",
-        "--checkpoint=fast",
-        "--no-manifest",
-    ]
-    with tempfile.TemporaryFile() as messages:
-        process = await asyncio.create_subprocess_exec(
-            program, *options, cwd=socket_folder, env={}, stdout=asyncio.subprocess.PIPE, stderr=messages
-        )
-        try:
-            assert process.stdout is not None
-            while piece := await process.stdout.read(PIECE_BYTES):
-                writer.write(piece)
-                on_progress()
-            await process.wait()
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.communicate()
-        if process.returncode != 0:
-            messages.seek(0)
-            reason = " ".join(messages.read().decode(errors="replace").split())
-            raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {reason}")
+async def _fetch_base_backup(cluster: ClusterHandle, primary: str) -> AsyncGenerator[bytes, None]:
+    """Yield a base backup that the primary's node takes on its own host. Raises Unavailable."""
+    channel = cluster.dial(cluster.addresses[primary])
+    problem = "the copy ended early"
+    try:
+        async for piece in channel.replies("PostgresBackup", "Read", BaseBackupRequest()):
+            if piece.last:
+                return
+            yield piece.data
+    except (ChannelBroken, TimeoutError) as failure:
+        problem = str(failure)
+    finally:
+        await channel.close()
+    raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres from {primary}: {problem}")
 
 
 class _SectionOutput(io.RawIOBase):

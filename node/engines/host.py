@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.app import Node
 from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.transport.peer_streams import PeerStreams
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -22,6 +23,8 @@ class EngineHost(Protocol):
     settings: ProtocolSettings
     ports: dict[str, int]
     """This node's own port for each protocol that it serves."""
+    peer_streams: PeerStreams | None
+    """The byte streams to the nodes on other hosts. None in a local cluster."""
     reset_hooks: dict[str, ResetHook]
     """What the engines and the running protocols do in a reset of the cluster, by their names."""
 

@@ -10,13 +10,18 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
+import ssl
 from collections.abc import Awaitable, Mapping
 from http import HTTPStatus
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 import aiohttp
+from tenfold.cluster.security.addresses import split_address
 
-from tenfold.chaos.workloads.generic.clients import LogicalProcess, WorkerConfig
+from tenfold.chaos.workloads.edge.service import ServiceConfig
+from tenfold.chaos.workloads.generic.clients import LogicalProcess
 from tenfold.chaos.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.workloads.generic.workers import Worker, WorkerPool
 from tenfold.client.edge.spec import BALANCERS, PREFIX
@@ -56,6 +61,9 @@ class EdgeClients(WorkerPool):
         self._client = context.slots[0].client
         self._seed = context.seed
         self._url = self._process_context.variables["TENFOLD_EDGE_URL"]
+        ca_file = self._process_context.ca_file
+        self._tls: ssl.SSLContext | bool = ssl.create_default_context(cafile=ca_file) if ca_file else True
+        self._own_host = _own_address_towards(next(iter(self._process_context.addresses.values())))
         self._intensity = self._process_context.intensity
         self._service_addresses: dict[str, str] = {}
 
@@ -65,8 +73,7 @@ class EdgeClients(WorkerPool):
         await self._change_route(random.Random(self._seed), LogicalProcess(self))
         # A node starts its edge on the first connection, and the kernel chooses which node gets a connection.
         while len(await self._edge_addresses()) < len(self._process_context.addresses):
-            host, port = self._url.removeprefix("http://").split(":")
-            _, writer = await asyncio.open_connection(host, port)
+            _, writer = await asyncio.open_connection(*split_address(urlsplit(self._url).netloc))
             writer.close()
 
     async def run(self) -> None:
@@ -101,7 +108,9 @@ class EdgeClients(WorkerPool):
 
     async def _start_service(self) -> Worker:
         """Start a service, and wait until it prints its address."""
-        service = await self.start_worker("service", "tenfold.chaos.workloads.edge.service", WorkerConfig)
+        service = await self.start_worker(
+            "service", "tenfold.chaos.workloads.edge.service", ServiceConfig, host=self._own_host
+        )
         self._service_addresses[service.name] = await service.wait_until_ready()
         return service
 
@@ -173,7 +182,7 @@ class EdgeClients(WorkerPool):
     async def _request(self, session: aiohttp.ClientSession, method: str, body: str | None = None) -> Outcome:
         """Send one request. A connection error or a timeout is returned in the outcome, not raised."""
         try:
-            async with session.request(method, self._url + PATH, data=body) as response:
+            async with session.request(method, self._url + PATH, data=body, ssl=self._tls) as response:
                 return Outcome(response.status, await response.text(), error="")
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return Outcome(status=0, text="", error=f"{type(error).__name__}: {error}")
@@ -194,7 +203,9 @@ class EdgeClients(WorkerPool):
                 complete = process.begin("socket", node)
                 open_at_ns = self.recorder.now_ns()  # the last time at which the connection was certainly open
                 try:
-                    async with session.ws_connect(f"http://{address}{PATH}") as websocket:
+                    async with session.ws_connect(
+                        f"{urlsplit(self._url).scheme}://{address}{PATH}", ssl=self._tls
+                    ) as websocket:
                         service_name = await websocket.receive_str(timeout=RESPONSE_TIMEOUT_S)
                         while not await self.stopped_within(MESSAGE_INTERVAL_S):
                             sent_at_ns = self.recorder.now_ns()
@@ -206,6 +217,14 @@ class EdgeClients(WorkerPool):
                 else:
                     complete("ok", value=service_name, error=None)
                 await self.stopped_within(RETRY_DELAY_S)
+
+
+def _own_address_towards(node_address: str) -> str:
+    """Return the IP address of this machine on the route to a node. Connecting a UDP socket sends nothing."""
+    family, kind, _, _, destination = socket.getaddrinfo(*split_address(node_address), type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, kind) as probe:
+        probe.connect(destination)
+        return str(probe.getsockname()[0])
 
 
 async def _without_result(change: Awaitable[object]) -> Mapping[str, object]:

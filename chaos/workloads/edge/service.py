@@ -10,11 +10,18 @@ import asyncio
 import sys
 
 from aiohttp import web
+from tenfold.cluster.security.addresses import join_address
 
 from tenfold.chaos.workloads.generic.clients import BaseWorkload, WorkerConfig, open_worker_history
 
 
-async def serve(config: WorkerConfig, workload: BaseWorkload) -> None:
+class ServiceConfig(WorkerConfig, kw_only=True):
+    """`host` is the address of this machine at which the nodes can reach the service."""
+
+    host: str
+
+
+async def serve(config: ServiceConfig, workload: BaseWorkload) -> None:
     """Print the service's address, and serve until standard input ends."""
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
@@ -34,8 +41,8 @@ async def serve(config: WorkerConfig, workload: BaseWorkload) -> None:
 
     runner = web.ServerRunner(web.Server(handle), shutdown_timeout=1)
     await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    print("{}:{}".format(*runner.addresses[0]), flush=True)
+    await web.TCPSite(runner, config.host, 0).start()
+    print(join_address(config.host, runner.addresses[0][1]), flush=True)
 
     stdin_ended = asyncio.Event()
     asyncio.get_running_loop().add_reader(sys.stdin, stdin_ended.set)
@@ -45,5 +52,5 @@ async def serve(config: WorkerConfig, workload: BaseWorkload) -> None:
 
 
 if __name__ == "__main__":
-    with open_worker_history(WorkerConfig) as (config, workload):
+    with open_worker_history(ServiceConfig) as (config, workload):
         asyncio.run(serve(config, workload))

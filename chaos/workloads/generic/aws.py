@@ -37,6 +37,7 @@ class AwsClientFactory:
             region_name=self._variables["AWS_DEFAULT_REGION"],
             aws_access_key_id=self._variables["AWS_ACCESS_KEY_ID"],
             aws_secret_access_key=self._variables["AWS_SECRET_ACCESS_KEY"],
+            verify=self._variables.get("AWS_CA_BUNDLE"),
         )
 
     async def call(self, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:

@@ -43,6 +43,16 @@ class ProcessContext(NamedTuple):
     intensity: float = 1.0
     """A workload that has a rate of its own multiplies it by this. It is below 1 if many workloads share the host."""
 
+    @property
+    def token(self) -> str:
+        """The token for the nodes, which is empty for a local cluster."""
+        return self.variables.get("TENFOLD_TOKEN", "")
+
+    @property
+    def ca_file(self) -> str | None:
+        """The file with the cluster's CA certificate, if its endpoints use TLS."""
+        return self.variables.get("TENFOLD_CA_FILE")
+
 
 class WorkloadContext(NamedTuple):
     """Everything that a workload is created from."""

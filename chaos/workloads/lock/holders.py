@@ -18,6 +18,7 @@ import sys
 from collections.abc import Callable
 
 import structlog
+from tenfold.cluster.wire.secure import TokenDial
 
 from tenfold.chaos.checkers.leaders import LeaderWatch
 from tenfold.chaos.workloads.generic import clients
@@ -29,7 +30,7 @@ from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, Unreachable
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
-from tenfold.cluster.wire.channel import dial
+from tenfold.cluster.local.node_client import NodeClient
 from tenfold.node.faults.channels import faulty_dial
 from tenfold.node.faults.network import Network
 from tenfold.node.faults.table import FaultTable
@@ -46,6 +47,7 @@ class HolderConfig(clients.WorkerConfig, kw_only=True):
     """The settings of a holder process."""
 
     addresses: list[str]
+    token: str = ""
     shards: int
     options: Options
 
@@ -58,7 +60,8 @@ class HolderProcesses(LockClients, WorkerPool):
         turns_per_s = context.processes.intensity * Options().turns_per_s
         super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
         self._rng = random.Random(f"{context.seed}/holders")
-        self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses)
+        nodes = NodeClient(TokenDial(context.processes.token))
+        self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
 
     async def open(self) -> None:
         """Start recording, start the holders, and wait until each has reached a node."""
@@ -84,7 +87,7 @@ class HolderProcesses(LockClients, WorkerPool):
         """Start a holder process."""
         addresses = list(self._process_context.addresses.values())
         settings = {"addresses": addresses, "shards": self._context.shards, "options": self.options}
-        return await self.start_worker("holder", __name__, HolderConfig, **settings)
+        return await self.start_worker("holder", __name__, HolderConfig, token=self._process_context.token, **settings)
 
     async def _kill_periodically(self) -> None:
         """Keep killing and replacing a random holder, if the run includes such faults."""
@@ -126,7 +129,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
             ended.set()
 
     def new_client() -> Client:
-        return Client(config.addresses, dial=faulty_dial(network, dial))
+        return Client(config.addresses, dial=faulty_dial(network, TokenDial(config.token)))
 
     loop.add_reader(sys.stdin, read_stdin)
     client = await connect_when_reachable(new_client, ended)

@@ -29,7 +29,7 @@ from tenfold.node.engines.postgres.election import Position
 from tenfold.node.engines.postgres.errors import SYSTEM_ERROR, ServerError
 from tenfold.node.engines.postgres.ports import ReplicationStatus
 from tenfold.node.engines.postgres.settings import IMPOSSIBLE_QUORUM
-from tenfold.node.engines.postgres.sockets import RELAY_SOCKET, SERVER_SOCKET, peer_socket
+from tenfold.node.engines.postgres.sockets import SERVER_SOCKET, peer_socket
 
 POLL_S = 0.03
 SLOW_S = 0.3
@@ -241,12 +241,18 @@ class ModelServer:
         """Return False: the model keeps one report per standby, so none can count twice."""
         return False
 
-    async def is_listening(self, path: str) -> bool:
-        """Return False only if nothing listens at `path` and no network partition hides that."""
+    def socket_of(self, node: str) -> str:
+        return peer_socket(node, SERVER_SOCKET)
+
+    async def is_listening_on(self, node: str) -> bool:
+        """Return False only if the node's server does not listen and no network partition hides that."""
         await asyncio.sleep(POLL_S)
-        _, node, _, socket_name = path.split("/")
-        is_up = node in self._cluster.running_nodes() if socket_name == RELAY_SOCKET else path in self._listening
-        return is_up or self._cluster.network.link(node, self.node).blocked
+        return self.socket_of(node) in self._listening or self._cluster.network.link(node, self.node).blocked
+
+    async def is_certainly_dead(self, node: str) -> bool:
+        """Return True only if the node does not run and no network partition hides that."""
+        await asyncio.sleep(POLL_S)
+        return node not in self._cluster.running_nodes() and not self._cluster.network.link(node, self.node).blocked
 
     # -- clients' requests. Errors are returned, because these run as tasks of the node's process. --------------------
 

@@ -13,7 +13,7 @@ from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
 from tenfold.client.cli.output import Output, note
 
 if TYPE_CHECKING:
-    from tenfold.cluster.local.local_cluster import LocalCluster
+    from tenfold.cluster.handle import ClusterHandle
 
 LOOPBACK = "127.0.0.1"
 DESKTOP_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
@@ -23,7 +23,7 @@ app = typer.Typer()
 
 @command(app)
 async def ui(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     port: Annotated[int, typer.Option(min=0, max=65_535, help="Listen on this port. 0 picks a free port.")] = 0,
     no_open: Annotated[bool, typer.Option("--no-open", help="Do not open a browser.")] = False,
@@ -38,7 +38,7 @@ async def ui(
     from tenfold.client.ui.connection import Connection
     from tenfold.client.ui.server import serve
 
-    directory_option = () if directory == DEFAULT_DIRECTORY else ("--dir", str(directory))
+    directory_option = () if directory is DEFAULT_DIRECTORY else ("--dir", str(directory))
     interrupted = catch_interrupts()
     with open_listener(LOOPBACK, port) as listener:
         async with serve(Connection(cluster, directory_option), listener) as url:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
+from tenfold.client.cli.lookup import require_local
 from tenfold.client.cli.output import Exit, Output, fail
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ def logs(
 
     if follow and output.json_wanted:
         raise typer.BadParameter("cannot be combined with -f; the log lines are already JSON", param_hint="--json")
+    require_local(directory, "tenfold logs")
     layout = Layout(directory)
     cluster = layout.read()
     nodes = [cluster.entry(node).node] if node is not None else cluster.names

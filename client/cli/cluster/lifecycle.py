@@ -14,12 +14,14 @@ import typer
 
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
+from tenfold.client.cli.lookup import find_remote, require_local
 from tenfold.client.cli.output import Exit, Output, fail, format_count, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
 
 if TYPE_CHECKING:
+    from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.proto.gen import meta_pb2, node_pb2
 
@@ -114,6 +116,10 @@ async def up(
     from tenfold.cluster.local.local_cluster import LocalCluster
 
     zone_names = parse_zones(zones)
+    if target := find_remote(directory):
+        if target.directory is not None:
+            require_local(directory, "tenfold up")
+        note("TENFOLD_ADDRESS is set, so other commands reach this new cluster only with --dir")
     with definite_failures():
         cluster = LocalCluster(
             nodes=DEFAULT_NODES if nodes is None else nodes,
@@ -263,15 +269,18 @@ async def down(
 
 
 @command(app)
-async def status(cluster: LocalCluster, output: Output) -> None:
+async def status(cluster: ClusterHandle, output: Output) -> None:
     """Show each node's state, shards and resource use, and the protocol endpoints."""
     from tenfold.client.cli.cluster import status_view as view
+    from tenfold.cluster.faults.controller import Faults
     from tenfold.cluster.local.node_client import current_leaders
 
     statuses = await cluster.status()
     shard_map = await _fetch_shard_map(cluster)
     driver = await _fetch_move_status(cluster)
-    faults = await cluster.faults.list()
+    responding = {node.node: node.address for node in statuses if node.reply is not None}
+    async with Faults(responding, cluster.dial) as fault_table:  # Any other node would delay the list.
+        faults = await fault_table.list()
     definition = cluster.cluster
     leader_count = len(current_leaders(node.reply for node in statuses if node.reply is not None))
     shard_count = definition.shards + 1  # including the metadata shard
@@ -279,7 +288,7 @@ async def status(cluster: LocalCluster, output: Output) -> None:
     endpoints, unavailable = cluster.endpoints()
     volatile_redis = await _has_volatile_redis(cluster) if leader_count and "redis" in endpoints else None
     document = {
-        "dir": str(cluster.layout.root),
+        "dir": cluster.directory and str(cluster.directory),
         "cluster_id": definition.cluster_id,
         "epoch": shard_map.epoch if shard_map is not None else None,
         "shards": definition.shards,
@@ -297,10 +306,10 @@ async def status(cluster: LocalCluster, output: Output) -> None:
         *view.moves_text(driver),
         *view.faults_text(faults),
     ]
-    if leader_count < shard_count:
+    if cluster.is_local and leader_count < shard_count:
         footer.append(RECOVERY_HINT)
-    if not any(node.pid for node in statuses):
-        footer = [f"the cluster is down; start it with `tenfold up --dir {cluster.layout.root}`"]
+    if cluster.is_local and not any(node.pid for node in statuses):
+        footer = [f"the cluster is down; start it with `tenfold up --dir {cluster.directory}`"]
     footer += view.endpoints_text(definition.doors, endpoints, unavailable)
     if volatile_redis:
         footer.append(VOLATILE_REDIS_WARNING)
@@ -311,21 +320,20 @@ async def status(cluster: LocalCluster, output: Output) -> None:
     output.table(document, view.STATUS_COLUMNS, rows, "\n".join(footer))
 
 
-async def _has_volatile_redis(cluster: LocalCluster) -> bool | None:
+async def _has_volatile_redis(cluster: ClusterHandle) -> bool | None:
     """Return whether the database of REDIS_URL is in memory only, or None if its settings cannot be read now."""
-    from tenfold.client.client import Client
+    from tenfold.client.clusters import create_client
 
     principal = f"{INTERNAL_PRINCIPAL_PREFIX}status"
     try:
-        client = Client.from_directory(cluster.layout.root, deadline_s=STATUS_QUERY_TIMEOUT_S, principal=principal)
-        async with client:
+        async with create_client(cluster, deadline_s=STATUS_QUERY_TIMEOUT_S, principal=principal) as client:
             settings_by_database = await client.cache.settings()
             return settings_by_database[0].write == "none"
     except TenfoldError:
         return None
 
 
-async def _fetch_shard_map(cluster: LocalCluster) -> meta_pb2.ShardMap | None:
+async def _fetch_shard_map(cluster: ClusterHandle) -> meta_pb2.ShardMap | None:
     """Return the newest shard map that any node reports, or None if no node responds."""
     try:
         return await cluster.told_map()
@@ -333,7 +341,7 @@ async def _fetch_shard_map(cluster: LocalCluster) -> meta_pb2.ShardMap | None:
         return None
 
 
-async def _fetch_move_status(cluster: LocalCluster) -> node_pb2.DriverStatusReply | None:
+async def _fetch_move_status(cluster: ClusterHandle) -> node_pb2.DriverStatusReply | None:
     """Return the state of replica moves, or None if the metadata shard has no reachable leader."""
     try:
         return await cluster.driver_status(STATUS_QUERY_TIMEOUT_S)
@@ -342,15 +350,17 @@ async def _fetch_move_status(cluster: LocalCluster) -> node_pb2.DriverStatusRepl
 
 
 @command(app)
-async def env(cluster: LocalCluster, output: Output) -> None:
+async def env(cluster: ClusterHandle, output: Output) -> None:
     """Print the environment variables that point third-party clients at the cluster.
 
-    Load them with `eval "$(tenfold env)"`. The output contains the cluster's secret. All nodes share each address, so
-    it stays valid when a node fails.
+    Load them with `eval "$(tenfold env)"`. The output contains the cluster's secret. The nodes of a local cluster share
+    each address, so it stays valid when a node fails. On several hosts, the addresses are those of one live node, and
+    further variables name the CA file for TLS.
     """
     from tenfold.client.cli.cluster.status_view import unavailable_text
+    from tenfold.cluster.local.local_cluster import LocalCluster
 
-    if not cluster.launcher.processes(cluster.nodes):
+    if isinstance(cluster, LocalCluster) and not cluster.launcher.processes(cluster.nodes):
         raise TenfoldError(Code.UNREACHABLE, "no node is running; start the cluster with `tenfold up`")
     variables = cluster.env()
     _, unavailable = cluster.endpoints()
@@ -362,7 +372,7 @@ async def env(cluster: LocalCluster, output: Output) -> None:
 
 
 @command(app)
-async def ring(cluster: LocalCluster, output: Output) -> None:
+async def ring(cluster: ClusterHandle, output: Output) -> None:
     """Show each shard's hash range, leader, replicas and replication lag.
 
     Lag is counted in log entries. In the list of replicas, +n4 is a learner that is catching up, -n4 is being removed,

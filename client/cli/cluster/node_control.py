@@ -13,6 +13,7 @@ from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.protocols import PROTOCOLS
 
 if TYPE_CHECKING:
+    from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
 
 Nodes = Annotated[
@@ -31,12 +32,14 @@ async def kill(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_n
 
 
 @command(app)
-async def stop(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_nodes: AllNodes = False) -> None:
+async def stop(cluster: ClusterHandle, output: Output, nodes: Nodes = None, all_nodes: AllNodes = False) -> None:
     """Stop nodes gracefully.
 
     Each node transfers its leaderships and finishes its requests before it exits.
     """
     selected = _select_running_nodes(cluster, nodes, all_nodes)
+    if all_nodes and not cluster.is_local:
+        selected = [status.node for status in await cluster.status() if status.reply is not None]
     await _run_action(cluster.stop, "stopped", selected, cluster, output)
 
 
@@ -97,19 +100,25 @@ async def restart(
 
 
 @command(app)
-async def heal(cluster: LocalCluster, output: Output) -> None:
+async def heal(cluster: ClusterHandle, output: Output) -> None:
     """Remove all faults, resume paused nodes and start the nodes that are down.
 
-    This works without a majority. The command returns when every shard has a leader.
+    This works without a majority. The command returns when every shard has a leader. On several hosts, it only removes
+    the faults.
     """
     from tenfold.cluster.local.launcher import Condition  # Imported late to keep start-up fast.
+    from tenfold.cluster.local.local_cluster import LocalCluster
 
-    paused = cluster.faults.nodes_in(Condition.PAUSED)
-    down = cluster.faults.nodes_in(Condition.DOWN)
+    paused = cluster.faults.nodes_in(Condition.PAUSED) if isinstance(cluster, LocalCluster) else []
+    down = cluster.faults.nodes_in(Condition.DOWN) if isinstance(cluster, LocalCluster) else []
     try:
         removed = await cluster.faults.heal()
     finally:
         warn_about_start(cluster)
+    if not cluster.is_local:
+        for status in await cluster.status():
+            if status.reply is None:
+                note(f"{status.node} does not respond; start or resume `tenfold serve` on its host, {status.address}")
     await cluster.wait_ready()
     lines = [f"removed fault {fault.id}: {fault.rule}" for fault in removed]
     lines += [f"{action} {', '.join(nodes)}" for action, nodes in (("resumed", paused), ("started", down)) if nodes]
@@ -117,19 +126,19 @@ async def heal(cluster: LocalCluster, output: Output) -> None:
     output.result(document, "\n".join(lines) or "nothing to heal")
 
 
-def _select_nodes(cluster: LocalCluster, nodes: list[str] | None, all_nodes: bool) -> list[str]:
+def _select_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
     """Return the nodes that the command line selects, either by name or with --all."""
-    from tenfold.cluster.local.launcher import check_node_names  # Imported late to keep start-up fast.
-
     if (nodes and all_nodes) or (not nodes and not all_nodes):
         raise typer.BadParameter("pass either node names or --all", param_hint="NODE")
-    return cluster.nodes if all_nodes else check_node_names(cluster.cluster, nodes or [])
+    return cluster.nodes if all_nodes else cluster.check_node_names(nodes or [])
 
 
-def _select_running_nodes(cluster: LocalCluster, nodes: list[str] | None, all_nodes: bool) -> list[str]:
+def _select_running_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
     """Like `_select_nodes`, but --all skips the nodes that are down, unless all of them are."""
+    from tenfold.cluster.local.local_cluster import LocalCluster  # Imported late to keep start-up fast.
+
     selected = _select_nodes(cluster, nodes, all_nodes)
-    if all_nodes:
+    if all_nodes and isinstance(cluster, LocalCluster):
         return list(cluster.launcher.processes(selected)) or selected
     return selected
 
@@ -138,7 +147,7 @@ async def _run_action(
     action: Callable[..., Awaitable[list[str] | None]],
     past_tense: str,
     nodes: list[str],
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
 ) -> None:
     """Call `action(*nodes)` and print the result. An action that stops nodes returns those that it had to kill."""
@@ -153,8 +162,12 @@ async def _run_action(
     output.result(document, f"{past_tense} {', '.join(nodes)}")
 
 
-def warn_about_start(cluster: LocalCluster) -> None:
+def warn_about_start(cluster: ClusterHandle) -> None:
     """Warn about lost data and changed ports that the launcher noticed when it last started nodes."""
+    from tenfold.cluster.local.local_cluster import LocalCluster  # Imported late to keep start-up fast.
+
+    if not isinstance(cluster, LocalCluster):
+        return
     for node in cluster.launcher.lost:
         note(
             f"{node} lost its data: its replicas are quarantined and do not vote or serve requests; "

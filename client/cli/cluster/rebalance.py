@@ -15,7 +15,7 @@ from tenfold.client.cli.output import Exit, Output, fail, format_count, note, re
 from tenfold.client.cli.values import JsonObject
 
 if TYPE_CHECKING:
-    from tenfold.cluster.local.local_cluster import LocalCluster
+    from tenfold.cluster.handle import ClusterHandle
     from tenfold.proto.gen import node_pb2
 
 BALANCED = "the cluster is balanced"
@@ -26,7 +26,7 @@ app = typer.Typer()
 
 @command(app, interrupted="interrupted; the moves continue in the background, see `tenfold status`")
 async def rebalance(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the planned moves without making them.")] = False,
 ) -> None:
@@ -66,7 +66,7 @@ def _explain_no_moves(status: node_pb2.DriverStatusReply) -> str:
     return "nothing can be moved" if status.stuck else BALANCED
 
 
-async def rebalance_with_progress(cluster: LocalCluster) -> list[node_pb2.Move]:
+async def rebalance_with_progress(cluster: ClusterHandle) -> list[node_pb2.Move]:
     """Rebalance while showing the plan and then a progress bar. Return the moves that were actually made."""
     from tenfold.client.cli.progress import Progress
 

@@ -12,14 +12,14 @@ from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail
 
 if TYPE_CHECKING:
-    from tenfold.cluster.local.local_cluster import LocalCluster
+    from tenfold.cluster.handle import ClusterHandle
 
 app = typer.Typer()
 
 
 @command(app)
 async def reset(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask. Required without a terminal.")] = False,
 ) -> None:
@@ -28,14 +28,13 @@ async def reset(
     The nodes, the addresses and the secret stay the same, and clients stay connected. A majority of each shard must be
     running. The command asks for confirmation on a terminal.
     """
-    directory = cluster.layout.root
     if not yes:
         if not sys.stdin.isatty():
-            fail(Exit.USAGE, f"reset deletes all data of the cluster in {directory}; pass --yes to confirm")
-        if not _confirm(f"Delete all data of the cluster in {directory}?"):
+            fail(Exit.USAGE, f"reset deletes all data of the cluster {cluster.location}; pass --yes to confirm")
+        if not _confirm(f"Delete all data of the cluster {cluster.location}?"):
             fail(Exit.FAILED, "nothing was deleted")
     await cluster.reset()
-    output.result({"dir": str(directory), "reset": True}, "all services are empty")
+    output.result({"dir": cluster.directory and str(cluster.directory), "reset": True}, "all services are empty")
 
 
 def _confirm(question: str) -> bool:

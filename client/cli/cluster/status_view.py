@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from tenfold.client.cli.output import format_count
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.faults.handles import ActiveFault
-from tenfold.cluster.local.local_cluster import NodeStatus
+from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.membership.state import MemberState, state_of

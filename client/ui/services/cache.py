@@ -23,7 +23,7 @@ async def browse(connection: Connection, query: Query) -> Page:
         f'eval "$({connection.command_line("env")})" && redis-cli -u "$REDIS_CACHE_URL" set greeting hello',
     )
     client = await connection.client()
-    if not connection.cluster.layout.has_used_protocol("redis"):  # Asking for the statistics would start it.
+    if not await connection.cluster.has_used_protocol("redis"):  # Asking for the statistics would start it.
         return Page(command=command, empty=empty)
     settings = await client.cache.settings()
     databases = await client.cache.stats()

@@ -59,13 +59,16 @@ async def _query_standby_lags(connection: Connection) -> dict[str, Lag] | None:
     """Ask the primary for the lag of each streaming standby. Return None if it does not answer."""
     import psycopg  # Imported late because it is slow to import, and many clusters never start Postgres.
 
-    url = connection.cluster.env().get("DATABASE_URL")
+    variables = connection.cluster.env()
+    url = variables.get("DATABASE_URL")
     if url is None:
         return None
     try:
         async with (
             asyncio.timeout(QUERY_TIMEOUT_S),
-            await psycopg.AsyncConnection.connect(url, autocommit=True, application_name=PRINCIPAL) as database,
+            await psycopg.AsyncConnection.connect(
+                url, autocommit=True, application_name=PRINCIPAL, sslrootcert=variables.get("PGSSLROOTCERT")
+            ) as database,
         ):
             cursor = await database.execute(STANDBY_LAG_QUERY)
             return {node: Lag(size_bytes, int(lag_ms)) for node, size_bytes, lag_ms in await cursor.fetchall()}

@@ -43,7 +43,7 @@ class Background(BackgroundTasks):
             files = ChunkFiles(RealFolder(Path(CHUNKS_DIRECTORY)))
             chunks = ChunkService(files, Path("..") / MASTER_KEYS, Threads(IO_THREADS, "chunks").run)
         self.chunks = chunks
-        self.handlers = [("Chunk", self.chunks)]
+        self.handlers = [("Chunk", self.chunks), ("MasterKeys", self.chunks.key_exchange)]
         self._host: EngineHost | None = None
 
     def configure_client(self, client: Client, node: str) -> None:
@@ -55,10 +55,13 @@ class Background(BackgroundTasks):
         self._host = host
         self.chunks.disk_faults = host.node.faults.disk
         host.node.count_files = lambda: len(self.chunks.names)
-        await asyncio.gather(
+        work = [
             repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S),
             self._maintain_files(host),
-        )
+        ]
+        if host.peer_streams is not None:  # The other nodes have master key files of their own.
+            work.append(self.chunks.key_exchange.run(host))
+        await asyncio.gather(*work)
 
     async def drop_caches(self) -> None:
         """Remove the chunk files that a reset has made garbage, without the usual grace period for readers."""

@@ -22,6 +22,7 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNK_BYTES, PADDING
 from tenfold.cluster.ports import DiskFull, StorageFailed
+from tenfold.node.engines.blob.key_exchange import KeyExchange
 from tenfold.node.faults.disk import DiskFaults
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
 from tenfold.node.storage.disk import FULL
@@ -65,6 +66,7 @@ class ChunkService:
         self.on_lost: list[Callable[[], None]] = []
         """Listeners that are called when files are added to `lost`."""
         self.disk_faults: DiskFaults | None = None
+        self.key_exchange = KeyExchange(lambda: self._master_keys)
         self.in_use = asyncio.Event()
         """Set once this node or another is known to have chunk files."""
         if self.names:
@@ -227,8 +229,11 @@ class ChunkService:
     async def unseal(self, request: KeyRequest, context: object = None) -> Key:
         """Decrypt an object's data key (`sealed`) with its master key, or create a data key if the request has none."""
         if request.sealed:
+            await self.key_exchange.prepare_to_open(request.master)
             return Key(plain=await self._run(self._master_keys.open, request.sealed, request.master))
+        await self.key_exchange.prepare_to_seal()
         plain, sealed, master = await self._run(self._master_keys.new)
+        await self.key_exchange.require_on_majority(master)
         return Key(plain=plain, sealed=sealed, master=master)
 
 

@@ -32,7 +32,6 @@ from tenfold.node.engines.postgres.election import Promise, State
 from tenfold.node.engines.postgres.errors import TOO_MANY_CONNECTIONS, ServerError
 from tenfold.node.engines.postgres.lease import KEY_PREFIX, LEASE_KEY, PROMISE_KEY_PREFIX, STATE_KEY, Lease
 from tenfold.node.engines.postgres.ports import Ports, ReplicationStatus
-from tenfold.node.engines.postgres.sockets import RELAY_SOCKET, SERVER_SOCKET, peer_socket
 from tenfold.node.engines.postgres.standby import Standby
 
 NEVER = float("-inf")
@@ -218,7 +217,7 @@ class Member:
         self._primary = state.primary
         is_latest_read = requested_at >= self._seen_lease_at  # two tasks call this method
         if lease and lease.value == state.lease_value and state.primary != self.node and is_latest_read:
-            self.proxy.set_primary(peer_socket(state.primary, SERVER_SOCKET) if state.open else None)
+            self.proxy.set_primary(self.server.socket_of(state.primary) if state.open else None)
             if lease.version != self._seen_lease_version:  # so it was written after the previous read began
                 self._trust_lease(self._seen_lease_at)
             self._seen_lease_version = lease.version
@@ -236,10 +235,10 @@ class Member:
         if self._standby.check_streaming(state):
             self._ready = True
             return timing.TICK_S
-        if await self.server.is_listening(peer_socket(state.primary, SERVER_SOCKET)):
+        if await self.server.is_listening_on(state.primary):
             await self._standby.catch_up(state)
             return timing.RETRY_S
-        if await self.server.is_listening(peer_socket(state.primary, RELAY_SOCKET)):
+        if not await self.server.is_certainly_dead(state.primary):
             return timing.RETRY_S
         # The primary's node is dead too, so it cannot serve reads under the lease.
         log.warning("the primary is gone", primary=state.primary)

@@ -27,7 +27,8 @@ class ForwardingConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         assert self.peer is not None, "a server sends nothing before it gets a request"
-        self.peer.transport.write(data)
+        if not self.peer.transport.is_closing():
+            self.peer.transport.write(data)
 
     def pause_writing(self) -> None:
         if self.peer is not None:

@@ -34,8 +34,9 @@ from tenfold.node.engines.postgres.ports import ReplicationStatus
 from tenfold.node.engines.postgres.processes import POLL_S, SAME_USER
 from tenfold.node.engines.postgres.programs import DATA, FOLDER, Programs
 from tenfold.node.engines.postgres.settings import IMPOSSIBLE_QUORUM, SUPERUSER
-from tenfold.node.engines.postgres.sockets import HANDOFF_SOCKET, RELAY_SOCKET, SERVER_SOCKET, peer_of
+from tenfold.node.engines.postgres.sockets import HANDOFF_SOCKET, RELAY_SOCKET, SERVER_SOCKET, peer_of, peer_socket
 from tenfold.node.engines.postgres.superuser import query
+from tenfold.node.engines.postgres.tunnels import Tunnels, server_answers
 from tenfold.node.faults.node_faults import NodeFaults
 
 NEW_DATA = FOLDER / "new"
@@ -75,11 +76,15 @@ log = structlog.get_logger("postgres")
 class Server:
     """Controls the Postgres server of `node`. `secret` is the clients' password; if empty, none is required.
 
-    The methods raise ServerError if the server or one of its programs fails.
+    `tunnels` lead to the other nodes' servers, unless the cluster is local. The methods raise ServerError if the server
+    or one of its programs fails.
     """
 
-    def __init__(self, node: str, secret: str, faults: NodeFaults | None = None) -> None:
+    def __init__(
+        self, node: str, secret: str, faults: NodeFaults | None = None, tunnels: Tunnels | None = None
+    ) -> None:
         self.node = node
+        self._tunnels = tunnels
         self._faults = faults or NodeFaults(node)
         self._uid = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else SAME_USER
         FOLDER.mkdir(0o700, exist_ok=True)
@@ -180,6 +185,8 @@ class Server:
         """Delete the node's own sockets. Left behind, they would make programs fail that copy the folder."""
         for path in (self.relay_path, self.handoff_path):
             Path(path).unlink(missing_ok=True)
+        if self._tunnels is not None:
+            self._tunnels.close()
 
     # -- the process --------------------------------------------------------------------------------------------------
 
@@ -328,17 +335,36 @@ class Server:
             raise ServerError(CANNOT_CONNECT_NOW, f"{peer_of(path)} cannot be reached")
         return bool(await query(path, "select pid from pg_stat_replication where application_name = %s", [self.node]))
 
-    async def is_listening(self, path: str) -> bool:
-        """Return False only if the kernel reports that no process listens on the socket `path`."""
+    # -- the servers of other nodes -----------------------------------------------------------------------------------
+
+    def socket_of(self, node: str) -> str:
+        """Return the socket path at which this node reaches the server of another."""
+        return peer_socket(node, SERVER_SOCKET) if self._tunnels is None else self._tunnels.socket_of(node)
+
+    async def is_listening_on(self, node: str) -> bool:
+        """Return whether it is worth trying to stream from the server of another node."""
+        if self._tunnels is None:
+            return not await self._refuses_connections(peer_socket(node, SERVER_SOCKET))
+        return not self._faults.network.route(node).is_cut and await server_answers(self.socket_of(node))
+
+    async def is_certainly_dead(self, node: str) -> bool:
+        """Return whether another node's process has ended. Only the kernel of its own host can prove that.
+
+        Across hosts, a refused connection may come from a firewall, while that node still serves its clients.
+        """
+        return self._tunnels is None and await self._refuses_connections(peer_socket(node, RELAY_SOCKET))
+
+    async def _refuses_connections(self, path: str) -> bool:
+        """Return whether the kernel reports that no process listens on the socket `path`."""
         try:
             await self._faults.network.route(peer_of(path)).wait_until_connectable()
             _, writer = await asyncio.open_unix_connection(path)
             writer.close()
         except (ConnectionRefusedError, FileNotFoundError):
-            return False
-        except OSError:  # proves nothing
             return True
-        return True
+        except OSError:  # proves nothing
+            return False
+        return False
 
 
 def _find_programs() -> Programs:

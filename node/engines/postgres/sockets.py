@@ -12,14 +12,23 @@ RELAY_SOCKET = ".s.PGSQL.2"
 """The relay through which the node's server receives the primary's WAL."""
 HANDOFF_SOCKET = ".s.guests"
 """Where other nodes hand off client connections to this one."""
+TUNNELS_FOLDER = FOLDER / "peers"
+"""Holds a folder for each node on another host, with a socket that leads to its server (see tunnels.py)."""
 
 
 def peer_socket(node: str, socket_name: str) -> str:
-    """Return the path of another node's socket. The folders of all nodes of a cluster are siblings."""
+    """Return the path of another node's socket in a local cluster, where the folders of all nodes are siblings."""
     return str(Path("..", node, FOLDER, socket_name))
 
 
+def tunnel_socket(node: str) -> str:
+    """Return the path of the socket that leads to the server of a node on another host."""
+    return str(TUNNELS_FOLDER / node / SERVER_SOCKET)
+
+
 def peer_of(path: str) -> str:
-    """Return the node in a path from `peer_socket`, or "" for a socket of this node."""
+    """Return the node in a path from `peer_socket` or `tunnel_socket`, or "" for a socket of this node."""
+    if Path(path).is_relative_to(TUNNELS_FOLDER):
+        return Path(path).parent.name
     first, node, *_ = *Path(path).parts, ""
     return node if first == ".." else ""

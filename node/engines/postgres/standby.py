@@ -19,7 +19,6 @@ from tenfold.node.engines.postgres.election import Position, State
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.lease import read_lease_version
 from tenfold.node.engines.postgres.ports import Ports
-from tenfold.node.engines.postgres.sockets import SERVER_SOCKET, peer_socket
 
 log = structlog.get_logger("postgres")
 
@@ -35,7 +34,9 @@ class Standby:
         self._followed_lease = b""
         """The lease value of the primary that this server may stream from. Empty after `fence`."""
         self._last_connection: object = None
-        self._streamed_at = float("-inf")
+        self._failing_for_s = 0.0
+        """How long the server has tried in vain to stream from a primary that it could reach."""
+        self._checked_at = float("-inf")
         self._relay.may_connect = self._may_connect
 
     def check_streaming(self, state: State) -> bool:
@@ -49,7 +50,7 @@ class Standby:
         self._last_connection = self._relay.connection
         if previous_connection is None or self._last_connection is not previous_connection:
             return False
-        self._streamed_at = self._now()
+        self._restart_recopy_timer()
         return True
 
     async def catch_up(self, state: State) -> None:
@@ -58,8 +59,16 @@ class Standby:
             await self._copy_from_primary(state)
         elif self._followed_lease != state.lease_value:
             await self._switch_primary(state)
-        elif self._now() - self._streamed_at > timing.RECOPY_AFTER_S:
-            await self._copy_from_primary(state)
+        else:
+            # A long gap since the last call was a partition or a pause, which says nothing about the WAL.
+            self._failing_for_s += min(self._now() - self._checked_at, timing.TICK_S)
+            self._checked_at = self._now()
+            if self._failing_for_s > timing.RECOPY_AFTER_S:
+                await self._copy_from_primary(state)
+
+    def _restart_recopy_timer(self) -> None:
+        self._failing_for_s = 0.0
+        self._checked_at = self._now()
 
     def fence(self) -> None:
         """Close the relay, so that the server receives and acknowledges no more WAL."""
@@ -80,9 +89,9 @@ class Standby:
             await self._copy_from_primary(state)
 
     def _open_relay(self, state: State) -> None:
-        self._relay.set_target(peer_socket(state.primary, SERVER_SOCKET))
+        self._relay.set_target(self._server.socket_of(state.primary))
         self._followed_lease = state.lease_value
-        self._streamed_at = self._now()
+        self._restart_recopy_timer()
 
     async def _may_connect(self, primary_path: str) -> bool:
         """Return whether the relay may use a connection that it has just opened to `primary_path`.
@@ -119,4 +128,4 @@ class Standby:
         finally:
             copy_task.cancel()
         await self._server.start()
-        self._streamed_at = self._now()
+        self._restart_recopy_timer()

@@ -112,7 +112,7 @@ async def test_the_next_add_reuses_nodes_that_never_joined(tmp_path):
 
 
 async def test_a_slow_cluster_gets_more_time_and_a_stopped_one_gets_no_new_node(tmp_path, monkeypatch):
-    monkeypatch.setattr("tenfold.cluster.local.members.MAP_TIMEOUTS_S", (0.01, 10.0))
+    monkeypatch.setattr("tenfold.cluster.local.placement.MAP_TIMEOUTS_S", (0.01, 10.0))
     launcher = FakeLauncher(tmp_path)
     launcher.map.epoch = 7
     launcher.slow_s = 0.05  # the machine is busy

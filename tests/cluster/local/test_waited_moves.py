@@ -7,7 +7,7 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.local import members as members_module
+from tenfold.cluster.local import placement
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.moves import move_source, move_text
 from tenfold.cluster.membership.state import MemberState
@@ -82,7 +82,7 @@ def cluster_with_new_nodes(nodes, shards):
 
 @pytest.fixture(autouse=True)
 def no_poll_delay(monkeypatch):
-    monkeypatch.setattr(members_module, "POLL_S", 0)
+    monkeypatch.setattr(placement, "POLL_S", 0)
 
 
 def holders(shard_map):

@@ -45,7 +45,8 @@ class ElasticsearchWorkload(RegisterWorkload):
         self._library = elasticsearch
         self._drafts: set[str] = set()  # the IDs of drafts that may still exist
         self._reading_back = False
-        client = elasticsearch.AsyncElasticsearch(context.processes.variables["ELASTICSEARCH_URL"])
+        tls: dict[str, Json] = {"ca_certs": context.processes.ca_file} if context.processes.ca_file else {}
+        client = elasticsearch.AsyncElasticsearch(context.processes.variables["ELASTICSEARCH_URL"], **tls)
         self._elastic = client.options(max_retries=0, request_timeout=REQUEST_TIMEOUT_S)
         self._connection_pool = client
         super().__init__(

@@ -10,6 +10,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from tenfold.chaos.checkers.bank import AccountState, check_bank
@@ -61,12 +62,12 @@ class PlannedTransfer(NamedTuple):
 class PostgresBank:
     """The bank at `url`. All clients share it and its pool of connections."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, ca_file: str | None = None) -> None:
         # Imported late, because every chaos command loads this module and psycopg is slow to import.
         import psycopg
 
         self._url = url
-        self._connect = psycopg.AsyncConnection.connect
+        self._connect = partial(psycopg.AsyncConnection.connect, sslrootcert=ca_file)
         # OSError includes TimeoutError.
         # uvloop raises RuntimeError if the descriptor of a lost connection has already been reused.
         self._errors = (psycopg.Error, OSError, RuntimeError)
@@ -148,7 +149,7 @@ class PostgresWorkload(BankWorkload):
             raise invalid(
                 "load", "postgres needs psycopg and a Postgres installation; `tenfold up` prints what to install"
             )
-        self._bank = PostgresBank(url)
+        self._bank = PostgresBank(url, context.processes.ca_file if context.processes else None)
         logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns about each transfer that is abandoned
         super().__init__(context, lambda client: self._bank)
 

@@ -63,6 +63,8 @@ class MemberConfig(WorkerConfig, kw_only=True):
     """The task of one worker. `records_per_s` is 0 for a consumer. A final consumer exits at the end of the topic."""
 
     servers: str
+    security: dict[str, str] = msgspec.field(default_factory=dict)
+    """The client settings for TLS and SASL."""
     topic: str
     partitions: int
     records_per_s: float = msgspec.field(default=0, name="per_s")
@@ -380,7 +382,7 @@ def consume(config: MemberConfig, workload: BaseWorkload, settings: ClientSettin
 def main() -> None:
     with open_worker_history(MemberConfig) as (config, workload):
         run = produce if config.records_per_s else consume
-        run(config, workload, {"bootstrap.servers": config.servers, "log_level": 0})
+        run(config, workload, {"bootstrap.servers": config.servers, "log_level": 0, **config.security})
 
 
 if __name__ == "__main__":

@@ -26,6 +26,14 @@ RECORDS_PER_S = 8000
 FAULT_INTERVAL_RANGE_S = (4.0, 9.0)
 PAUSE_RANGE_S = (1.0, 10.0)
 DRAIN_TIMEOUT_S = 120.0
+SECURITY_SETTINGS = {
+    "KAFKA_SECURITY_PROTOCOL": "security.protocol",
+    "KAFKA_SASL_MECHANISM": "sasl.mechanism",
+    "KAFKA_SASL_USERNAME": "sasl.username",
+    "KAFKA_SASL_PASSWORD": "sasl.password",
+    "KAFKA_SSL_CA_LOCATION": "ssl.ca.location",
+}
+"""The setting of confluent-kafka for each variable of `tenfold env`."""
 
 ClientKind = Literal["writer", "reader"]
 """A writer is a producer, and a reader is a member of the consumer group."""
@@ -41,6 +49,8 @@ class KafkaWorkload(WorkerPool):
         self._context = context
         self._random = random.Random(f"{context.seed}/group")
         self._servers = self._process_context.variables["KAFKA_BOOTSTRAP_SERVERS"]
+        variables = self._process_context.variables
+        self._security = {setting: variables[name] for name, setting in SECURITY_SETTINGS.items() if name in variables}
         self._topic = f"records-{context.seed}"
 
     async def open(self) -> None:
@@ -65,6 +75,7 @@ class KafkaWorkload(WorkerPool):
             "tenfold.chaos.workloads.stream.kafka.member",
             MemberConfig,
             servers=self._servers,
+            security=self._security,
             topic=self._topic + topic_suffix,
             partitions=self._context.shards,
             records_per_s=records_per_s,

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import sys
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -18,14 +17,11 @@ from tenfold.client.cli.commands.blob.copying import Place, parse_place, plan_co
 from tenfold.client.cli.output import Exit, Output, fail, format_count
 from tenfold.client.cli.values import JsonObject, format_cell, format_duration, parse_age, parse_duration, to_document
 from tenfold.client.core.pipes import read_pipe
-from tenfold.cluster.local.layout import MASTER_KEYS
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
-    from tenfold.cluster.local.local_cluster import LocalCluster
+    from tenfold.cluster.handle import ClusterHandle
 
-REENCRYPT_BATCH_KEYS = 100  # Small, because other operations on the shard wait for each batch.
 app = typer.Typer()
 method_command(
     app,
@@ -237,42 +233,16 @@ def _format_rule_field(rule: JsonObject, name: str) -> object:
 
 
 @command(app, "rotate-key", interrupted="interrupted; run the same command again to resume")
-async def rotate_key(client: Client, cluster: LocalCluster, output: Output) -> None:
+async def rotate_key(client: Client, cluster: ClusterHandle, output: Output) -> None:
     """Replace the master key of encrypted objects.
 
     The objects' data keys are re-encrypted with a new master key, and the old one is deleted. The objects themselves
     are not rewritten.
     """
-    name, count = await rotate_master_key(client.blob, cluster.layout.root, cluster.cluster.shards)
+    from tenfold.client.cli.commands.blob.key_rotation import rotate  # Imported late to keep start-up fast.
+
+    name, count = await rotate(client.blob, cluster)
     output.result(
         {"master": name, "sealed": count},
         f"re-encrypted {format_count(count, 'data key', 'data keys')} with master key {name}",
     )
-
-
-async def rotate_master_key(blob: Blob, directory: Path, shards: int) -> tuple[str, int]:
-    """Re-encrypt all data keys with a new master key. Return its name and the number of keys re-encrypted.
-
-    Each object is encrypted with its own data key, which is stored "sealed": encrypted with a master key. The query
-    SEALED lists the data keys that still need re-encrypting. The operation SEAL retires the master keys in `fields`
-    and stores the data keys in `bodies`. Both address a whole shard, so their routing key is empty.
-
-    The old master keys are deleted last. After an interruption, the next call continues with the same new key.
-    """
-    from tenfold.cluster.local.master_keys import MasterKeys  # Imported late to keep start-up fast.
-
-    master_keys = MasterKeys(directory / MASTER_KEYS)
-    master_keys.renew()  # Add a new master key, unless an interrupted rotation already has.
-    *old_names, new_name = master_keys.names
-    count = 0
-    for shard in range(1, shards + 1):
-        # Retire the old master keys first, so that no later write on this shard uses them.
-        await blob.run(blob.op(b"", kind=BlobOp.SEAL, fields=old_names), shard=shard)
-        query = blob.query(b"", kind=BlobQuery.SEALED, master=new_name, count=REENCRYPT_BATCH_KEYS)
-        while data_keys := (await blob.ask(query, shard=shard)).sealed:
-            for data_key in data_keys:
-                data_key.key, data_key.master = master_keys.seal(master_keys.open(data_key.key, data_key.master))
-            await blob.run(blob.op(b"", kind=BlobOp.SEAL, bodies=data_keys), shard=shard)
-            count += len(data_keys)
-    master_keys.forget(old_names)
-    return new_name, count

@@ -21,7 +21,7 @@ from tenfold.cluster.faults.kinds import Direction, Kind
 
 if TYPE_CHECKING:
     from tenfold.cluster.faults.handles import RuleHandle
-    from tenfold.cluster.local.local_cluster import LocalCluster
+    from tenfold.cluster.handle import ClusterHandle
 
 DEFAULT_DURATION = "5m"
 FAULT_COLUMNS = ("id", "kind", "target", "settings", "hits", "expires in")
@@ -64,7 +64,7 @@ app = typer.Typer()
 
 @command(app)
 async def partition(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     nodes: Nodes,
     peers: Annotated[
@@ -83,7 +83,7 @@ async def partition(
 
 @command(app)
 async def latency(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     nodes: Nodes,
     by: By,
@@ -108,7 +108,7 @@ async def latency(
 
 @command(app, "slow-disk")
 async def slow_disk(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     nodes: Nodes,
     by: By,
@@ -120,7 +120,7 @@ async def slow_disk(
 
 
 @command(app, "disk-full")
-async def disk_full(cluster: LocalCluster, output: Output, nodes: Nodes, duration: For = DEFAULT_DURATION) -> None:
+async def disk_full(cluster: ClusterHandle, output: Output, nodes: Nodes, duration: For = DEFAULT_DURATION) -> None:
     """Make the writes of nodes fail as on a full disk.
 
     The nodes keep running, and catch up when the fault ends.
@@ -130,7 +130,7 @@ async def disk_full(cluster: LocalCluster, output: Output, nodes: Nodes, duratio
 
 @command(app)
 async def clock(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     nodes: Nodes,
     skew: Annotated[
@@ -149,7 +149,7 @@ def _add_endpoint_command(kind: Kind, description: str, *, hidden_options: str =
     """Add the command of an endpoint fault. They differ only in whether they have --by and --jitter."""
 
     async def inject(
-        cluster: LocalCluster,
+        cluster: ClusterHandle,
         output: Output,
         protocol: ProtocolName,
         by: By = "0s",
@@ -183,7 +183,7 @@ def _add_endpoint_command(kind: Kind, description: str, *, hidden_options: str =
         )
         await _inject(cluster.faults.add(rule), output)
 
-    signature = inspect.signature(inject, locals={"LocalCluster": object}, eval_str=True)
+    signature = inspect.signature(inject, locals={"ClusterHandle": object}, eval_str=True)
     parameters = [
         parameter.replace(default=parameter.empty) if name == "by" else parameter
         for name, parameter in signature.parameters.items()
@@ -224,7 +224,7 @@ async def _inject(injection: Awaitable[RuleHandle], output: Output) -> None:
 
 
 @command(app, "list")
-async def list_faults(cluster: LocalCluster, output: Output) -> None:
+async def list_faults(cluster: ClusterHandle, output: Output) -> None:
     """List the active faults.
 
     A hit is a request that got an endpoint fault, or a message or write that an infrastructure fault affected.
@@ -243,7 +243,7 @@ async def list_faults(cluster: LocalCluster, output: Output) -> None:
 
 @command(app)
 async def hits(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     id: Annotated[
         str | None, typer.Argument(metavar="ID", help="Show only the hits of this fault. Default: all.")
@@ -265,7 +265,7 @@ async def hits(
 
 @command(app)
 async def remove(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     id: Annotated[str, typer.Argument(metavar="ID", help="The fault's id, as shown by `tenfold fault list`.")],
 ) -> None:

@@ -17,6 +17,7 @@ from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.errors import Code, TenfoldError
 
 if TYPE_CHECKING:
+    from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.proto.gen import meta_pb2
 
@@ -69,7 +70,7 @@ def _fail_if_down(shard_map: meta_pb2.ShardMap, added: list[str]) -> None:
 
 @command(app, interrupted=MOVES_INTERRUPTED + "; cancel with `tenfold node drain {node} --undo`")
 async def drain(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     node: Name,
     undo: Annotated[
@@ -95,7 +96,7 @@ async def drain(
     output.result({"drained": node, "moved": moved}, text)
 
 
-async def _drain_with_progress(cluster: LocalCluster, node: str) -> int:
+async def _drain_with_progress(cluster: ClusterHandle, node: str) -> int:
     """Drain a node while showing the plan and then a progress bar. Return the number of replicas moved."""
     from tenfold.client.cli.progress import Progress
 
@@ -110,7 +111,7 @@ async def _drain_with_progress(cluster: LocalCluster, node: str) -> int:
 
 @command(app, interrupted=MOVES_INTERRUPTED)
 async def remove(
-    cluster: LocalCluster,
+    cluster: ClusterHandle,
     output: Output,
     node: Name,
     drain: Annotated[bool, typer.Option("--drain", help="Drain the node first.")] = False,
@@ -118,7 +119,8 @@ async def remove(
     """Remove a drained node from the cluster and delete its data.
 
     The node's name is never reused. The replicas of a dead node are rebuilt on other nodes after the delay set by
-    `tenfold up --repair-after`. Pass --drain to rebuild them now.
+    `tenfold up --repair-after`. Pass --drain to rebuild them now. On several hosts, the node is stopped and its
+    directory stays.
     """
     try:
         moved = await _drain_with_progress(cluster, node) if drain else 0
@@ -128,11 +130,12 @@ async def remove(
             raise
         advice = f"run `tenfold node remove {node} --drain` to move its replicas first"
         fail(Exit.FAILED, f"{error_name(error.code)}: {error.message}; {advice}")
-    output.result({"removed": node, "moved": moved}, f"removed {node} and deleted its data")
+    data = " and deleted its data" if cluster.is_local else "; delete its directory on its host"
+    output.result({"removed": node, "moved": moved}, f"removed {node}{data}")
 
 
 @command(app, "list")
-async def list_members(cluster: LocalCluster, output: Output) -> None:
+async def list_members(cluster: ClusterHandle, output: Output) -> None:
     """List the cluster's members with their state and number of replicas."""
     from tenfold.client.cli.cluster.status_view import member_states
     from tenfold.cluster.ring.shard_map import shards_on

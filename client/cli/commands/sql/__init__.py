@@ -15,12 +15,18 @@ import typer
 
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, Group, command
 from tenfold.client.cli.commands.sql import replication
-from tenfold.client.cli.commands.sql.programs import build_environment, exec_program, explain_unavailable
+from tenfold.client.cli.commands.sql.programs import (
+    build_environment,
+    describe_cluster,
+    exec_program,
+    explain_unavailable,
+)
 from tenfold.client.cli.commands.sql.restore import restore_backup
 from tenfold.client.cli.output import Exit, Output, fail
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
+    from tenfold.cluster.handle import ClusterHandle
 
 COLUMNS = ("node", "role", "votes", "bytes behind", "ms behind")
 NOT_STARTED = "Postgres has not started yet; it starts on the first connection, for example from `tenfold sql`"
@@ -66,7 +72,7 @@ def psql(arguments: ProgramArguments = None, directory: Dir = DEFAULT_DIRECTORY)
     You can omit the word `psql`, as in `tenfold sql shop -c 'select 1'`, and also `-c` before a statement of several
     words. Use NAME@standby to read from a standby, which may lag. The exit code is psql's.
     """
-    exec_program("psql", directory, arguments or [])
+    exec_program("psql", describe_cluster(directory), arguments or [])
 
 
 @command(app, context_settings=FORWARD_UNKNOWN_OPTIONS)
@@ -78,7 +84,7 @@ def dump(arguments: ProgramArguments = None, directory: Dir = DEFAULT_DIRECTORY)
     """
     if sys.stdout.isatty():
         fail(Exit.USAGE, "standard output is a terminal; redirect it, as in `tenfold sql dump > FILE`")
-    exec_program("pg_dump", directory, ["--format=custom", *(arguments or [])])
+    exec_program("pg_dump", describe_cluster(directory), ["--format=custom", *(arguments or [])])
 
 
 @command(app, context_settings=FORWARD_UNKNOWN_OPTIONS)
@@ -105,21 +111,21 @@ def load(
     """
     options = list(arguments or [])
     database = options.pop(0) if options and not options[0].startswith("-") else ""
-    return restore_backup(file, database, options, build_environment(directory))
+    return restore_backup(file, database, options, build_environment(describe_cluster(directory)))
 
 
 @command(app)
-async def status(client: Client, output: Output, directory: Dir = DEFAULT_DIRECTORY) -> None:
+async def status(client: Client, cluster: ClusterHandle, output: Output) -> None:
     """Show the primary, the last failover and each standby's replication lag.
 
     This command does not start Postgres.
     """
     stored_state = await client.kv.get(replication.STATE_KEY)
     if stored_state is None:
-        output.result({"primary": None, "servers": []}, explain_unavailable(directory) or NOT_STARTED)
+        output.result({"primary": None, "servers": []}, explain_unavailable(cluster) or NOT_STARTED)
         return
     state: replication.ElectionState = json.loads(stored_state.value)
-    lags = await replication.query_standby_lags(build_environment(directory))
+    lags = await replication.query_standby_lags(build_environment(cluster))
     standbys = list(lags or {})
     nodes = sorted({state["primary"], *state["voters"], *standbys})
     servers = [replication.describe_server(node, state, lags) for node in nodes]

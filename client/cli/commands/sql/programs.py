@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
-from typing import NoReturn
-from urllib.parse import urlsplit
+from typing import TYPE_CHECKING, NoReturn
+from urllib.parse import parse_qsl, urlsplit
 
 from tenfold.client.cli.command import definite_failures
+from tenfold.client.cli.lookup import open_cluster
 from tenfold.client.cli.output import Exit, fail
 
+if TYPE_CHECKING:
+    from tenfold.cluster.handle import ClusterHandle
+
+NAMED_CREDENTIAL = "Postgres has its own roles, and does not know the named credential of this token"
 INSTALL_HINT = "run `sudo apt install postgresql-client`, or put conda-forge's `postgresql` on PATH"
 INHERITED_VARIABLES = {"PGOPTIONS", "PGAPPNAME", "PGCONNECT_TIMEOUT", "PGCLIENTENCODING", "PGDATESTYLE", "PGTZ"}
 """The libpq variables that do not say where the server is or how to log in."""
@@ -24,31 +30,38 @@ def find_program(program: str) -> str:
     return path
 
 
-def exec_program(program: str, directory: Path, arguments: list[str]) -> NoReturn:
+def describe_cluster(directory: Path) -> ClusterHandle:
+    """Return the command's cluster for reading its settings. It is closed, so no event loop has to keep running."""
+
+    async def open_and_close() -> ClusterHandle:
+        async with open_cluster(directory) as cluster:
+            return cluster
+
+    with definite_failures():
+        return asyncio.run(open_and_close())
+
+
+def exec_program(program: str, cluster: ClusterHandle, arguments: list[str]) -> NoReturn:
     """Replace this process with `program`, which thereby takes over the terminal, the signals and the exit code."""
-    os.execve(find_program(program), [program, *arguments], build_environment(directory))
+    os.execve(find_program(program), [program, *arguments], build_environment(cluster))
 
 
-def explain_unavailable(directory: Path) -> str | None:
+def explain_unavailable(cluster: ClusterHandle) -> str | None:
     """Return a message that says why no node serves SQL, or None if one does."""
-    from tenfold.cluster.local.local_cluster import LocalCluster  # late, to keep the CLI's start-up fast
-
-    served, reasons = LocalCluster.at(directory).endpoints()
+    served, reasons = cluster.endpoints()
     if "postgres" in served:
         return None
     reason = reasons.get("postgres", "no running node serves it; see --protocols of `tenfold up`")
     return f"SQL is unavailable: {reason}"
 
 
-def build_environment(directory: Path) -> dict[str, str]:
+def build_environment(cluster: ClusterHandle) -> dict[str, str]:
     """Return an environment in which libpq finds this cluster, even if the user's own names another server."""
-    from tenfold.cluster.local.local_cluster import LocalCluster  # late, to keep the CLI's start-up fast
-
-    with definite_failures():
-        database_url = LocalCluster.at(directory).env().get("DATABASE_URL")
-        if database_url is None:
-            reason = explain_unavailable(directory) or "SQL is unavailable: the cluster is starting; try again"
-            fail(Exit.FAILED, reason)
+    variables = cluster.env()
+    database_url = variables.get("DATABASE_URL")
+    if database_url is None:
+        cause = "the cluster is starting; try again" if cluster.is_local else NAMED_CREDENTIAL
+        fail(Exit.FAILED, explain_unavailable(cluster) or f"SQL is unavailable: {cause}")
     url = urlsplit(database_url)
     connection = {
         "PGHOST": url.hostname,
@@ -56,6 +69,8 @@ def build_environment(directory: Path) -> dict[str, str]:
         "PGUSER": url.username or "tenfold",
         "PGPASSWORD": url.password,
         "PGDATABASE": url.path.removeprefix("/"),
+        "PGSSLMODE": dict(parse_qsl(url.query)).get("sslmode"),
+        "PGSSLROOTCERT": variables.get("PGSSLROOTCERT"),
     }
     inherited = {
         name: value for name, value in os.environ.items() if not name.startswith("PG") or name in INHERITED_VARIABLES

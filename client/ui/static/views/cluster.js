@@ -117,10 +117,10 @@ function ringCard() {
 
 export function clusterView() {
   const { nodes, shards } = store.cluster;
-  const addNode = h("li", { class: "add-node" }, actionButton(store.setup.add_node));
+  const addNode = store.cluster.is_local && h("li", { class: "add-node" }, actionButton(store.setup.add_node));
   const events = store.events.filter((event) => !ROUTINE_EVENTS.includes(event.name)).slice(-EVENTS_SHOWN);
   return [
-    nodes.every((node) => node.status === "down") && stoppedBanner(),
+    store.cluster.is_local && nodes.every((node) => node.status === "down") && stoppedBanner(),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
     shards.length
       ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))

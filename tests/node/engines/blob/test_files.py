@@ -8,7 +8,7 @@ import pytest
 
 from tenfold.client.blob import SyncBlob, files
 from tenfold.client.blob.bodies import single_block
-from tenfold.client.cli.commands.blob import rotate_master_key
+from tenfold.client.cli.commands.blob.key_rotation import rotate_master_key
 from tenfold.client.core.sync_wrapper import Loop
 from tenfold.cluster.errors import InvalidArgument, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES

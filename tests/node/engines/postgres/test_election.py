@@ -152,6 +152,7 @@ async def test_the_proxy_learns_the_primary_while_the_local_server_starts():
         node_exists=True,
         stop=stop,
         start=asyncio.Event().wait,
+        socket_of=lambda node: peer_socket(node, SERVER_SOCKET),
     )
     member = Member(Ports(SimpleNamespace(kv=kv), server, Relay(), proxy, NodeFaults("").clock, list, None), "")
     task = asyncio.ensure_future(member.run())

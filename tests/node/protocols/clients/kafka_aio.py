@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import ssl
 from contextlib import AsyncExitStack
 from itertools import chain, count
 
@@ -12,7 +13,15 @@ SOURCE = "source"
 TARGET = "target"
 FIRST = [b"first %d" % number for number in range(200)]
 LAST = [b"last %d" % number for number in range(200)]
-SERVERS = {"bootstrap_servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
+SERVERS = {"bootstrap_servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"].split(",")}
+if "KAFKA_SSL_CA_LOCATION" in os.environ:
+    SERVERS |= {
+        "security_protocol": os.environ["KAFKA_SECURITY_PROTOCOL"],
+        "sasl_mechanism": os.environ["KAFKA_SASL_MECHANISM"],
+        "sasl_plain_username": os.environ["KAFKA_SASL_USERNAME"],
+        "sasl_plain_password": os.environ["KAFKA_SASL_PASSWORD"],
+        "ssl_context": ssl.create_default_context(cafile=os.environ["KAFKA_SSL_CA_LOCATION"]),
+    }
 READ_COMMITTED = {"isolation_level": "read_committed", "auto_offset_reset": "earliest", "enable_auto_commit": False}
 
 

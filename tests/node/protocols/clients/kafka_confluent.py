@@ -6,7 +6,16 @@ import time
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-SERVERS = {"bootstrap.servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
+SETTINGS = (
+    "bootstrap.servers",
+    "security.protocol",
+    "sasl.mechanism",
+    "sasl.username",
+    "sasl.password",
+    "ssl.ca.location",
+)
+VARIABLES = {setting: "KAFKA_" + setting.upper().replace(".", "_") for setting in SETTINGS}
+SERVERS = {setting: os.environ[name] for setting, name in VARIABLES.items() if name in os.environ}
 PARTITIONS = 4
 
 

@@ -4,6 +4,14 @@ import os
 import subprocess
 
 SERVERS = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
+SETTINGS = ("security.protocol", "sasl.mechanism", "sasl.username", "sasl.password", "ssl.ca.location")
+VARIABLES = {setting: "KAFKA_" + setting.upper().replace(".", "_") for setting in SETTINGS}
+KCAT = [
+    "kcat",
+    "-b",
+    SERVERS,
+    *(f"-X{setting}={os.environ[name]}" for setting, name in VARIABLES.items() if name in os.environ),
+]
 TOPIC = "of-kcat"
 FIRST = [f"first-{number}" for number in range(200)]
 LAST = [f"last-{number}" for number in range(200)]
@@ -11,7 +19,7 @@ LAST = [f"last-{number}" for number in range(200)]
 
 def kcat(*args, stdin=""):
     """Run kcat and return the sorted words of its output. Only errors about the killed broker are tolerated."""
-    result = subprocess.run(["kcat", "-b", SERVERS, *args], input=stdin, capture_output=True, text=True, timeout=30)
+    result = subprocess.run([*KCAT, *args], input=stdin, capture_output=True, text=True, timeout=30)
     assert not result.returncode and "ERROR" not in result.stderr.replace("ERROR: Local: Broker transport", ""), (
         result.stderr
     )

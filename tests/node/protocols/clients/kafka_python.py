@@ -1,13 +1,22 @@
 """kafka-python's producers, consumers and admin client."""
 
 import os
+import ssl
 from itertools import islice
 
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import NewPartitions, NewTopic
 
 TOPIC = "of-kafka-python"
-SERVERS = {"bootstrap_servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"]}
+SERVERS = {"bootstrap_servers": os.environ["KAFKA_BOOTSTRAP_SERVERS"].split(",")}
+if "KAFKA_SSL_CA_LOCATION" in os.environ:
+    SERVERS |= {
+        "security_protocol": os.environ["KAFKA_SECURITY_PROTOCOL"],
+        "sasl_mechanism": os.environ["KAFKA_SASL_MECHANISM"],
+        "sasl_plain_username": os.environ["KAFKA_SASL_USERNAME"],
+        "sasl_plain_password": os.environ["KAFKA_SASL_PASSWORD"],
+        "ssl_context": ssl.create_default_context(cafile=os.environ["KAFKA_SSL_CA_LOCATION"]),
+    }
 
 
 def produce(values):

@@ -63,7 +63,7 @@ def check_synchronous_commit():
 
 def check_standby():
     """A standby soon has all earlier commits, and rejects writes."""
-    with psycopg.connect(f"{URL}@standby", autocommit=True) as session:
+    with psycopg.connect(URL, dbname="tenfold@standby", autocommit=True) as session:
         while fetch_value(session, "select count(*) from people") < 2:
             pass
         assert int(fetch_value(session, "show tenfold.behind_ms")) >= 0
@@ -124,4 +124,5 @@ def after():
     status = json.loads(run_sql_command("status", "--json"))
     assert status["open"]
     assert sorted(server["is"] for server in status["servers"]) == ["away", "primary", "standby"]
-    assert status["servers"][0]["is"] == "away"  # n1 was killed
+    away = [server["node"] for server in status["servers"] if server["is"] == "away"]
+    assert away == [os.environ.get("FAILED_NODE", "n1")]

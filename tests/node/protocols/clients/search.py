@@ -5,7 +5,8 @@ import os
 from elasticsearch import Elasticsearch, helpers
 
 LINE_COUNT = 300
-client = Elasticsearch(os.environ["ELASTICSEARCH_URL"], request_timeout=30)
+TLS = {"ca_certs": os.environ["TENFOLD_CA_FILE"]} if "TENFOLD_CA_FILE" in os.environ else {}
+client = Elasticsearch(os.environ["ELASTICSEARCH_URL"], request_timeout=30, **TLS)
 
 
 def check_searchable():

@@ -1,0 +1,69 @@
+"""Experiments on a cluster that is already running, usually on several hosts, instead of on a temporary one."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.remote.balancer import behind_balancer
+from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
+from tenfold.cluster.remote.remote_cluster import RemoteCluster
+
+PROCESS_FAULTS = ("kill", "pause")
+"""The faults that send signals to a node's process."""
+USED_MARK = "chaos/used"
+"""A key that every run leaves behind, also one whose workloads store nothing that `require_empty` would find."""
+OWN_KEY_PREFIX = b"{"
+"""Tenfold's own keys, such as those of the Postgres election, begin with a hash tag."""
+
+
+@asynccontextmanager
+async def with_stable_endpoints(cluster: ClusterHandle) -> AsyncIterator[None]:
+    """Make the addresses in `cluster.env()` survive the failure of any node during the block, as local ones do."""
+    async with AsyncExitStack() as stack:
+        if isinstance(cluster, RemoteCluster):
+            await stack.enter_async_context(behind_balancer(cluster))
+        yield
+
+
+def require_possible(cluster: ClusterHandle, faults: Sequence[str]) -> None:
+    """Raise InvalidArgument if one of the faults needs processes that cannot be reached."""
+    for fault in faults:
+        if fault in PROCESS_FAULTS and not cluster.controls_processes:
+            raise invalid("faults", f"cannot inject {fault}: {NO_CONTROL_MESSAGE}")
+
+
+async def claim_empty_cluster(cluster: ClusterHandle) -> None:
+    """Mark a cluster as used by an experiment. Raises ConditionFailed, and changes nothing, if it holds data.
+
+    The workloads would overwrite data that has their names, and the checkers assume that they begin with nothing.
+    """
+    async with create_client(cluster) as client:
+        if kind := await _find_data(client):
+            raise TenfoldError(
+                Code.CONDITION_FAILED,
+                f"an experiment needs an empty cluster, and the one {cluster.location} has {kind}; "
+                "`tenfold reset` deletes all its data",
+            )
+        await client.kv.put(USED_MARK, "")
+
+
+async def _find_data(client: Client) -> str:
+    """Return what kind of data the cluster holds, or "" if none was found."""
+    async for entry in client.kv.scan():
+        if not entry.key.startswith(OWN_KEY_PREFIX):
+            return "keys"
+    listings = {
+        "buckets": client.blob.buckets,
+        "queues": client.queue.list,
+        "tables": client.items.names,
+        "topics": client.stream.list,
+    }
+    for kind, list_all in listings.items():
+        if await list_all():
+            return kind
+    return ""

@@ -1,0 +1,110 @@
+"""Finds and opens the cluster that a command is for.
+
+The first of these applies: the directory in `--dir`, the address in TENFOLD_ADDRESS, and the default directory. A
+directory holds either a local cluster or one host of a cluster that `tenfold serve` runs.
+
+Every command imports this module, so slow modules are imported inside its functions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tenfold.client.cli.output import Exit, fail
+from tenfold.cluster.remote.target import ADDRESS_VARIABLE, RemoteTarget, target_in_directory, target_in_environment
+
+if TYPE_CHECKING:
+    from tenfold.client.client import Client
+    from tenfold.cluster.handle import ClusterHandle
+    from tenfold.cluster.local.layout import Layout
+
+DEFAULT_DIRECTORY = Path(".tenfold")
+"""A command gets this very object if `--dir` was not passed, and an equal one for `--dir .tenfold`."""
+
+ON_ITS_HOST = "do that on the node's host, to the process of `tenfold serve`"
+REMOTE_ADVICE = {
+    "add": "run `tenfold serve --join` on another host, and then `tenfold rebalance`",
+    "down": f"{ON_ITS_HOST}, or run `tenfold stop --all`",
+    "kill": f"{ON_ITS_HOST}, or cut the node off with `tenfold fault partition`",
+    "pause": f"{ON_ITS_HOST}, or cut the node off with `tenfold fault partition`",
+    "logs": "`tenfold serve` writes a node's log to its standard error",
+    "recover": "restore a backup with `tenfold restore`",
+    "serve": "every node serves the edge at TENFOLD_EDGE_URL; see `tenfold env`",
+}
+"""What to do instead of a command that needs local processes, by the command's last word. Default: ON_ITS_HOST."""
+
+
+def find_remote(directory: Path) -> RemoteTarget | None:
+    """Return how to reach the command's cluster over the network, or None if it is a local cluster."""
+    from_environment = target_in_environment() if directory is DEFAULT_DIRECTORY else None
+    return from_environment or target_in_directory(directory)
+
+
+def require_local(directory: Path, command_path: str) -> None:
+    """Fail a command that works only on the processes or files of a local cluster, if it is aimed at another."""
+    target = find_remote(directory)
+    if target is None:
+        return
+    words = command_path.split()[1:]
+    advice = REMOTE_ADVICE.get(words[-1] if words else "", ON_ITS_HOST)
+    if target.directory is None:
+        cause = f"{ADDRESS_VARIABLE} names a remote cluster"
+        advice += "; for a local cluster, pass --dir"
+    else:
+        cause = f"{target.directory} is one host of a cluster that `tenfold serve` runs"
+    fail(Exit.FAILED, f"`tenfold {' '.join(words)}` needs the local processes of `tenfold up`, but {cause}; {advice}")
+
+
+@asynccontextmanager
+async def open_cluster(directory: Path) -> AsyncIterator[ClusterHandle]:
+    """Open the command's cluster for the block. A local cluster need not be running."""
+    cluster: ClusterHandle
+    if target := find_remote(directory):
+        from tenfold.cluster.remote.remote_cluster import RemoteCluster
+
+        cluster = await RemoteCluster.connect(target)
+    else:
+        from tenfold.cluster.local.local_cluster import LocalCluster
+
+        cluster = LocalCluster.at(directory)
+    try:
+        yield cluster
+    finally:
+        await cluster.close()
+
+
+@asynccontextmanager
+async def connect(directory: Path, deadline_s: float) -> AsyncIterator[Client]:
+    """Connect a client to the command's cluster for the block. If no node is running, fail before the deadline."""
+    from tenfold.client.client import Client
+
+    if find_remote(directory):
+        from tenfold.client.clusters import create_client
+
+        async with open_cluster(directory) as cluster:
+            client = create_client(cluster, deadline_s=deadline_s)
+    else:
+        from tenfold.cluster.local.layout import Layout
+
+        layout = Layout(directory)
+        if not _has_running_node(layout):
+            fail(Exit.FAILED, f"the cluster in {layout.root} is down; start it with `tenfold up --dir {layout.root}`")
+        client = Client.from_directory(directory, deadline_s=deadline_s)
+    async with client:
+        yield client
+
+
+def _has_running_node(layout: Layout) -> bool:
+    """Return whether any node has a process. The launcher, which is slow to import, is asked only in case of doubt."""
+    nodes = layout.read().names
+    for node in nodes:
+        run = layout.read_run(node)
+        with suppress(OSError):
+            if run is not None and Path(f"/proc/{run.pid}/cwd").readlink() == layout.node_directory(node):
+                return True
+    from tenfold.cluster.local.launcher import Launcher
+
+    return bool(Launcher(layout).processes(nodes))

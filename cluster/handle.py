@@ -1,0 +1,211 @@
+"""What tools can do with any cluster: one that the launcher runs on this host, or one that they reach by address."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.faults.handles import Handle, Injection
+from tenfold.cluster.local.launcher import Condition, poll_until
+from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
+from tenfold.cluster.local.node_client import current_leaders
+from tenfold.cluster.local.placement import PlacementOperations
+from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
+from tenfold.cluster.ports import Dial
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.types import META_SHARD
+from tenfold.proto.gen import node_pb2
+
+READY_TIMEOUT_S = 60.0
+READY_POLL_S = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """The state of one node.
+
+    `pid` is None if the node is not running, and `reply` is None if it did not answer the status request. `trouble`
+    explains why a node failed to start. `metrics_url` is that of its last run, and empty for an older release.
+    """
+
+    node: str
+    zone: str
+    address: str
+    condition: Condition
+    pid: int | None
+    reply: node_pb2.StatusReply | None
+    trouble: str = ""
+    metrics_url: str = ""
+
+
+class ClusterSettings(Protocol):
+    """The settings of a cluster. `ClusterFile` documents them."""
+
+    @property
+    def cluster_id(self) -> str: ...
+    @property
+    def shards(self) -> int: ...
+    @property
+    def replication_factor(self) -> int: ...
+    @property
+    def repair_after_s(self) -> float | None: ...
+    @property
+    def doors(self) -> ProtocolSettings | None: ...
+
+
+class ProcessFaults(Faults, ABC):
+    """The rules of `Faults`, and killing and pausing the nodes' processes."""
+
+    @abstractmethod
+    def kill(self, *nodes: str) -> Injection[Handle]:
+        """Kill the nodes. Removing the fault starts them again."""
+
+    @abstractmethod
+    def pause(self, *nodes: str) -> Injection[Handle]:
+        """Freeze the nodes. Removing the fault resumes them."""
+
+
+class ClusterHandle(PlacementOperations, ABC):
+    """The base class of `LocalCluster` and `RemoteCluster`."""
+
+    faults: ProcessFaults
+    dial: Dial
+    """Opens a channel to a node, with the credentials that the cluster requires."""
+    is_local: bool
+    """Whether this is a `LocalCluster`, whose processes and files are on this host."""
+    controls_processes: bool
+    """Whether nodes can be killed and paused."""
+
+    @property
+    @abstractmethod
+    def cluster(self) -> ClusterSettings:
+        """The cluster's settings."""
+
+    @property
+    @abstractmethod
+    def directory(self) -> Path | None:
+        """The directory through which the cluster was found, or None if it was found by its address."""
+
+    @property
+    @abstractmethod
+    def addresses(self) -> dict[str, str]:
+        """The host:port of each node by name, including nodes that are down."""
+
+    @property
+    def nodes(self) -> list[str]:
+        """The names of all nodes."""
+        return list(self.addresses)
+
+    @property
+    def location(self) -> str:
+        """Where the cluster is, for a message that reads "the cluster in DIR" or "the cluster at ADDRESS"."""
+        return f"in {self.directory}"
+
+    def check_node_names(self, nodes: Iterable[str]) -> list[str]:
+        """Return `nodes` without duplicates. Raises InvalidArgument if a name is not a node of the cluster."""
+        names = list(dict.fromkeys(nodes))
+        for node in names:
+            self._check_node_name(node)
+        return names
+
+    @abstractmethod
+    def env(self) -> dict[str, str]:
+        """Return the environment variables that point third-party clients at this cluster."""
+
+    @abstractmethod
+    def endpoints(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Return two dicts keyed by protocol: the addresses being served, and the reasons for failures to start."""
+
+    @abstractmethod
+    async def has_used_protocol(self, protocol: str) -> bool:
+        """Return whether any node has had a client of this protocol. Until then, no node has started it."""
+
+    @abstractmethod
+    async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
+        """Return the status of every node. Each gets `timeout_s` seconds to answer."""
+
+    @abstractmethod
+    async def kill(self, *nodes: str) -> None:
+        """Kill the nodes without warning. This and the next three need `controls_processes`."""
+
+    @abstractmethod
+    async def restart(self, *nodes: str) -> list[str]:
+        """Start the nodes again, and return once they accept connections."""
+
+    @abstractmethod
+    async def pause(self, *nodes: str) -> None:
+        """Freeze the nodes until `resume` is called."""
+
+    @abstractmethod
+    async def resume(self, *nodes: str) -> list[str]:
+        """Resume paused nodes."""
+
+    @abstractmethod
+    async def stop(self, *nodes: str) -> list[str]:
+        """Stop the nodes gracefully. Return the names of those that had to be killed."""
+
+    @abstractmethod
+    async def remove(self, node: str) -> None:
+        """Remove a drained node from the cluster and stop it."""
+
+    async def close(self) -> None:
+        """Close the connections to the nodes. The nodes keep running."""
+        await self._node_client.close()
+        await self.faults.close()
+
+    async def reset(self, timeout_s: float = RESET_TIMEOUT_S) -> None:
+        """Delete the data of every service without a restart. Addresses, secret and connections stay.
+
+        A majority of each shard must be running. Raises DeadlineExceeded after `timeout_s` seconds. A reset that has
+        begun is finished by the cluster itself, even if this call fails.
+        """
+        await reset_cluster(self._admin, timeout_s)
+
+    async def leaders(self) -> dict[int, str]:
+        """Return the leader's node name for each shard that has a leader. Shard 0 is the metadata shard."""
+        return current_leaders(status.reply for status in await self.status() if status.reply is not None)
+
+    async def wait_ready(
+        self, timeout_s: float = READY_TIMEOUT_S, progress: Callable[[int, int], None] | None = None
+    ) -> dict[int, str]:
+        """Wait until every shard has a leader, and return the leaders as `leaders` does.
+
+        `progress` is called with the number of shards that have a leader and the total. After `timeout_s` seconds,
+        raises DeadlineExceeded with a message that lists the shards without one.
+        """
+        shards = range(META_SHARD, self.cluster.shards + 1)
+        leaders: dict[int, str] = {}
+
+        async def is_ready() -> bool:
+            leaders.clear()
+            leaders.update(await self.leaders())
+            if progress is not None:
+                progress(len(leaders), len(shards))
+            return all(shard in leaders for shard in shards)
+
+        try:
+            await poll_until(is_ready, timeout_s, "", READY_POLL_S)
+        except TenfoldError:
+            leaderless = [shard for shard in shards if shard not in leaders]
+            raise await self._not_ready_error(leaderless, timeout_s) from None
+        return dict(leaders)
+
+    async def _not_ready_error(self, leaderless: Sequence[int], timeout_s: float) -> TenfoldError:
+        """Return an error that lists the shards without a leader and the nodes that do not respond."""
+        shards = ", ".join("meta" if shard == META_SHARD else str(shard) for shard in leaderless)
+        unresponsive = []
+        for status in await self.status():
+            if status.reply is None:
+                reason = f": {status.trouble}" if status.trouble else ""
+                unresponsive.append(f"{status.node} is {status.condition}{reason}")
+        details = f" ({', '.join(unresponsive)})" if unresponsive else ""
+        return TenfoldError(
+            Code.DEADLINE_EXCEEDED,
+            f"after {timeout_s:g} s these shards have no leader: {shards}{details}; "
+            "run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good",
+        )

@@ -1,0 +1,42 @@
+"""Reads and changes the master keys of a cluster on several hosts. `formats/key_ring.py` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+from tenfold.proto.gen.cluster_pb2 import KeyRing
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.key_ring import Ring, merge
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ports import ChannelBroken, Dial
+
+TIMEOUT_S = 3.0
+
+
+async def exchange_with(nodes: NodeClient, address: str, ring: Ring) -> Ring | None:
+    """Give `ring` to one node and return the node's ring, or None if it does not respond. Raises its refusal."""
+    try:
+        reply: KeyRing = await nodes.call(address, "Exchange", KeyRing(keys=ring), TIMEOUT_S, service="MasterKeys")
+    except (ChannelBroken, TimeoutError):
+        return None
+    except TenfoldError as error:
+        if error.code in (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED):
+            raise
+        return None
+    return merge(reply.keys)
+
+
+async def exchange_with_majority(dial: Dial, addresses: Iterable[str], ring: Ring) -> Ring:
+    """Give `ring` to all nodes that respond, and return the merge of theirs. Raises Unavailable without a majority."""
+    nodes = NodeClient(dial)
+    try:
+        outcomes = await asyncio.gather(*(exchange_with(nodes, address, ring) for address in addresses))
+    finally:
+        await nodes.close()
+    rings = [outcome for outcome in outcomes if outcome is not None]
+    if 2 * len(rings) <= len(outcomes):
+        message = f"the master keys need a majority of the nodes, and {len(rings)} of {len(outcomes)} respond"
+        raise TenfoldError(Code.UNAVAILABLE, message)
+    return merge(*rings)

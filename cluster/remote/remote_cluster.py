@@ -1,0 +1,355 @@
+"""A cluster that is reached through the network alone, used by the command line, the dashboard and experiments."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.cluster.security.addresses import join_address, split_address
+from tenfold.cluster.security.token import Token
+from tenfold.cluster.wire.secure import TokenDial
+from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
+from tenfold.cluster.handle import ClusterHandle, NodeStatus, ProcessFaults
+from tenfold.cluster.local.launcher import LISTEN_TIMEOUT_S, STOP_GRACE_S, Condition, poll_until
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.protocols import Login, ProtocolSettings
+from tenfold.cluster.remote.ca_file import store_ca_certificate
+from tenfold.cluster.remote.node_control import Action, control_command, run_control
+from tenfold.cluster.remote.target import ADDRESS_VARIABLE, TOKEN_VARIABLE, RemoteTarget
+from tenfold.cluster.ring.shard_map import data_shards
+from tenfold.proto.gen import meta_pb2, node_pb2
+
+CONNECT_TIMEOUT_S = 10.0
+STATUS_TIMEOUT_S = 2.0
+"""The first call to a node takes four round trips, because of the handshakes."""
+POLL_S = 0.1
+NO_RESPONSE = "it does not respond; check its host and the network"
+
+
+class RemoteSettings(NamedTuple):
+    """The `ClusterSettings` that a node has reported."""
+
+    cluster_id: str
+    shards: int
+    replication_factor: int
+    repair_after_s: float | None
+    doors: ProtocolSettings
+
+
+class NodeHealth(NamedTuple):
+    """Whether a node can serve clients. One that does not respond has no endpoints and no majority."""
+
+    endpoints: dict[str, str]
+    """Its own host:port by protocol."""
+    has_majority: bool
+
+
+class RemoteCluster(ClusterHandle):
+    """A running cluster whose processes belong to somebody else. Create it with `connect`.
+
+    The endpoints are those of the node that answered first. A node that does not respond is reported as down, because
+    a dead node cannot be told from a paused or a partitioned one.
+    """
+
+    is_local = False
+
+    def __init__(self, target: RemoteTarget) -> None:
+        self.target = target
+        self.dial = self._token_dial = TokenDial(target.token)
+        super().__init__(NodeClient(self.dial), self._responsive_addresses)
+        self.faults = _RemoteFaults(self)
+        self._control = control_command()
+        self.controls_processes = bool(self._control)
+        self.halted: dict[str, Action] = {}
+        """The nodes that this object has killed or paused, each with the action that undoes that."""
+        self.forwarded_endpoints: dict[str, str] = {}
+        """Local addresses that lead to any live node, by protocol. They replace those of the one node."""
+        self._description = DescribeReply()
+        self._contacted_address = ""
+        self._map = meta_pb2.ShardMap()
+        self._silent: set[str] = set()  # The nodes that missed the last status request.
+        self._ca_pem = b""
+
+    @classmethod
+    async def connect(cls, target: RemoteTarget, timeout_s: float = CONNECT_TIMEOUT_S) -> RemoteCluster:
+        """Ask the target's nodes about their cluster. Raises Unreachable, or the error of a node that refuses."""
+        cluster = cls(target)
+        try:
+            await cluster._describe_first(target.addresses, timeout_s)
+        except BaseException:
+            await cluster.close()
+            raise
+        return cluster
+
+    async def _describe(self, address: str, timeout_s: float) -> DescribeReply:
+        reply: DescribeReply = await self._node_client.call(
+            address, "Describe", DescribeRequest(), timeout_s, service="Cluster"
+        )
+        return reply
+
+    async def _describe_first(self, addresses: Sequence[str], timeout_s: float) -> None:
+        """Adopt the description of the first node that answers."""
+        calls = {asyncio.ensure_future(self._describe(address, timeout_s)): address for address in addresses}
+        problems = []
+        refusal: TenfoldError | None = None
+        try:
+            while calls:
+                finished, _ = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+                call = min(finished, key=list(calls).index)
+                address = calls.pop(call)
+                try:
+                    await self._adopt(address, call.result())
+                    return
+                except (ChannelBroken, TimeoutError) as failure:
+                    problems.append(f"{address}: {str(failure) or 'no answer'}")
+                except TenfoldError as error:
+                    refusal = error
+        finally:
+            for call in calls:
+                call.cancel()
+            await asyncio.gather(*calls, return_exceptions=True)
+        advice = "is `tenfold serve` running?" if self.target.directory else f"check {ADDRESS_VARIABLE}"
+        raise refusal or TenfoldError(Code.UNREACHABLE, f"no node responds ({'; '.join(problems)}); {advice}")
+
+    async def _adopt(self, address: str, description: DescribeReply) -> None:
+        if not description.map.shards:
+            raise TenfoldError(Code.UNAVAILABLE, f"the node at {address} has not joined a cluster yet")
+        if description.host_names:  # Only a node with a certificate has names.
+            self._ca_pem = await self._token_dial.ca_pem(address)
+        self._description = description
+        self._contacted_address = address
+        self._learn_map(description.map)
+
+    def _learn_map(self, shard_map: meta_pb2.ShardMap) -> None:
+        if shard_map.epoch >= self._map.epoch:
+            self._map = shard_map
+
+    async def refresh(self) -> None:
+        """Learn the current members, and choose a node that responds for the endpoints. Raises as `connect` does."""
+        await self._describe_first(
+            list(dict.fromkeys([*self.target.addresses, *self.addresses.values()])), STATUS_TIMEOUT_S
+        )
+
+    # -- what the cluster is -------------------------------------------------------------------------------------------
+
+    @property
+    def cluster(self) -> RemoteSettings:
+        description = self._description
+        return RemoteSettings(
+            self._map.cluster_id.hex(),
+            data_shards(self._map),
+            self._map.replication_factor,
+            description.repair_after_s or None,
+            ProtocolSettings(list(description.services), description.secret),
+        )
+
+    @property
+    def directory(self) -> Path | None:
+        return self.target.directory
+
+    @property
+    def location(self) -> str:
+        return f"at {self._contacted_address}"
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        return {member.node: member.address for member in self._map.members}
+
+    @property
+    def seeds(self) -> list[str]:
+        """The addresses for a new client: the one that has answered, and then those of all members."""
+        return list(dict.fromkeys([self._contacted_address, *self.addresses.values()]))
+
+    def _responsive_addresses(self) -> list[str]:
+        responsive = [address for node, address in self.addresses.items() if node not in self._silent]
+        return responsive or self.seeds
+
+    def _check_node_name(self, node: str) -> None:
+        if node not in self.addresses:
+            raise invalid("node", f"{node!r} is not in this cluster; its nodes are {', '.join(self.nodes)}")
+
+    async def told_map(self) -> meta_pb2.ShardMap:
+        self._learn_map(await super().told_map())
+        return self._map
+
+    async def shard_map(self) -> meta_pb2.ShardMap:
+        with suppress(TenfoldError):
+            await self.told_map()
+        return self._map
+
+    # -- endpoints -----------------------------------------------------------------------------------------------------
+
+    def endpoints(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the addresses of one node's protocols, and the reasons for those that it cannot serve.
+
+        They have the host name by which the node was reached if its certificate has it, since that may be a name that
+        leads to any live node.
+        """
+        description = self._description
+        addresses = dict(sorted(description.endpoints[description.node].addresses.items()))
+        contacted_host, _ = split_address(self._contacted_address)
+        if contacted_host in description.host_names:
+            addresses = {name: join_address(contacted_host, split_address(own)[1]) for name, own in addresses.items()}
+        return addresses | self.forwarded_endpoints, dict(description.unavailable)
+
+    def env(self) -> dict[str, str]:
+        """Return the variables for third-party clients and for Tenfold's own. This stores the CA in a file."""
+        ca_file = str(store_ca_certificate(self._ca_pem)) if self._ca_pem else ""
+        login = None
+        if self._description.requires_login and not self._description.secret:  # The token has a named credential.
+            token = Token.parse(self.target.token)
+            login = Login(token.name, token.secret)
+        addresses, _ = self.endpoints()
+        if "kafka" in addresses:  # Kafka clients take a list, and try each entry.
+            nodes = sorted(self._description.endpoints.items())
+            brokers = [addresses["kafka"], *(endpoints.addresses.get("kafka") for _, endpoints in nodes)]
+            addresses["kafka"] = ",".join(dict.fromkeys(filter(None, brokers)))
+        variables = {ADDRESS_VARIABLE: ",".join(self.seeds), TOKEN_VARIABLE: self.target.token}
+        if ca_file:
+            variables["TENFOLD_CA_FILE"] = ca_file
+        for protocol, address in addresses.items():
+            variables |= self.cluster.doors.variables(protocol, address, login, ca_file)
+        return variables
+
+    async def check_node(self, node: str, timeout_s: float = STATUS_TIMEOUT_S) -> NodeHealth:
+        """Ask one node for its endpoints and its health. The reply also updates `nodes` and `addresses`."""
+        address = self.addresses.get(node)
+        description = await self._try_describe(address, timeout_s) if address else DescribeReply()
+        self._learn_map(description.map)
+        return NodeHealth(dict(description.endpoints[node].addresses), description.has_majority)
+
+    async def has_used_protocol(self, protocol: str) -> bool:
+        calls = (self._try_describe(address, STATUS_TIMEOUT_S) for address in self._responsive_addresses())
+        return any(protocol in description.used_protocols for description in await asyncio.gather(*calls))
+
+    async def _try_describe(self, address: str, timeout_s: float) -> DescribeReply:
+        """Return a node's description, which is empty if it does not respond."""
+        with suppress(ChannelBroken, TimeoutError, TenfoldError):
+            return await self._describe(address, timeout_s)
+        return DescribeReply()
+
+    # -- nodes ---------------------------------------------------------------------------------------------------------
+
+    async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
+        members = list(self._map.members)
+        statuses = await asyncio.gather(*(self._node_status(member, timeout_s) for member in members))
+        self._silent = {status.node for status in statuses if status.reply is None}
+        return list(statuses)
+
+    async def _node_status(self, member: meta_pb2.Member, timeout_s: float) -> NodeStatus:
+        node, zone, address = member.node, member.zone, member.address
+        if self.halted.get(node) is Action.RESUME:
+            return NodeStatus(node, zone, address, Condition.PAUSED, None, None)
+        reply, description = await asyncio.gather(
+            self._node_client.status(address, timeout_s), self._try_describe(address, timeout_s)
+        )
+        self._learn_map(description.map)
+        if reply is None or reply.node != node:
+            return NodeStatus(node, zone, address, Condition.DOWN, None, None, NO_RESPONSE)
+        return NodeStatus(node, zone, address, Condition.RUNNING, reply.pid, reply, "", description.metrics_url)
+
+    async def _responds(self, address: str) -> bool:
+        return await self._node_client.status(address, STATUS_TIMEOUT_S) is not None
+
+    async def stop(self, *nodes: str) -> list[str]:
+        """Ask the nodes to stop, and wait until they no longer respond. A service manager may start them again."""
+        for node in self.check_node_names(nodes):
+            if not await self._stop_at(self.addresses[node]):
+                raise TenfoldError(Code.UNAVAILABLE, f"{node} does not respond")
+        return []
+
+    async def _stop_at(self, address: str) -> bool:
+        """Stop the node at an address. Return False if it did not respond in the first place."""
+        try:
+            await self._node_client.call(address, "Stop", node_pb2.StopRequest(), CONNECT_TIMEOUT_S)
+        except (ChannelBroken, TimeoutError):
+            return False
+
+        async def has_stopped() -> bool:
+            return not await self._responds(address)
+
+        await poll_until(has_stopped, STOP_GRACE_S, f"the node at {address} has not stopped yet", POLL_S)
+        return True
+
+    async def remove(self, node: str) -> None:
+        """Remove a drained node from the cluster, and stop it if it responds. Its directory stays on its host."""
+        if node in self._map.removed:
+            return
+        self._check_node_name(node)
+        address = self.addresses[node]
+        await self._admin.call("Remove", node_pb2.RemoveRequest(node=node))
+        with suppress(TenfoldError):
+            await self._stop_at(address)
+
+    # -- processes, through TENFOLD_NODE_CONTROL -----------------------------------------------------------------------
+
+    async def _run_control(self, action: Action, node: str) -> None:
+        await run_control(self._control, action, node, split_address(self.addresses[node])[0])
+
+    async def _halt(self, action: Action, undo: Action, nodes: Iterable[str]) -> None:
+        for node in self.check_node_names(nodes):
+            if self.controls_processes:  # Recorded first, because the command may be interrupted after its effect.
+                self.halted[node] = undo
+            await self._run_control(action, node)
+
+    async def kill(self, *nodes: str) -> None:
+        await self._halt(Action.KILL, Action.START, nodes)
+
+    async def pause(self, *nodes: str) -> None:
+        await self._halt(Action.PAUSE, Action.RESUME, nodes)
+
+    async def resume(self, *nodes: str) -> list[str]:
+        for node in self.check_node_names(nodes):
+            if self.halted.get(node) is Action.RESUME:
+                await self._run_control(Action.RESUME, node)
+                del self.halted[node]
+        return []
+
+    async def restart(self, *nodes: str) -> list[str]:
+        """Start nodes that were killed, and wait until they respond."""
+        for node in self.check_node_names(nodes):
+            await self._run_control(Action.START, node)
+            self.halted.pop(node, None)
+            problem = f"{node} does not respond {LISTEN_TIMEOUT_S:g} s after its start"
+            await poll_until(partial(self._responds, self.addresses[node]), LISTEN_TIMEOUT_S, problem, POLL_S)
+        return []
+
+
+class _RemoteFaults(ProcessFaults):
+    """The `faults` attribute of `RemoteCluster`."""
+
+    def __init__(self, cluster: RemoteCluster) -> None:
+        super().__init__(self._reachable_addresses, cluster.dial)
+        self._cluster = cluster
+
+    def _reachable_addresses(self) -> dict[str, str]:
+        """Return all nodes but the halted ones, each of which would delay a call by its timeout."""
+        return {node: address for node, address in self._cluster.addresses.items() if node not in self._cluster.halted}
+
+    def kill(self, *nodes: str) -> Injection[Handle]:
+        async def kill() -> Handle:
+            await self._cluster.kill(*nodes)
+            return Handle(partial(self._cluster.restart, *nodes))
+
+        return Injection(kill())
+
+    def pause(self, *nodes: str) -> Injection[Handle]:
+        async def pause() -> Handle:
+            await self._cluster.pause(*nodes)
+            return Handle(partial(self._cluster.resume, *nodes))
+
+        return Injection(pause())
+
+    async def heal(self) -> list[ActiveFault]:
+        """Bring back the nodes that this object has killed or paused, and remove all rules."""
+        await self._cluster.resume(*self._cluster.halted)
+        await self._cluster.restart(*self._cluster.halted)
+        return await super().heal()

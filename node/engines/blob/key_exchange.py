@@ -1,0 +1,103 @@
+"""Keeps this host's master keys in step with those of the other hosts. A local cluster shares one file instead.
+
+Invariant: a master key encrypts nothing until a majority of the nodes has it, so one lost disk cannot take it along.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from tenfold.proto.gen.cluster_pb2 import KeyRing
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.formats.key_ring import KEY_BYTES, Ring
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.remote.master_keys import exchange_with
+from tenfold.node.engines.background import log_and_skip_errors
+
+if TYPE_CHECKING:
+    from tenfold.cluster.local.master_keys import MasterKeys
+    from tenfold.node.engines.host import EngineHost
+
+KEY_NAME = re.compile(r"[0-9A-Za-z-]{1,40}")
+EXCHANGE_EVERY_S = 10.0
+PEER_CHECK_EVERY_S = 1.0
+
+
+class KeyExchange:
+    """The RPC service `MasterKeys`, and its client. `master_keys` returns this host's file."""
+
+    def __init__(self, master_keys: Callable[[], MasterKeys]) -> None:
+        self._master_keys = master_keys
+        self._host: EngineHost | None = None
+        self._nodes = NodeClient()
+        self._on_majority: set[str] = set()  # The names of the keys that a majority is known to have.
+        self._current_with: set[str] = set()  # The peers that have been responsive since the last exchange.
+
+    async def run(self, host: EngineHost) -> None:
+        """Exchange keys now and then, and whenever a peer comes back, since either side may have missed a rotation."""
+        self._host = host
+        self._nodes = NodeClient(host.node.ports.dial)
+        now = asyncio.get_running_loop().time
+        exchanged_at_s = now()
+        while True:
+            await asyncio.sleep(PEER_CHECK_EVERY_S)
+            self._current_with &= set(host.responsive_peers())
+            if self._may_be_outdated(host) or now() - exchanged_at_s > EXCHANGE_EVERY_S:
+                with log_and_skip_errors("cannot exchange the master keys"):
+                    await self._exchange_with_peers(host)
+                exchanged_at_s = now()
+
+    def _may_be_outdated(self, host: EngineHost) -> bool:
+        return not self._current_with.issuperset(host.responsive_peers())
+
+    async def prepare_to_open(self, name: str) -> None:
+        """Fetch the master key `name` from the peers if this host lacks it."""
+        if self._host is not None and name not in await self._merge({}):
+            await self._exchange_with_peers(self._host)
+
+    async def prepare_to_seal(self) -> None:
+        """Catch up with a rotation that this node may have missed."""
+        if self._host is not None and self._may_be_outdated(self._host):
+            await self._exchange_with_peers(self._host)
+
+    async def require_on_majority(self, name: str) -> None:
+        """Return once a majority has the master key `name`. Raises Unavailable."""
+        if self._host is None or name in self._on_majority:
+            return
+        await self._exchange_with_peers(self._host)
+        if name not in self._on_majority:
+            raise TenfoldError(Code.UNAVAILABLE, f"the master key {name} has not reached a majority of the nodes")
+
+    async def _exchange_with_peers(self, host: EngineHost) -> None:
+        own_ring = await self._merge({})
+        peers = host.responsive_peers()
+        addresses = map(host.node.peers.address_of, peers)
+        outcomes = await asyncio.gather(*(exchange_with(self._nodes, address, own_ring) for address in addresses))
+        rings = {peer: ring for peer, ring in zip(peers, outcomes, strict=True) if ring is not None}
+        for ring in rings.values():
+            own_ring = await self._merge(ring)
+        self._current_with = set(rings)
+        node_count = 1 + len(host.node.peers.members())
+        for name in own_ring:
+            if 2 * (1 + sum(name in ring for ring in rings.values())) > node_count:
+                self._on_majority.add(name)
+
+    async def _merge(self, ring: Ring) -> Ring:
+        """Merge `ring` into this host's file, and return the result. Raises Unavailable."""
+        try:
+            return await asyncio.to_thread(lambda: self._master_keys().merge(ring))
+        except OSError as error:
+            raise TenfoldError(Code.UNAVAILABLE, f"cannot store the master keys: {error}") from None
+
+    async def exchange(self, request: KeyRing, context: object) -> KeyRing:
+        """Merge the keys of a peer or a tool into this host's, and return the result."""
+        if self._host is None:
+            raise TenfoldError(Code.UNAVAILABLE, "this node keeps its master keys in the directory of a local cluster")
+        for name, key in request.keys.items():
+            if not KEY_NAME.fullmatch(name) or len(key) != KEY_BYTES:
+                raise invalid("keys", f"each needs a name that matches {KEY_NAME.pattern}, and {KEY_BYTES} bytes")
+        return KeyRing(keys=await self._merge(dict(request.keys)))

@@ -1,0 +1,69 @@
+"""Reads a physical copy of a running Postgres server as a tar archive, for `tenfold backup`."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from pathlib import Path
+
+from tenfold.proto.gen.cluster_pb2 import BaseBackupPiece, BaseBackupRequest
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.postgres import programs
+from tenfold.node.engines.postgres.settings import SUPERUSER
+
+PIECE_BYTES = 1 << 20
+OPTIONS = (
+    "--host=/proc/self/cwd",  # The folder's own path may be too long for a socket address.
+    "--port=1",
+    f"--username={SUPERUSER}",
+    "--pgdata=-",
+    "--format=tar",
+    "--wal-method=fetch",
+    "--checkpoint=fast",
+    "--no-manifest",
+)
+
+
+async def read_base_backup(node_directory: Path) -> AsyncGenerator[bytes, None]:
+    """Run pg_basebackup against the server of a node on this host, and yield its output. Raises Unavailable."""
+    try:
+        installation = await asyncio.to_thread(programs.find, node_directory.parent)
+    except LookupError as error:
+        raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {error}") from None
+    with tempfile.TemporaryFile() as messages:
+        process = await asyncio.create_subprocess_exec(
+            installation.folder / "pg_basebackup",
+            *OPTIONS,
+            cwd=node_directory / programs.FOLDER,
+            env={},
+            stdout=asyncio.subprocess.PIPE,
+            stderr=messages,
+        )
+        try:
+            assert process.stdout is not None
+            while piece := await process.stdout.read(PIECE_BYTES):
+                yield piece
+            await process.wait()
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.communicate()
+        if process.returncode != 0:
+            messages.seek(0)
+            reason = " ".join(messages.read().decode(errors="replace").split())
+            raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {reason}")
+
+
+class BaseBackupService:
+    """The RPC service `PostgresBackup`, for a backup that is taken from another host."""
+
+    async def read(self, request: BaseBackupRequest, context: object) -> AsyncIterator[BaseBackupPiece]:
+        if not programs.DATA.exists():
+            raise TenfoldError(Code.UNAVAILABLE, "cannot back up Postgres: this node has no copy of it")
+        async with aclosing(read_base_backup(Path.cwd())) as pieces:
+            async for piece in pieces:
+                yield BaseBackupPiece(data=piece)
+        yield BaseBackupPiece(last=True)

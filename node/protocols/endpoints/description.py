@@ -1,0 +1,50 @@
+"""The RPC service `Cluster`, which tells a tool on another host what it would read from a local cluster's directory."""
+
+from __future__ import annotations
+
+import os
+
+from tenfold.cluster.security.addresses import join_address
+from tenfold.cluster.security.identity import Kind
+from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest, NodeEndpoints
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.protocols import SERVICE_NAMES, USED_PROTOCOLS_DIRECTORY
+from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.transport.context import Context
+
+
+class DescriptionService:
+    """Describes the cluster as this node knows it. That needs no majority."""
+
+    def __init__(self, endpoints: Endpoints, metrics_url: str) -> None:
+        self._endpoints = endpoints
+        self._metrics_url = metrics_url
+
+    async def describe(self, request: DescribeRequest, context: Context) -> DescribeReply:
+        endpoints = self._endpoints
+        if not endpoints.is_open:
+            raise TenfoldError(Code.UNAVAILABLE, "the node is starting")
+        node = endpoints.node
+        settings = endpoints.settings
+        may_know_secret = context.identity is not None and context.identity.kind is not Kind.NAMED
+        nodes = [node.config.node, *endpoints.responsive_peers()]
+        return DescribeReply(
+            node=node.config.node,
+            host_names=[] if endpoints.security.is_local_cluster else sorted(endpoints.host_names),
+            map=node.map.with_addresses(),
+            services=filter(settings.serves, SERVICE_NAMES),
+            requires_login=bool(settings.secret),
+            secret=settings.secret if may_know_secret else "",
+            endpoints={name: self._endpoints_of(name) for name in nodes},
+            unavailable=endpoints.unavailable,
+            used_protocols=os.listdir(USED_PROTOCOLS_DIRECTORY),
+            metrics_url=self._metrics_url,
+            repair_after_s=node.config.repair_after_s or 0,
+            has_majority=not endpoints.shared.isolated,
+        )
+
+    def _endpoints_of(self, node: str) -> NodeEndpoints:
+        host = self._endpoints.host_of(node)
+        ports = {name: self._endpoints.port(name, node) for name in self._endpoints.settings.doors}
+        return NodeEndpoints(addresses={name: join_address(host, port) for name, port in ports.items() if port})

@@ -1,0 +1,155 @@
+"""Byte streams between the nodes of a cluster on several hosts, over mutual TLS on each node's *peer port*.
+
+They carry what is not an RPC: Postgres connections, forwarded Redis commands, and requests to the edge's shield. A
+stream begins with the line `SERVICE NODE`, which names the service that it is for and the node that opened it.
+Everything after that line belongs to the service. There is no reply: a stream that cannot be served is closed.
+
+The nodes of a local cluster have no peer port. They use Unix sockets and each other's endpoints on loopback.
+
+This module applies no fault rules. The caller does, as for any other connection (see node/faults/connections.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple, Protocol, cast
+
+from tenfold.cluster.periodic import wait_until_due
+
+PEER_PORT = "peer"
+"""The name under which a node announces its peer port, along with the ports of its protocols."""
+CONNECT_TIMEOUT_S = 3.0
+"""The limit for the TCP and TLS handshakes together, which take two round trips."""
+GREETING_BYTES_MAX = 200
+SILENT_PEER_S = 10.0
+"""The streams of a peer are aborted when its heartbeats have been missing for this long.
+
+TCP would keep them for a quarter of an hour after a host has vanished, and with them the locks of open transactions.
+"""
+CHECK_EVERY_S = 1
+
+ProtocolFactory = Callable[[], asyncio.Protocol]
+FindService = Callable[[str], Awaitable[ProtocolFactory | None]]
+"""Starts a service if necessary, and returns the factory for its streams. None means that there is no such service."""
+
+
+class PeerDirectory(Protocol):
+    """What the streams need to know about the other nodes."""
+
+    def peer_port_address(self, node: str) -> tuple[str, int] | None:
+        """Return the host and port of a member's peer port, or None if it has not announced one."""
+
+    def is_member(self, node: str) -> bool:
+        """Return whether a node belongs to the cluster."""
+
+    def silent_for_s(self, node: str) -> float:
+        """Return the seconds since the last heartbeat of a node."""
+
+
+class PeerTls(NamedTuple):
+    """The settings for mutual TLS. The contexts are fetched for each connection, so that they follow renewals."""
+
+    server_context: Callable[[], ssl.SSLContext]
+    client_context: Callable[[], ssl.SSLContext]
+    server_name: str
+    """The name that the certificates of all nodes contain."""
+
+
+class _OpenStream(NamedTuple):
+    peer: str
+    opened_at_s: float
+
+
+class PeerStreams:
+    """Opens streams to other nodes, and accepts theirs while `serve` runs."""
+
+    def __init__(self, node: str, peers: PeerDirectory, tls: PeerTls, find_service: FindService) -> None:
+        self._node = node
+        self._peers = peers
+        self._tls = tls
+        self._find_service = find_service
+        self._streams: dict[asyncio.Transport, _OpenStream] = {}
+
+    async def connect(self, node: str, service: str, protocol: asyncio.Protocol) -> None:
+        """Open a stream to a service of another node, and attach `protocol` to it. Raises OSError."""
+        address = self._peers.peer_port_address(node)
+        if address is None:
+            raise ConnectionRefusedError(f"{node} has not announced its peer port")
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            transport, _ = await asyncio.get_running_loop().create_connection(
+                asyncio.Protocol, *address, ssl=self._tls.client_context(), server_hostname=self._tls.server_name
+            )
+        if transport.is_closing():
+            raise ConnectionResetError(f"{node} closed the stream")
+        transport.write(f"{service} {self._node}\n".encode())
+        self._attach(transport, node, protocol)
+
+    async def serve(self, listener: socket.socket) -> None:
+        """Accept streams on `listener`, and abort those of silent peers, until cancelled."""
+        server = await asyncio.get_running_loop().create_server(
+            lambda: _Greeting(self._accept),
+            sock=listener,
+            ssl=self._tls.server_context(),
+            ssl_handshake_timeout=CONNECT_TIMEOUT_S,
+        )
+        try:
+            while True:
+                await wait_until_due(CHECK_EVERY_S)
+                self._abort_streams_of_silent_peers()
+        finally:
+            server.close()
+
+    async def _accept(self, greeting: _Greeting, line: bytes) -> None:
+        """Hand a stream to the service that its first line names. This waits while that service starts."""
+        service, _, peer = line.decode(errors="replace").partition(" ")
+        factory = await self._find_service(service) if self._peers.is_member(peer) else None
+        transport = greeting.transport
+        if factory is None or transport.is_closing():
+            transport.abort()
+            return
+        protocol = factory()
+        transport.resume_reading()
+        self._attach(transport, peer, protocol)
+        if greeting.received:
+            protocol.data_received(greeting.received)
+
+    def _attach(self, transport: asyncio.Transport, peer: str, protocol: asyncio.Protocol) -> None:
+        self._streams[transport] = _OpenStream(peer, asyncio.get_running_loop().time())
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+
+    def _abort_streams_of_silent_peers(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        for transport, (peer, opened_at_s) in list(self._streams.items()):
+            if transport.is_closing():
+                del self._streams[transport]
+            elif min(self._peers.silent_for_s(peer), now_s - opened_at_s) > SILENT_PEER_S:
+                transport.abort()
+
+
+class _Greeting(asyncio.Protocol):
+    """Reads the first line of an accepted stream, and keeps what follows it in `received`."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, accept: Callable[[_Greeting, bytes], Awaitable[None]]) -> None:
+        self.received = b""
+        self._accept = accept
+        self._accepting: asyncio.Future[None] | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+
+    def data_received(self, data: bytes) -> None:
+        self.received += data
+        if self._accepting is not None:
+            return
+        if b"\n" in self.received[:GREETING_BYTES_MAX]:
+            line, _, self.received = self.received.partition(b"\n")
+            self.transport.pause_reading()
+            self._accepting = asyncio.ensure_future(self._accept(self, line))
+        elif len(self.received) >= GREETING_BYTES_MAX:
+            self.transport.abort()

@@ -1,0 +1,150 @@
+"""Every service works on three hosts, also after one is killed and another is cut off, and nothing is sent in clear.
+
+The tests share one cluster and run in the order of this file.
+"""
+
+import json
+import secrets
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tenfold.node.engines.postgres import programs
+from tests.process.command import REPOSITORY
+from tests.process.hosts.cluster import PORT, TIMEOUT_S, running_hosts
+from tests.process.hosts.network import BRIDGE, SERVICE_NAME, why_unavailable
+
+pytestmark = pytest.mark.long
+
+CLIENTS = sorted((REPOSITORY / "tests/node/protocols/clients").glob("*.py"))
+ACROSS_HOSTS = Path(__file__).parent / "hosts/across_hosts.py"
+VALUE = f"stored-{secrets.token_hex(12)}"
+CONTROL_VALUE = f"control-{secrets.token_hex(12)}"
+CLIENTS_VALUES = (b"there is the quick fox", b"first-199", b"kept 499", b"poison 2", b"before:user")
+"""Some of what the programs in CLIENTS store."""
+SHIELDED_ROUTE = {
+    "services": {"origin": {"servers": ["127.0.0.1:9000"]}},
+    "policies": {"shielded": {"type": "cache", "shield": True}},
+    "routes": {"/shielded": {"services": "origin", "policies": ["shielded"]}},
+}
+SEND_DATAGRAM = (
+    "import socket, sys; socket.socket(type=socket.SOCK_DGRAM).sendto(sys.argv[2].encode(), (sys.argv[1], 9))"
+)
+
+
+@pytest.fixture(scope="module")
+def root(tmp_path_factory):
+    return tmp_path_factory.mktemp("hosts")
+
+
+@pytest.fixture(scope="module")
+def cluster(root):
+    if reason := why_unavailable():
+        pytest.skip(reason)
+    try:
+        programs.find(root)
+    except LookupError as error:
+        pytest.skip(str(error))
+    with running_hosts(root, before_start=lambda client: start_capture(client, root / "capture")) as cluster:
+        yield cluster
+
+
+def start_capture(client, path):
+    """Write every packet on the bridge to `path`."""
+    command = ["tcpdump", "-i", BRIDGE, "-n", "-U", "-B", "65536", "-Z", "root", "-w", "-"]
+    with path.open("wb") as file:
+        capture = client.start(*command, stdout=file, stderr=subprocess.PIPE)
+    assert b"listening on" in capture.stderr.readline()
+
+
+def start_program(cluster, program, call, variables):
+    """Start a process on the client machine that evaluates `program.call`, and runs the result if it is a coroutine."""
+    script = f"import asyncio, {program.stem} as program; result = program.{call}; result and asyncio.run(result)"
+    log = cluster.root / f"{program.stem}.log"
+    with log.open("wb") as output:
+        options = {"env": cluster.environment | variables, "stdout": output, "stderr": output}
+        return cluster.client.start(sys.executable, "-c", script, cwd=program.parent, **options), log
+
+
+def run_programs(cluster, paths, call, variables):
+    started = [start_program(cluster, path, call, variables) for path in paths]
+    failures = [f"{log.stem} {call}:\n{log.read_text()}" for process, log in started if process.wait(TIMEOUT_S)]
+    assert not failures, "\n".join(failures)
+
+
+def run_across_hosts(cluster, call, nodes):
+    hosts = [cluster.variables(node) for node in nodes]
+    run_programs(cluster, [ACROSS_HOSTS], call, {"VALUE": VALUE, "HOSTS": json.dumps(hosts)})
+
+
+def wait_for_postgres(cluster, standbys, nodes=()):
+    """Wait until Postgres is open with this many streaming standbys and three voters, and return its status."""
+
+    def is_ready(status):
+        roles = [server["is"] for server in status["servers"] if server["votes"]]
+        return status.get("open") and len(roles) == 3 and roles.count("standby") == standbys
+
+    return cluster.wait_for_json(["sql", "status"], is_ready, variables=cluster.login(*nodes))
+
+
+def test_every_service_is_written_at_one_host_and_read_at_the_others(cluster):
+    for node, host in cluster.hosts.items():
+        environment = cluster.environment | {"VALUE": VALUE, "ORIGIN": node}
+        script = "import across_hosts; across_hosts.serve_origin()"
+        host.machine.start(sys.executable, "-c", script, cwd=ACROSS_HOSTS.parent, env=environment)
+    (cluster.root / "edge.json").write_text(json.dumps(SHIELDED_ROUTE))
+    cluster.run("edge", "apply", cluster.root / "edge.json")
+    run_across_hosts(cluster, "create() or program.write_and_read(0) or program.check_shield()", cluster.hosts)
+
+
+def test_unchanged_clients_keep_working_after_a_kill_and_a_cut(cluster):
+    primary = wait_for_postgres(cluster, standbys=2)["primary"]
+    to_cut, survivor = [node for node in cluster.hosts if node != primary]
+    variables = cluster.variables(survivor) | {"TENFOLD_DIR": str(cluster.hosts[survivor].directory)}
+    variables["SSL_CERT_FILE"] = variables["TENFOLD_CA_FILE"]  # for urllib
+    run_programs(cluster, CLIENTS, "before()", variables)
+
+    cluster.hosts[primary].kill()
+    cluster.wait_until_healthy(without=primary)
+    assert wait_for_postgres(cluster, standbys=1, nodes=[survivor])["primary"] != primary
+    assert cluster.json("blob", "rotate-key")["sealed"] >= 1  # The killed host has to catch up with this.
+    run_across_hosts(cluster, "write_and_read(1)", [to_cut, survivor])
+    cluster.hosts[primary].start()
+    cluster.wait_until_healthy()
+    wait_for_postgres(cluster, standbys=2)
+
+    with cluster.hosts[to_cut].machine.firewall(incoming="drop", outgoing="drop"):
+        cluster.wait_until_healthy(without=to_cut)
+        wait_for_postgres(cluster, standbys=1, nodes=[survivor])
+        run_programs(cluster, CLIENTS, "after()", variables | {"FAILED_NODE": to_cut})
+        run_across_hosts(cluster, "write_and_read(2)", [survivor, primary])
+    cluster.wait_until_healthy()
+    wait_for_postgres(cluster, standbys=2)
+    run_across_hosts(cluster, "write_and_read(3)", [survivor, to_cut])
+    key_files = {(host.directory / "master-keys").read_text() for host in cluster.hosts.values()}
+    assert [len(text.splitlines()) for text in key_files] == [1], "every host has the new master key and no other"
+
+
+def test_commands_work_from_another_machine_and_from_a_host(cluster):
+    by_service_name = cluster.login() | {"TENFOLD_ADDRESS": f"{SERVICE_NAME}:{PORT}"}
+    assert cluster.json("env", variables=by_service_name)["AWS_ENDPOINT_URL"] == f"https://{SERVICE_NAME}:4566"
+    assert "lines" in cluster.run("search", "list", variables=by_service_name)
+    assert [edge["wrong"] for edge in cluster.json("edge", "status")] == [[], [], []]
+    host = cluster.hosts["n2"]
+    assert cluster.run("kv", "get", "across/0", "--dir", host.directory, on=host.machine).strip() == VALUE
+    assert cluster.json("backup", cluster.root / "backup")["postgres"]
+
+
+def test_the_bridge_carried_no_stored_value_and_no_secret_in_clear_text(cluster):
+    first, second, _ = (host.machine for host in cluster.hosts.values())
+    first.configure(sys.executable, "-c", SEND_DATAGRAM, second.ipv4, CONTROL_VALUE)
+    capture = cluster.root / "capture"
+    cluster.wait_until(
+        lambda: CONTROL_VALUE.encode() in capture.read_bytes(), "the capture misses traffic between hosts"
+    )
+    packets = capture.read_bytes()
+    secret = cluster.variables("n1")["AWS_SECRET_ACCESS_KEY"]
+    hidden = [VALUE, secret, cluster.token.rpartition(":")[2]]
+    assert [text for text in [*map(str.encode, hidden), *CLIENTS_VALUES] if text in packets] == []
