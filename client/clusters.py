@@ -17,6 +17,6 @@ def create_client(
     if not isinstance(cluster, RemoteCluster):
         assert cluster.directory is not None, "a local cluster has a directory"
         return Client.from_directory(cluster.directory, deadline_s=deadline_s, principal=principal)
-    client = Client(cluster.seeds, token=cluster.target.token or None, deadline_s=deadline_s, principal=principal)
+    client = Client(cluster.seeds, token=cluster.target.token, deadline_s=deadline_s, principal=principal)
     client._context = replace(client._context, remote_variables=cluster.env)
     return client

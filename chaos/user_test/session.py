@@ -25,7 +25,8 @@ from tenfold.cluster.errors import invalid
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
-from tenfold.cluster.remote.target import ADDRESS_VARIABLE, target_in_environment
+from tenfold.cluster.remote.target import target_in_environment
+from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
 MINIMAL_EXPERIMENT = "minimal.yaml"
 MINIMAL_RUN = "minimal"

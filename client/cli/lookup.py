@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tenfold.client.cli.output import Exit, fail
-from tenfold.cluster.remote.target import ADDRESS_VARIABLE, RemoteTarget, target_in_directory, target_in_environment
+from tenfold.cluster.remote.target import RemoteTarget, target_in_directory, target_in_environment
+from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client

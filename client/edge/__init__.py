@@ -326,11 +326,12 @@ class Edge:
     async def status(self, *, deadline_s: float | None = None) -> list[dict[str, Any]]:
         """Return the gateway status of each node that has served a request, with active requests and problems."""
         (secret,) = self._context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_SECRET"])
+        tls = self._context.endpoint_tls()
         nodes = self._kv.scan(prefix=f"{PREFIX}node/", consistency="stale", deadline_s=deadline_s)  # needs no majority
         requests = []
         async for entry in nodes:
             node = entry.key.decode().removeprefix(f"{PREFIX}node/")
-            requests.append(_fetch_status(node, json.loads(entry.value), secret))
+            requests.append(_fetch_status(node, json.loads(entry.value), secret, tls))
         return await asyncio.gather(*requests)
 
     async def _read(self, *kinds: str, deadline_s: float | None) -> StoredEntries:
@@ -420,13 +421,13 @@ def _purge_name(url: str, tag: str, prefix: str) -> str:
     return f"url/{host}{parts.path or '/'}{query}"
 
 
-async def _fetch_status(node: str, address: str, secret: str) -> dict[str, Any]:
+async def _fetch_status(node: str, address: str, secret: str, tls: SSLContext | None) -> dict[str, Any]:
     """Ask one node's edge for its status. A failure is added to the result's list of problems, `wrong`."""
     host, _, port = address.rpartition(":")
     request = f"GET /.tenfold/status HTTP/1.0\r\nhost: {host}\r\nauthorization: Bearer {secret}\r\n\r\n"
     try:
         async with asyncio.timeout(STATUS_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(host, int(port))
+            reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=tls)
             try:
                 writer.write(request.encode())
                 response = await reader.read()

@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.cluster.security.addresses import join_address, split_address
-from tenfold.cluster.security.token import Token
+from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token
+from tenfold.cluster.wire import channel
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
 
@@ -23,7 +24,7 @@ from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.protocols import Login, ProtocolSettings
 from tenfold.cluster.remote.ca_file import store_ca_certificate
 from tenfold.cluster.remote.node_control import Action, control_command, run_control
-from tenfold.cluster.remote.target import ADDRESS_VARIABLE, TOKEN_VARIABLE, RemoteTarget
+from tenfold.cluster.remote.target import RemoteTarget
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.proto.gen import meta_pb2, node_pb2
 
@@ -63,7 +64,7 @@ class RemoteCluster(ClusterHandle):
 
     def __init__(self, target: RemoteTarget) -> None:
         self.target = target
-        self.dial = self._token_dial = TokenDial(target.token)
+        self.dial = TokenDial(target.token) if target.token else channel.dial
         super().__init__(NodeClient(self.dial), self._responsive_addresses)
         self.faults = _RemoteFaults(self)
         self._control = control_command()
@@ -76,7 +77,7 @@ class RemoteCluster(ClusterHandle):
         self._contacted_address = ""
         self._map = meta_pb2.ShardMap()
         self._silent: set[str] = set()  # The nodes that missed the last status request.
-        self._ca_pem = b""
+        self._ca_pem: bytes | None = None
 
     @classmethod
     async def connect(cls, target: RemoteTarget, timeout_s: float = CONNECT_TIMEOUT_S) -> RemoteCluster:
@@ -116,14 +117,14 @@ class RemoteCluster(ClusterHandle):
             for call in calls:
                 call.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
-        advice = "is `tenfold serve` running?" if self.target.directory else f"check {ADDRESS_VARIABLE}"
+        advice = "is `tenfold serve` running?" if self.target.directory else f"check {ADDRESS_VARIABLE} and {TOKEN_VARIABLE}"
         raise refusal or TenfoldError(Code.UNREACHABLE, f"no node responds ({'; '.join(problems)}); {advice}")
 
     async def _adopt(self, address: str, description: DescribeReply) -> None:
         if not description.map.shards:
             raise TenfoldError(Code.UNAVAILABLE, f"the node at {address} has not joined a cluster yet")
-        if description.host_names:  # Only a node with a certificate has names.
-            self._ca_pem = await self._token_dial.ca_pem(address)
+        if isinstance(self.dial, TokenDial):
+            self._ca_pem = await self.dial.ca_pem(address)
         self._description = description
         self._contacted_address = address
         self._learn_map(description.map)

@@ -7,9 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.cluster.security.host_directory import HostDirectory
-
-ADDRESS_VARIABLE = "TENFOLD_ADDRESS"
-TOKEN_VARIABLE = "TENFOLD_TOKEN"
+from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE
 
 
 class RemoteTarget(NamedTuple):

@@ -43,6 +43,11 @@ def parse_ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     return (ip.ipv4_mapped or ip) if isinstance(ip, ipaddress.IPv6Address) else ip
 
 
+def canonical_host(host: str) -> str:
+    """Return a name in lower case, or an IP address in its shortest form, as clients write it in a Host header."""
+    return str(parse_ip(host) or host.lower())
+
+
 def is_loopback(host: str) -> bool:
     """Return whether only this host can reach `host`. Of all names, only `localhost` counts."""
     ip = parse_ip(host)

@@ -18,6 +18,7 @@ from tenfold.cluster.security.addresses import PORT_MAX, check_host, is_loopback
 from tenfold.cluster.security.token import TOKEN_VARIABLE, Token
 from tenfold.cluster.types import NODE_PATTERN
 from tenfold.node.config import CERTIFICATE_LIFETIME_S_MAX, CERTIFICATE_LIFETIME_S_MIN, NodeConfig, TlsConfig
+from tenfold.node.transport.peer_streams import PEER_PORT
 
 METRICS = "metrics"
 USUAL_PORTS = {
@@ -28,6 +29,7 @@ USUAL_PORTS = {
     "postgres": 5432,
     "redis": 6379,
     METRICS: 7490,
+    PEER_PORT: 7401,
 }
 """The ports that a node tries first if it listens on all interfaces, as it does in a container."""
 DEFAULT_SHARDS = 12
@@ -150,10 +152,11 @@ def _host_of(option: str, address: str) -> str:
 def parse_ports(assignments: Sequence[str], metrics_port: int | None) -> dict[str, int]:
     """Parse the values of `--port`, such as `redis=6379`, and add the metrics port."""
     ports = {} if metrics_port is None else {METRICS: metrics_port}
+    names = [*PROTOCOLS, PEER_PORT]
     for assignment in (part.strip() for text in assignments for part in text.split(",")):
         protocol, _, port = assignment.partition("=")
-        if protocol not in PROTOCOLS:
-            raise invalid("port", f"{assignment!r} must be PROTOCOL=PORT, with one of {', '.join(PROTOCOLS)}")
+        if protocol not in names:
+            raise invalid("port", f"{assignment!r} must be PROTOCOL=PORT, with one of {', '.join(names)}")
         if not (port.isascii() and port.isdecimal() and 1 <= int(port[:6]) <= PORT_MAX):
             raise invalid("port", f"{assignment!r} needs a port from 1 to {PORT_MAX}")
         ports[protocol] = int(port)

@@ -30,6 +30,7 @@ SILENT_PEER_S = 10.0
 TCP would keep them for a quarter of an hour after a host has vanished, and with them the locks of open transactions.
 """
 CHECK_EVERY_S = 1
+HEARD_WITHIN_S = 1.0
 
 ProtocolFactory = Callable[[], asyncio.Protocol]
 FindService = Callable[[str], Awaitable[ProtocolFactory | None]]
@@ -50,10 +51,10 @@ class PeerDirectory(Protocol):
 
 
 class PeerTls(NamedTuple):
-    """The settings for mutual TLS. The contexts are fetched for each connection, so that they follow renewals."""
+    """The settings for mutual TLS."""
 
-    server_context: Callable[[], ssl.SSLContext]
-    client_context: Callable[[], ssl.SSLContext]
+    server_context: ssl.SSLContext
+    client_context: ssl.SSLContext
     server_name: str
     """The name that the certificates of all nodes contain."""
 
@@ -80,19 +81,23 @@ class PeerStreams:
             raise ConnectionRefusedError(f"{node} has not announced its peer port")
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
             transport, _ = await asyncio.get_running_loop().create_connection(
-                asyncio.Protocol, *address, ssl=self._tls.client_context(), server_hostname=self._tls.server_name
+                asyncio.Protocol, *address, ssl=self._tls.client_context, server_hostname=self._tls.server_name
             )
         if transport.is_closing():
             raise ConnectionResetError(f"{node} closed the stream")
         transport.write(f"{service} {self._node}\n".encode())
         self._attach(transport, node, protocol)
 
+    def hears_from(self, node: str) -> bool:
+        """Return whether the heartbeats of another node are arriving."""
+        return self._peers.silent_for_s(node) < HEARD_WITHIN_S
+
     async def serve(self, listener: socket.socket) -> None:
         """Accept streams on `listener`, and abort those of silent peers, until cancelled."""
         server = await asyncio.get_running_loop().create_server(
             lambda: _Greeting(self._accept),
             sock=listener,
-            ssl=self._tls.server_context(),
+            ssl=self._tls.server_context,
             ssl_handshake_timeout=CONNECT_TIMEOUT_S,
         )
         try:

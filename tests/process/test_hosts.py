@@ -26,7 +26,7 @@ CLIENTS_VALUES = (b"there is the quick fox", b"first-199", b"kept 499", b"poison
 """Some of what the programs in CLIENTS store."""
 SHIELDED_ROUTE = {
     "services": {"origin": {"servers": ["127.0.0.1:9000"]}},
-    "policies": {"shielded": {"type": "cache", "shield": True}},
+    "policies": {"shielded": {"cache": {"shield": True}}},
     "routes": {"/shielded": {"services": "origin", "policies": ["shielded"]}},
 }
 SEND_DATAGRAM = (

@@ -18,6 +18,8 @@ import sys
 from collections.abc import Callable
 
 import structlog
+from tenfold.cluster.ports import Dial
+from tenfold.cluster.wire import channel
 from tenfold.cluster.wire.secure import TokenDial
 
 from tenfold.chaos.checkers.leaders import LeaderWatch
@@ -60,7 +62,7 @@ class HolderProcesses(LockClients, WorkerPool):
         turns_per_s = context.processes.intensity * Options().turns_per_s
         super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
         self._rng = random.Random(f"{context.seed}/holders")
-        nodes = NodeClient(TokenDial(context.processes.token))
+        nodes = NodeClient(_dial_with(context.processes.token))
         self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
 
     async def open(self) -> None:
@@ -110,6 +112,10 @@ class HolderProcesses(LockClients, WorkerPool):
                 await self.undo_after(self._rng.uniform(*FAULT_DURATION_S), undo)
 
 
+def _dial_with(token: str) -> Dial:
+    return TokenDial(token) if token else channel.dial
+
+
 async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     """Run turns in this process until stdin is closed."""
     ended = asyncio.Event()
@@ -129,7 +135,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
             ended.set()
 
     def new_client() -> Client:
-        return Client(config.addresses, dial=faulty_dial(network, TokenDial(config.token)))
+        return Client(config.addresses, dial=faulty_dial(network, _dial_with(config.token)))
 
     loop.add_reader(sys.stdin, read_stdin)
     client = await connect_when_reachable(new_client, ended)

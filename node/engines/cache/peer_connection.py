@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count
+from typing import cast
 
 from hiredis import Reader
 
@@ -20,15 +21,20 @@ LOCK_TOKENS_MAX = 1000
 class PeerConnection(asyncio.Protocol):
     """Executes the commands that another node forwards. They are never forwarded a second time."""
 
-    def __init__(self, engine: CacheEngine, transport: asyncio.Transport, reader: Reader) -> None:
+    _transport: asyncio.Transport
+
+    def __init__(self, engine: CacheEngine, reader: Reader | None = None) -> None:
+        """`reader` has what arrived on a client's connection after it introduced itself as a peer."""
         self._engine = engine
-        self._transport = transport
-        self._reader = reader
+        self._reader = Reader() if reader is None else reader
         self._context = Context()
         self._lock_tokens: dict[bytes, None] = {}
         """The lock tokens that the other node has used, oldest first. The empty token stands for no locks."""
         self._deferred_numbers = count()
         self._unsent_deferred: list[bytes] = []
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
         """Execute the commands that are complete, and answer them in one array."""

@@ -64,6 +64,7 @@ class ClientSide(Protocol):
     transport: asyncio.Transport
     peer: bytes  # the client's IP address
     scheme: bytes  # http or https
+    is_trusted_proxy: bool  # the client is a proxy on loopback, or another node
     output: list[bytes]  # what `flush` will write
     headers: Headers  # of the request that was parsed last
     special_headers: dict[bytes, bytes]  # those of its headers that the edge itself interprets
@@ -266,8 +267,8 @@ class Exchange:
         return value.decode("latin-1") or None
 
     def proxy_header(self, name: bytes) -> bytes:
-        """Return an X-Forwarded header if it is trusted: that is, if it came from a proxy on loopback."""
-        return self.special_headers.get(name, b"") if self.client.peer.startswith(b"127.") else b""
+        """Return an X-Forwarded header if it is trusted: that is, if it came from a proxy on loopback or a node."""
+        return self.special_headers.get(name, b"") if self.client.is_trusted_proxy else b""
 
     # -- From the client to the server ---------------------------------------------------------------------------------
 

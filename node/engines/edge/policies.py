@@ -131,9 +131,9 @@ def redirect_to_nearest(exchange: Exchange, position: int) -> bool:
     node = exchange.table.regions.nearer_node(local_address, exchange.client.peer)
     if node is None or exchange.is_upgrade:
         return True
-    host, port = node.host_and_port
+    host, _, port = node.address.rpartition(":")  # An IPv6 address keeps its brackets.
     is_same_machine = local_address.startswith(f"{host}:")  # then the host name that the client used still works
     name = strip_port(exchange.host) if exchange.host and is_same_machine else host.encode()
-    location = b"%b://%b:%d%b" % (exchange.client.scheme, name, port, exchange.target)
+    location = b"%b://%b:%b%b" % (exchange.client.scheme, name, port.encode(), exchange.target)
     exchange.reply(307, [(b"location", location), (b"cache-control", b"no-store")])
     return False

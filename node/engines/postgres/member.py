@@ -100,6 +100,8 @@ class Member:
 
         # Meaningful only after winning a term.
         self._term = 0
+        self._stored_secret = secret
+        """The password that the last term record has set."""
         self._proposed_voters: list[str] = []
         self._elected_at = NEVER
         self._server_answered_at = NEVER
@@ -122,6 +124,11 @@ class Member:
     def _server_is_healthy(self) -> bool:
         """Whether this primary's server runs and has answered recently."""
         return self.server.is_running and self._now() - self._server_answered_at < timing.UNRESPONSIVE_AFTER_S
+
+    def change_secret(self, secret: str) -> None:
+        """Make `secret` the default role's password. A primary does so by committing its term record again."""
+        self._secret = secret
+        self._step_now.set()
 
     # -- the loop -----------------------------------------------------------------------------------------------------
 
@@ -387,6 +394,8 @@ class Member:
             return False
         if self._phase is Phase.AWAITING_QUORUM:
             return replication.quorum_in_force
+        if self._phase is Phase.ESTABLISHED:
+            return self._stored_secret != self._secret
         return self._phase is Phase.PROMOTED
 
     async def _open_for_clients(self, state: State, state_version: int) -> State:
@@ -417,7 +426,7 @@ class Member:
         self._server_answered_at = self._now()
 
     def _begin_term_commit(self, term: int) -> None:
-        """Go from PROMOTED or AWAITING_QUORUM to COMMITTING_TERM."""
+        """Go to COMMITTING_TERM from PROMOTED or AWAITING_QUORUM, or from ESTABLISHED for a new secret."""
         self._phase = Phase.COMMITTING_TERM
         self._term_record_task = asyncio.create_task(self._establish_term(term))
 
@@ -425,6 +434,7 @@ class Member:
         """Go from COMMITTING_TERM to ESTABLISHED by committing the term record, however many attempts it takes."""
         last_error = ""
         while True:
+            self._stored_secret = self._secret
             try:
                 await self.server.commit_term_record(term, self._secret)
             except Exception as error:  # whatever went wrong, the primary must not open without this commit

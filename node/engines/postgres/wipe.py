@@ -82,7 +82,7 @@ class ServerWiper:
     """Empties this node's server, whose default role has the password `secret`."""
 
     def __init__(self, server: Server, secret: str) -> None:
-        self._secret = secret
+        self.secret = secret
         self._server = server
         self._empty_until_id = 0
         """The server is known to be empty for as long as this is the next transaction ID."""
@@ -106,7 +106,7 @@ class ServerWiper:
         else:
             await _run(path, roles.CREATE_DEFAULT_DATABASE)
 
-        password = sql.Literal(self._secret or None)
+        password = sql.Literal(self.secret or None)
         [(next_id,)] = await _run(
             path,
             _join(

@@ -41,6 +41,7 @@ class BackgroundClient(ClientConnection):
         super().__init__(proxy)
         self.transport = DiscardingTransport(self._unregister)
         self.peer = original.client.peer
+        self.is_trusted_proxy = original.client.is_trusted_proxy
         self.scheme = original.client.scheme
         self.idle_since = monotonic()
         self.headers = headers

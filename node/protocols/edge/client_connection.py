@@ -63,6 +63,7 @@ class ClientConnection(MessageReader):
     idle_since: float
 
     scheme = b"http"
+    is_trusted_proxy = False  # it may describe the client in the FORWARDING_HEADERS
     incoming: Exchange | None = None  # the request whose body is arriving
     upgrade_buffer: list[bytes] | None = None  # what followed a WebSocket request that the server has yet to accept
     partial_line = b""  # the start of a request line
@@ -90,7 +91,8 @@ class ClientConnection(MessageReader):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
-        self.peer = transport.get_extra_info("peername")[0].encode()
+        self.peer = transport.get_extra_info("peername")[0].removeprefix("::ffff:").encode()
+        self.is_trusted_proxy |= self.peer.startswith(b"127.")
         if transport.get_extra_info("ssl_object") is not None:
             self.scheme = b"https"
         self.idle_since = monotonic()
@@ -260,14 +262,14 @@ class ClientConnection(MessageReader):
         return self._cached_forwarding_headers
 
     def _encode_forwarding_headers(self, host: bytes) -> bytes:
-        """Encode the FORWARDING_HEADERS. Values that the client sent are kept only if it is a proxy on loopback."""
+        """Encode the FORWARDING_HEADERS. Values that the client sent are kept only if it is a trusted proxy."""
         peer = self.peer
         quoted_peer = b'"[%b]"' % peer if b":" in peer else peer
         this_hop = (peer, self.scheme, host, b'for=%b;host="%b";proto=%b' % (quoted_peer, host, self.scheme))
         is_from_node = EDGE_HOP in self.headers  # that node has already described the client
         encoded = b"%b: %b\r\n" % EDGE_HOP
         for name, local_value in zip(FORWARDING_HEADERS, this_hop, strict=True):
-            received = self.special_headers.get(name) if peer.startswith(b"127.") else None
+            received = self.special_headers.get(name) if self.is_trusted_proxy else None
             if not received:
                 value = local_value
             elif name in APPENDED_HEADERS and not is_from_node:

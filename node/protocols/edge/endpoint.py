@@ -37,6 +37,10 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
     if endpoints.settings.serves("s3") and "aws" in endpoints.addresses:
         edge.policies.s3 = S3Endpoint(endpoints.addresses["aws"], endpoints.settings.secret)
+    edge.address = endpoints.addresses["edge"]
+    edge.machine_names = endpoints.host_names
+    edge.peer_streams = endpoints.peer_streams
+    edge.on_started = lambda: endpoints.serve_peers("edge", edge.accept_node)
     edge.network = endpoints.faults.network
     edge.shared_ports = endpoints.shared
     edge.hook = edge.access_log.hook = endpoints.hook("edge")

@@ -48,6 +48,10 @@ def sweep(proxy: Proxy, now: float) -> None:
         if service.spec.health and int(now) % HEALTH_CHECK_INTERVAL_S == 0:
             for server in service.all_servers.values():
                 is_node = service is proxy.table.shield
+                if is_node and proxy.peer_streams is not None:  # Heartbeats save a TLS handshake for each check.
+                    node = proxy.node_at(server)
+                    server.record_health_check(node == proxy.name or proxy.peer_streams.hears_from(node), now)
+                    continue
                 route = proxy.route_to(server)
                 proxy.spawn(check_health(server, service.spec.health, route, is_node=is_node))
 

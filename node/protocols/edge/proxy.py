@@ -35,6 +35,7 @@ from tenfold.node.protocols.edge.background_client import BackgroundClient
 from tenfold.node.protocols.edge.client_connection import ClientConnection
 from tenfold.node.protocols.edge.tunnel import ServerEnd, open_tunnel
 from tenfold.node.protocols.endpoints.shared_ports import SharedPorts
+from tenfold.node.transport.peer_streams import PeerStreams
 
 HOPS_MAX = 3  # a request that has passed through more edges is in a loop
 CONNECT_TIMEOUT_S = 2.0
@@ -82,6 +83,7 @@ class Proxy:
         self.is_stopping = False
 
         self.network = faultless_network()  # a node replaces it with its own
+        self.peer_streams: PeerStreams | None = None  # the way to shields on other hosts
         self.shared_ports = SharedPorts()
         self.unavailable_ports: set[int] = set()  # configured TCP ports that could not be opened
         self.directory: Path | None = None  # the cluster's; its other processes may share the ports
@@ -167,12 +169,15 @@ class Proxy:
             backend.transport.close()
         self.spawn(self._connect_and_send(exchange, server))
 
-    def route_to(self, server: Server) -> Route:
-        """Return the network route to a server. Faults affect it only if the server is another node, as a shield."""
+    def node_at(self, server: Server) -> str:
+        """Return the node whose edge a server is, as a shield, or "" if the server belongs to a service."""
         if self.table.shield is None or server not in self.table.shield.all_servers.values():
-            return self.network.route("")
-        nodes = (node for node, address in self.table.node_addresses.items() if address == server.address)
-        return self.network.route(next(nodes, ""))
+            return ""
+        return next((node for node, address in self.table.node_addresses.items() if address == server.address), "")
+
+    def route_to(self, server: Server) -> Route:
+        """Return the network route to a server. Faults affect it only if the server is another node."""
+        return self.network.route(self.node_at(server))
 
     async def _connect_and_send(self, exchange: Exchange, server: Server) -> None:
         """Send the request on a new connection. If connecting fails nothing was sent, so any method is retried."""
@@ -183,7 +188,10 @@ class Proxy:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await route.wait_until_connectable()
-                await loop.create_connection(lambda: through(route, backend), *server.host_and_port)
+                if self.peer_streams is not None and (node := self.node_at(server)):
+                    await self.peer_streams.connect(node, "edge", through(route, backend))
+                else:
+                    await loop.create_connection(lambda: through(route, backend), *server.host_and_port)
         except (OSError, TimeoutError):
             self.release_server(exchange, ok=False)
             if exchange.tries < exchange.service.spec.tries and not exchange.client.transport.is_closing():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic
@@ -42,6 +43,7 @@ class EdgeServer(Proxy):
         super().__init__(cluster, name, sockets, secret, admin_token, log_path)
         self.stored_values: StoredValues = {}
         self.machine_names: frozenset[str] = frozenset()  # accepted as hosts, besides those that routes name
+        self.on_started: Callable[[], None] = lambda: None
         self.listeners: list[Listener] = []
         self._port_tasks: dict[int, asyncio.Task[None]] = {}
         self._is_rebuild_scheduled = False
@@ -55,6 +57,13 @@ class EdgeServer(Proxy):
         """Start accepting clients."""
         self.listeners = [await listen(sock, lambda: ClientConnection(self), self._tls) for sock in self.sockets]
         self.spawn(run_monitor(self))
+        self.on_started()
+
+    def accept_node(self) -> ClientConnection:
+        """Return the connection for a stream on which a node of another host uses this edge as its shield."""
+        connection = ClientConnection(self)
+        connection.is_trusted_proxy = True
+        return connection
 
     def schedule_rebuild(self) -> None:
         """Rebuild the table in the next iteration of the event loop, so that a batch of changes makes one table."""

@@ -10,6 +10,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
+from functools import cached_property
 
 from tenfold.node.protocols.endpoints.connection_limit import HangUp, ProtocolFactory, with_connection_limit
 from tenfold.node.protocols.endpoints.tls import EndpointTls
@@ -23,6 +24,11 @@ class OwnSocket(socket.socket):
     """The listening socket on a node's own port. `listen` serves `shared` along with it."""
 
     shared: SharedPort | None = None
+
+    @cached_property
+    def wanted(self) -> asyncio.Event:
+        """Set when the protocol of this socket has to start: a client has connected, or another node needs it."""
+        return asyncio.Event()
     tls: EndpointTls | None = None
 
 

@@ -3,32 +3,51 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections import defaultdict
 from collections.abc import Callable
 
 from tenfold.cluster.security.addresses import split_address
 
+from tenfold.cluster.ports import Spawn
+from tenfold.cluster.security.certificates import PEER_NAME
 from tenfold.node.app import Node
-from tenfold.node.transport.peer_streams import PEER_PORT, ProtocolFactory
+from tenfold.node.security.node_security import NodeSecurity
+from tenfold.node.transport.peer_streams import PEER_PORT, PeerStreams, PeerTls, ProtocolFactory
 
 START_PREFIX = "start/"
 """Before a protocol's name, this is a service that only starts the protocol and closes the stream."""
 
 
-class PeerServices:
-    """The protocols that serve peer streams. `start_protocol` starts one, and returns False if it is not enabled."""
+class PeerPort:
+    """The peer port of a node of `tenfold serve`, and the protocols that serve its streams.
 
-    def __init__(self, start_protocol: Callable[[str], bool]) -> None:
+    `start_protocol` starts a protocol unless it is running, and returns False if it is not enabled.
+    """
+
+    def __init__(self, listener: socket.socket, start_protocol: Callable[[str], bool]) -> None:
+        self.number: int = listener.getsockname()[1]
+        self._listener = listener
         self._start_protocol = start_protocol
         self._factories: dict[str, ProtocolFactory] = {}
         self._offered: defaultdict[str, asyncio.Event] = defaultdict(asyncio.Event)
+
+    def open(self, node: Node, security: NodeSecurity, spawn: Spawn) -> PeerStreams:
+        """Start to accept streams, and return the object with which this node opens its own."""
+        server_context = security.peer_server_context()
+        client_context = security.peer_client_context()
+        assert server_context is not None and client_context is not None, "every host has a certificate"
+        tls = PeerTls(server_context, client_context, PEER_NAME)
+        streams = PeerStreams(node.config.node, NodePeers(node), tls, self._find)
+        spawn(streams.serve(self._listener), "peer port")
+        return streams
 
     def offer(self, name: str, factory: ProtocolFactory) -> None:
         """Serve the streams for the protocol `name`, including those that are waiting for it."""
         self._factories[name] = factory
         self._offered[name].set()
 
-    async def find(self, service: str) -> ProtocolFactory | None:
+    async def _find(self, service: str) -> ProtocolFactory | None:
         """Start the protocol that a stream asks for, and return its factory once it is ready."""
         name = service.removeprefix(START_PREFIX)
         if not self._start_protocol(name) or name != service:

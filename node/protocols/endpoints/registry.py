@@ -36,7 +36,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Spawn
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, ProtocolSettings
-from tenfold.cluster.security.addresses import join_address
+from tenfold.cluster.security.addresses import canonical_host, join_address, split_address
 from tenfold.cluster.security.listening import bind_and_listen, resolve_family
 from tenfold.node import engines
 from tenfold.node.app import Node
@@ -48,8 +48,10 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
+from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 from tenfold.node.security.node_security import NodeSecurity
+from tenfold.node.transport.peer_streams import PEER_PORT, PeerStreams
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client  # imported on first use, to keep the node's start fast
@@ -80,6 +82,7 @@ class Endpoints:
         security: NodeSecurity | None = None,
         listen_host: str = "",
         fixed_ports: Mapping[str, int] | None = None,
+        aliases: Iterable[str] = (),
     ) -> None:
         """Bind the node's own port for each enabled protocol.
 
@@ -90,6 +93,8 @@ class Endpoints:
         """
         self.host = host
         self.listen_host = listen_host or host
+        self.host_names = frozenset(map(canonical_host, [host, *aliases]))
+        """The names and addresses by which clients may call this node, besides those of loopback."""
         self.security = security or NodeSecurity(settings)
         self.settings = settings
         self.unavailable = {name: reason for name in settings.doors if (reason := _missing_requirement(name))}
@@ -105,7 +110,17 @@ class Endpoints:
             for name in settings.doors
             if name not in self.unavailable
         }
+        for sock in self._sockets.values():
+            sock.host_names = self.host_names
         self.ports: dict[str, int] = {name: sock.getsockname()[1] for name, sock in self._sockets.items()}
+        self._peer_port: PeerPort | None = None
+        self.peer_streams: PeerStreams | None = None
+        """The byte streams to the nodes on other hosts, once the endpoints are open. None in a local cluster."""
+        if not self.security.is_local_cluster:
+            fixed_port = (fixed_ports or {}).get(PEER_PORT, 0)
+            listener = bind_own_port(self.listen_host, previous_ports.get(PEER_PORT, 0), fixed_port)
+            self._peer_port = PeerPort(listener, self._start_on_demand)
+        self.is_open = False
         self.shared = SharedPorts()
         self.requests = RequestCounters()
         self.node: Node
@@ -126,6 +141,11 @@ class Endpoints:
     def addresses(self) -> dict[str, str]:
         """This node's own `host:port` for each protocol that it serves."""
         return {name: join_address(self.host, port) for name, port in self.ports.items()}
+
+    @property
+    def announced_ports(self) -> dict[str, int]:
+        """The ports that other nodes learn from this node's hello: those of the protocols, and the peer port."""
+        return self.ports if self._peer_port is None else {**self.ports, PEER_PORT: self._peer_port.number}
 
     @property
     def handlers(self) -> list[tuple[str, object]]:
@@ -151,7 +171,10 @@ class Endpoints:
         """Start the background tasks, and for each protocol a task that starts it when it is needed."""
         self.node = node
         self.faults = node.faults
+        self.is_open = True
         node.protocols_not_ready = self._protocols_not_ready
+        if self._peer_port is not None:
+            self.peer_streams = self._peer_port.open(node, self.security, spawn)
         for name, sock in self._sockets.items():
             spawn(self._start_protocol(name, sock), f"door {name}")
         for name, background in self._backgrounds.items():
@@ -216,6 +239,23 @@ class Endpoints:
         ports = self.ports if node == self.node.config.node else self.node.peers.protocol_ports.get(node, {})
         return ports.get(name, 0)
 
+    def host_of(self, node: str) -> str:
+        """Return the advertised host of this node or of a peer."""
+        return self.host if node == self.node.config.node else split_address(self.node.peers.address_of(node))[0]
+
+    def serve_peers(self, name: str, factory: Callable[[], asyncio.Protocol]) -> None:
+        """Serve the streams that nodes on other hosts open to the protocol `name`. A local cluster has none."""
+        if self._peer_port is not None:
+            self._peer_port.offer(name, factory)
+
+    def _start_on_demand(self, name: str) -> bool:
+        """Start a protocol as its first connection would. Return False if this node does not serve it."""
+        sock = self._sockets.get(name)
+        if sock is None or sock.fileno() < 0:
+            return False
+        sock.wanted.set()
+        return True
+
     async def start_on_peers(self, name: str, nodes: Iterable[str]) -> set[str]:
         """Connect to the protocol `name` on other nodes, which starts it there. Return the nodes that were reached."""
 
@@ -223,8 +263,11 @@ class Endpoints:
             with contextlib.suppress(OSError):
                 async with asyncio.timeout(CONNECT_TIMEOUT_S):
                     await self.faults.network.route(node).wait_until_connectable()
-                    _, writer = await asyncio.open_connection(self.host, self.port(name, node))
-                writer.close()
+                    if self.peer_streams is not None:
+                        await self.peer_streams.connect(node, START_PREFIX + name, asyncio.Protocol())
+                    else:
+                        _, writer = await asyncio.open_connection(self.host, self.port(name, node))
+                        writer.close()
                 return True
             return False
 
@@ -309,7 +352,7 @@ def bind_own_port(host: str, port: int, fixed_port: int = 0) -> OwnSocket:
 async def wait_for_connection(sock: OwnSocket) -> None:
     """Return when a connection waits on the own or the shared port. It is accepted once the protocol has started."""
     loop = asyncio.get_running_loop()
-    connected = asyncio.Event()
+    connected = sock.wanted
     loop.add_reader(sock, connected.set)
     if sock.shared is not None:
         sock.shared.watch(connected.set)

@@ -12,13 +12,16 @@ from aiohttp import BodyPartReader, StreamReader, web
 
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.formats.http_origin import is_foreign
-from tenfold.node.protocols.endpoints.listeners import listen
+from tenfold.node.protocols.endpoints.listeners import OwnSocket, listen
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 DEFAULT_BODY_BYTES_MAX = 2 * 1024 * 1024
 UNSTATED_SIZE = -1
 """The `size` of a response whose Content-Length is simply the length of its body."""
-FOREIGN_REQUEST = "only local clients are served; requests from web pages of other hosts are refused\n"
+FOREIGN_REQUEST = (
+    "only local clients are served; requests from web pages of other hosts are refused; "
+    "`tenfold serve --alias` adds a host name\n"
+)
 
 
 @dataclass(slots=True)
@@ -124,7 +127,7 @@ async def serve(
     With `decompress`, compressed request bodies are decoded. It is off by default, because an S3 object is stored as it
     was sent. Requests from web pages of other hosts get 403, unless `allows_cross_origin` returns True for them.
     """
-    host = sockets[0].getsockname()[0]
+    host_names = sockets[0].host_names if isinstance(sockets[0], OwnSocket) else frozenset()
 
     async def handle(raw_request: web.BaseRequest) -> web.StreamResponse:
         request = Request(raw_request)
@@ -136,7 +139,8 @@ async def serve(
     async def respond(request: Request, raw_request: web.BaseRequest) -> web.StreamResponse:
         # If a page of any origin may send the request, only its Host header is checked.
         checked_headers = {"host": request.headers.get("host")} if allows_cross_origin(request) else request.headers
-        if is_foreign(checked_headers.get, (host,)):
+        is_refused = is_foreign(checked_headers.get, host_names)
+        if is_refused and is_foreign(checked_headers.get, {*host_names, _local_ip(raw_request)}):
             return web.Response(status=403, text=FOREIGN_REQUEST)
         response = await handler(request)
         if request.loses_reply:
@@ -157,6 +161,12 @@ async def serve(
         await runner.cleanup()
 
     return stop
+
+
+def _local_ip(request: web.BaseRequest) -> str:
+    """Return the IP address at which a request has arrived. A probe or a scraper uses it as the host."""
+    address = request.get_extra_info("sockname") or ("",)
+    return str(address[0]).removeprefix("::ffff:")
 
 
 async def _send(request: web.BaseRequest, response: Response, *, close: bool) -> web.StreamResponse:

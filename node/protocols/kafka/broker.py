@@ -129,10 +129,18 @@ class Broker:
         return [] if placement is None else [broker_id(replica.node) for replica in placement.replicas]
 
     def live_brokers(self, host: str) -> list[BrokerAddress]:
-        """Return the nodes that are up. All are advertised at `host`, where the client has reached this node."""
+        """Return the nodes that are up. `host` is the IP address at which the client has reached this node.
+
+        That serves for all nodes of a local cluster. On several hosts, each node has its advertised host.
+        """
         names = sorted((self.node_name, *self._endpoints.responsive_peers()))
         ports = {name: self._endpoints.port("kafka", name) for name in names}
-        return [BrokerAddress(broker_id(name), host, i32(port)) for name, port in ports.items() if port]
+        is_local = self._endpoints.security.is_local_cluster
+        return [
+            BrokerAddress(broker_id(name), host if is_local else self._endpoints.host_of(name), i32(port))
+            for name, port in ports.items()
+            if port
+        ]
 
     def live_broker_ids(self) -> set[BrokerId]:
         return {broker.node_id for broker in self.live_brokers(host="")}

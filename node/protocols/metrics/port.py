@@ -21,6 +21,7 @@ class MetricsPort:
     def __init__(self, endpoints: Endpoints, previous_port: int, fixed_port: int = 0) -> None:
         """Bind the port of the last run if it is free, so that a scraper's configuration stays valid."""
         self._socket = bind_own_port(endpoints.listen_host, previous_port, fixed_port)
+        self._socket.host_names = endpoints.host_names
         self.port: int = self._socket.getsockname()[1]
         self.url = f"http://{join_address(endpoints.host, self.port)}/metrics"
 

@@ -16,7 +16,7 @@ from tenfold.node.engines.postgres.ports import Ports
 from tenfold.node.engines.postgres.processes import stop_inherited_server
 from tenfold.node.engines.postgres.relay import Relay
 from tenfold.node.engines.postgres.server import Server
-from tenfold.node.engines.postgres.sockets import SERVER_SOCKET, peer_socket
+from tenfold.node.engines.postgres.tunnels import SERVICE, Tunnels, connect_to_own_server
 from tenfold.node.protocols.endpoints.listeners import Listener, listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.postgres.client_connection import ClientConnection
@@ -32,7 +32,9 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     """Serve SQL clients on `sockets`, and return the function that stops the proxy and the server."""
     node = endpoints.node
     await stop_inherited_server()
-    server = Server(node.config.node, endpoints.settings.secret, node.faults)
+    tunnels = None if endpoints.peer_streams is None else Tunnels(endpoints.peer_streams)
+    server = Server(node.config.node, endpoints.settings.secret, node.faults, tunnels)
+    endpoints.serve_peers(SERVICE, partial(connect_to_own_server, server.socket_path))
     proxy = Proxy(partial(_list_servers, endpoints, server), server.socket_path)
     proxy.is_isolated = lambda: endpoints.shared.isolated
     proxy.hook = endpoints.hook("postgres")
@@ -59,8 +61,9 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     client = await endpoints.client()
     ports = Ports(client, server, relay, proxy, node.ports.clock, node.map.staying_members, wake_peers)
     member = Member(ports, endpoints.settings.secret)
+    endpoints.security.on_secret_changed.append(lambda: member.change_secret(endpoints.settings.secret))
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
-    endpoints.reset_hooks["postgres"] = PostgresReset(proxy, endpoints.settings.secret, server)
+    endpoints.reset_hooks["postgres"] = PostgresReset(proxy, endpoints.settings, server)
     tasks = [
         asyncio.create_task(work) for work in (member.run(), accept_clients(), proxy.end_sessions_while_isolated())
     ]
@@ -83,7 +86,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
 def _list_servers(endpoints: Endpoints, local_server: Server) -> list[str]:
     """Return the socket paths of the servers, this node's first. Paused nodes would make a client wait: omit them."""
     peers = endpoints.node.map.addresses().keys() - endpoints.shared.unresponsive_nodes() - {local_server.node}
-    return [local_server.socket_path, *(peer_socket(peer, SERVER_SOCKET) for peer in sorted(peers))]
+    return [local_server.socket_path, *map(local_server.socket_of, sorted(peers))]
 
 
 async def _wait_for_primary(proxy: Proxy, timeout_s: float) -> None:

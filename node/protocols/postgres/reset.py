@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.wipe import ServerWiper
@@ -14,9 +15,10 @@ from tenfold.node.protocols.postgres.proxy import Proxy
 class PostgresReset(ResetHook):
     """Empties the server if it is the primary. The standbys get that through replication."""
 
-    def __init__(self, proxy: Proxy, secret: str, server: Server) -> None:
+    def __init__(self, proxy: Proxy, settings: ProtocolSettings, server: Server) -> None:
         self._proxy = proxy
-        self._wiper = ServerWiper(server, secret)
+        self._settings = settings
+        self._wiper = ServerWiper(server, settings.secret)
         self._lock = asyncio.Lock()
         self._last_reset = 0
 
@@ -27,6 +29,7 @@ class PostgresReset(ResetHook):
             proxy = self._proxy
             if not proxy.has_local_primary or not proxy.has_valid_lease:
                 raise NotWipedHere("no primary has emptied its databases; see `tenfold sql status`")
+            self._wiper.secret = self._settings.secret  # It may have been rotated.
             try:
                 await self._wiper.wipe()
             except ServerError as error:

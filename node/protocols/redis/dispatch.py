@@ -252,10 +252,11 @@ class DispatchingConnection(Connection):
         return b"".join(replies)
 
     def _become_peer(self, secret: bytes) -> bytes | None:
-        """Hand the connection to the protocol between nodes."""
-        if not hmac.compare_digest(secret, self.engine.secret):
+        """Hand the connection to the protocol between nodes. Nodes on other hosts use the peer port instead."""
+        if self.engine.peer_streams is not None or not hmac.compare_digest(secret, self.engine.secret):
             return b"-WRONGPASS\r\n"
-        peer = PeerConnection(self.engine, self.transport, self.reader)
+        peer = PeerConnection(self.engine, self.reader)
+        peer.connection_made(self.transport)
         self.clients.connections.pop(self, None)
         self.transport.set_protocol(peer)
         peer.data_received(b"")  # Handles what arrived together with the greeting.

@@ -9,6 +9,7 @@ from functools import partial
 
 from tenfold.node.engines.cache.durable.messages import DELIVERY, DELIVERY_QUERY
 from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.peer_connection import PeerConnection
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import shard_operations, waits
 from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, InternalCommand
@@ -76,6 +77,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     settings_watch = SettingsWatch(engine, client, config)
     await settings_watch.load()
     endpoints.reset_hooks["redis"] = RedisReset(engine, scripts, settings_watch)
+    endpoints.serve_peers("redis", lambda: PeerConnection(engine))
     servers = [
         await listen(sock, lambda: DispatchingConnection(engine, clients, channels, scripts)) for sock in sockets
     ]

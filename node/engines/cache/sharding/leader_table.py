@@ -82,6 +82,7 @@ class LeaderTable:
         self.map = node.map
         self.peers = node.peers
         self.network = node.faults.network
+        self.peer_streams = host.peer_streams
         self.wall_offset_ms = node.faults.clock.wall_offset_ms
         self.limits = node.limits
         self.secret = host.settings.secret.encode()

@@ -1,8 +1,9 @@
 """The persistent connection on which a node forwards commands to another node.
 
-A link connects to the other node's Redis port and speaks RESP:
+A link connects to the other node's Redis port, or on several hosts to its peer port, and speaks RESP:
 
-- `PEER secret` opens the link, and `_FOR context` names the client that the following commands run for.
+- `PEER secret` opens a link to a Redis port. On the peer port, the node's certificate takes its place.
+- `_FOR context` names the client that the following commands run for.
 - `_LEADS` lists the shards that the other node leads. It is answered at once, so it also serves as a liveness probe.
 - The other node answers all commands that arrived together with one array of encoded replies.
 - An empty string in that array defers a reply. Both ends number the deferred replies from 0, and each arrives later
@@ -28,6 +29,7 @@ from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
 from tenfold.node.faults.connections import through
 from tenfold.node.faults.network import Network
+from tenfold.node.transport.peer_streams import PeerStreams
 
 SET_CONTEXT = b"_FOR"
 LIST_LED_SHARDS = b"_LEADS"
@@ -47,6 +49,7 @@ class LinkOwner(Protocol):
     secret: bytes
     links: dict[str, PeerLink]
     network: Network
+    peer_streams: PeerStreams | None
 
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint."""
@@ -64,7 +67,7 @@ class PeerLink(asyncio.Protocol):
     def __init__(self, owner: LinkOwner, node: str) -> None:
         self.node = node
         self.transport: asyncio.Transport | None = None
-        self.unsent: list[bytes] = [pack((b"PEER", owner.secret))]
+        self.unsent: list[bytes] = [pack((b"PEER", owner.secret))] if owner.peer_streams is None else []
         self._owner = owner
         self._reader = Reader()
         self._context: Context | None = None
@@ -75,15 +78,16 @@ class PeerLink(asyncio.Protocol):
         self._last_heard_s = time.monotonic()
 
     async def connect(self) -> None:
-        """Open the connection. If that fails, the buffered commands are known not to have been executed.
-
-        Limitation: if the other host drops packets, this takes as long as the operating system's connect timeout.
-        """
-        host, port = self._owner.redis_address(self.node)
+        """Open the connection. If that fails, the buffered commands are known not to have been executed."""
+        peer_streams = self._owner.peer_streams
         route = self._owner.network.route(self.node)
         try:
             await route.wait_until_connectable()
-            await asyncio.get_running_loop().create_connection(lambda: through(route, self), host, port)
+            if peer_streams is not None:
+                await peer_streams.connect(self.node, "redis", through(route, self))
+            else:
+                host, port = self._owner.redis_address(self.node)
+                await asyncio.get_running_loop().create_connection(lambda: through(route, self), host, port)
         except OSError:
             self._fail_all(NOT_LEADER)
 
