@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
 from tenfold.client.client import Client
@@ -57,7 +57,7 @@ async def _find_data(client: Client) -> str:
     async for entry in client.kv.scan():
         if not entry.key.startswith(OWN_KEY_PREFIX):
             return "keys"
-    listings = {
+    listings: dict[str, Callable[[], Awaitable[Sequence[object]]]] = {
         "buckets": client.blob.buckets,
         "queues": client.queue.list,
         "tables": client.items.names,

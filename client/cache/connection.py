@@ -106,7 +106,8 @@ class ConnectionPool:
         """Open a connection to REDIS_URL, authenticate, and select the database."""
         (url,) = self._context.environment(endpoint="redis", protocol="redis", names=["REDIS_URL"])
         address = urlsplit(url)
-        connection = Connection(*await asyncio.open_connection(address.hostname, address.port or DEFAULT_PORT))
+        tls = self._context.tls_for(url)
+        connection = Connection(*await asyncio.open_connection(address.hostname, address.port or DEFAULT_PORT, ssl=tls))
         self._context.tasks.close_hooks[self._close_idle] = None  # The dict is used as an ordered set.
         commands: list[RedisCommand] = []
         if address.password:

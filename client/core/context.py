@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import ssl
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -121,6 +122,16 @@ class ClientContext:
                 advice = 'run `eval "$(tenfold env)"`, or create the client with `from_directory`'
                 raise invalid("client", f"{name} is not set; {advice}")
         return [variables[name] for name in names]
+
+    def tls_for(self, url: str) -> ssl.SSLContext | None:
+        """Return the context for an endpoint's URL, which trusts the cluster's CA, or None if it is not for TLS."""
+        if not url.startswith(("https:", "rediss:")):
+            return None
+        variables = os.environ if self.remote_variables is None else self.remote_variables()
+        try:
+            return ssl.create_default_context(cafile=variables.get("TENFOLD_CA_FILE"))
+        except OSError as error:
+            raise invalid("TENFOLD_CA_FILE", f"{error}; run `tenfold env` again") from None
 
 
 def _read_endpoint_variables(layout: Layout, endpoint: str, protocol: str) -> Mapping[str, str]:

@@ -90,14 +90,15 @@ class JsonHttpClient:
     async def _send_once(self, method: str, url: str, body: bytes, timeout_s: float) -> tuple[int, Json]:
         """Send one request. Raises ConnectionRefusedError if it was not sent, and OSError if it may have been."""
         # These are imported late because they are slow to import, and most programs never need them.
-        from aiohttp import ClientConnectorError, ClientError, ClientSession, ClientTimeout
+        from aiohttp import ClientConnectorError, ClientError, ClientSession, ClientTimeout, TCPConnector
         from yarl import URL
 
         if self._session is None:
             headers = {"Content-Type": "application/json", "User-Agent": USER_AGENT}
             if self._context.batcher.principal.startswith(INTERNAL_PRINCIPAL_PREFIX):
                 headers[INTERNAL_HEADER] = "1"
-            self._session = ClientSession(headers=headers)
+            connector = TCPConnector(ssl=self._context.tls_for(url) or True)
+            self._session = ClientSession(headers=headers, connector=connector)
             self._context.tasks.close_hooks[self._session.close] = None
         timeout = ClientTimeout(max(TIMEOUT_S_MIN, timeout_s))
         try:

@@ -12,6 +12,7 @@ import re
 import secrets
 from collections.abc import Mapping, Sequence
 from hashlib import scrypt, sha256
+from ssl import SSLContext
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
@@ -326,7 +327,8 @@ class Edge:
     async def status(self, *, deadline_s: float | None = None) -> list[dict[str, Any]]:
         """Return the gateway status of each node that has served a request, with active requests and problems."""
         (secret,) = self._context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_SECRET"])
-        tls = self._context.endpoint_tls()
+        (url,) = self._context.environment(endpoint="edge", protocol="edge", names=["TENFOLD_EDGE_URL"])
+        tls = self._context.tls_for(url)
         nodes = self._kv.scan(prefix=f"{PREFIX}node/", consistency="stale", deadline_s=deadline_s)  # needs no majority
         requests = []
         async for entry in nodes:

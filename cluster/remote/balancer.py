@@ -12,9 +12,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 
-from tenfold.cluster.security.addresses import join_address, split_address
-
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
+from tenfold.cluster.security.addresses import join_address, split_address
 
 LOOPBACK = "127.0.0.1"
 CHECK_EVERY_S = 0.25

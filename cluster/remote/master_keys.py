@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from tenfold.proto.gen.cluster_pb2 import KeyRing
-
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.key_ring import Ring, merge
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.ports import ChannelBroken, Dial
+from tenfold.proto.gen.cluster_pb2 import KeyRing
 
 TIMEOUT_S = 3.0
 

@@ -9,12 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.cluster.security.addresses import join_address, split_address
-from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token
-from tenfold.cluster.wire import channel
-from tenfold.cluster.wire.secure import TokenDial
-from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
-
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
 from tenfold.cluster.handle import ClusterHandle, NodeStatus, ProcessFaults
@@ -26,7 +20,12 @@ from tenfold.cluster.remote.ca_file import store_ca_certificate
 from tenfold.cluster.remote.node_control import Action, control_command, run_control
 from tenfold.cluster.remote.target import RemoteTarget
 from tenfold.cluster.ring.shard_map import data_shards
+from tenfold.cluster.security.addresses import join_address, split_address
+from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token
+from tenfold.cluster.wire import channel
+from tenfold.cluster.wire.secure import TokenDial
 from tenfold.proto.gen import meta_pb2, node_pb2
+from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
 
 CONNECT_TIMEOUT_S = 10.0
 STATUS_TIMEOUT_S = 2.0
@@ -117,7 +116,9 @@ class RemoteCluster(ClusterHandle):
             for call in calls:
                 call.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
-        advice = "is `tenfold serve` running?" if self.target.directory else f"check {ADDRESS_VARIABLE} and {TOKEN_VARIABLE}"
+        advice = (
+            "is `tenfold serve` running?" if self.target.directory else f"check {ADDRESS_VARIABLE} and {TOKEN_VARIABLE}"
+        )
         raise refusal or TenfoldError(Code.UNREACHABLE, f"no node responds ({'; '.join(problems)}); {advice}")
 
     async def _adopt(self, address: str, description: DescribeReply) -> None:

@@ -17,7 +17,6 @@ from contextlib import aclosing
 from pathlib import Path, PurePosixPath
 
 import msgspec
-from tenfold.proto.gen.cluster_pb2 import BaseBackupRequest
 
 from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import Code, TenfoldError
@@ -30,6 +29,7 @@ from tenfold.node.engines.postgres.election import State
 from tenfold.node.engines.postgres.lease import LEASE_KEY, STATE_KEY
 from tenfold.node.engines.postgres.programs import DATA, FOLDER
 from tenfold.node.replication.state_machine.interface import Stamp, StateMachine
+from tenfold.proto.gen.cluster_pb2 import BaseBackupRequest
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery
 
 PRIMARY_TIMEOUT_S = 60.0

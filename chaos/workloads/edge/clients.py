@@ -18,7 +18,6 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import aiohttp
-from tenfold.cluster.security.addresses import split_address
 
 from tenfold.chaos.workloads.edge.service import ServiceConfig
 from tenfold.chaos.workloads.generic.clients import LogicalProcess
@@ -26,6 +25,7 @@ from tenfold.chaos.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.workloads.generic.workers import Worker, WorkerPool
 from tenfold.client.edge.spec import BALANCERS, PREFIX
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.security.addresses import split_address
 
 SERVICES = 4
 HTTP_CLIENTS = 12

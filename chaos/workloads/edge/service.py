@@ -10,9 +10,9 @@ import asyncio
 import sys
 
 from aiohttp import web
-from tenfold.cluster.security.addresses import join_address
 
 from tenfold.chaos.workloads.generic.clients import BaseWorkload, WorkerConfig, open_worker_history
+from tenfold.cluster.security.addresses import join_address
 
 
 class ServiceConfig(WorkerConfig, kw_only=True):

@@ -18,9 +18,6 @@ import sys
 from collections.abc import Callable
 
 import structlog
-from tenfold.cluster.ports import Dial
-from tenfold.cluster.wire import channel
-from tenfold.cluster.wire.secure import TokenDial
 
 from tenfold.chaos.checkers.leaders import LeaderWatch
 from tenfold.chaos.workloads.generic import clients
@@ -33,6 +30,9 @@ from tenfold.cluster.errors import DeadlinePassed, Unreachable
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ports import Dial
+from tenfold.cluster.wire import channel
+from tenfold.cluster.wire.secure import TokenDial
 from tenfold.node.faults.channels import faulty_dial
 from tenfold.node.faults.network import Network
 from tenfold.node.faults.table import FaultTable

@@ -10,13 +10,12 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from tenfold.proto.gen.cluster_pb2 import KeyRing
-
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.key_ring import KEY_BYTES, Ring
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.remote.master_keys import exchange_with
 from tenfold.node.engines.background import log_and_skip_errors
+from tenfold.proto.gen.cluster_pb2 import KeyRing
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.master_keys import MasterKeys

@@ -8,11 +8,10 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from pathlib import Path
 
-from tenfold.proto.gen.cluster_pb2 import BaseBackupPiece, BaseBackupRequest
-
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.postgres import programs
 from tenfold.node.engines.postgres.settings import SUPERUSER
+from tenfold.proto.gen.cluster_pb2 import BaseBackupPiece, BaseBackupRequest
 
 PIECE_BYTES = 1 << 20
 OPTIONS = (

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 
-from tenfold.cluster.security.addresses import join_address
-from tenfold.cluster.security.identity import Kind
-from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest, NodeEndpoints
-
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import SERVICE_NAMES, USED_PROTOCOLS_DIRECTORY
+from tenfold.cluster.security.addresses import join_address
+from tenfold.cluster.security.identity import Kind
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.transport.context import Context
+from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest, NodeEndpoints
 
 
 class DescriptionService:

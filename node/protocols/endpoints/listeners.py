@@ -24,12 +24,14 @@ class OwnSocket(socket.socket):
     """The listening socket on a node's own port. `listen` serves `shared` along with it."""
 
     shared: SharedPort | None = None
+    tls: EndpointTls | None = None
+    host_names: frozenset[str] = frozenset()
+    """The names by which clients may call the node, besides those of loopback."""
 
     @cached_property
     def wanted(self) -> asyncio.Event:
         """Set when the protocol of this socket has to start: a client has connected, or another node needs it."""
         return asyncio.Event()
-    tls: EndpointTls | None = None
 
 
 class Listener:

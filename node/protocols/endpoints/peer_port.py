@@ -7,9 +7,8 @@ import socket
 from collections import defaultdict
 from collections.abc import Callable
 
-from tenfold.cluster.security.addresses import split_address
-
 from tenfold.cluster.ports import Spawn
+from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.certificates import PEER_NAME
 from tenfold.node.app import Node
 from tenfold.node.security.node_security import NodeSecurity
