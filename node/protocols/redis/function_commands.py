@@ -6,10 +6,11 @@ from collections.abc import Sequence
 
 from msgspec import MsgspecError, msgpack
 
+from tenfold.node.engines.cache.commands import rdb
 from tenfold.node.engines.cache.commands.arguments import Options
 from tenfold.node.engines.cache.commands.generic import add_checksum, strip_checksum
 from tenfold.node.engines.cache.commands.glob import compile_glob
-from tenfold.node.engines.cache.errors import RedisError, error, printable, unknown_subcommand
+from tenfold.node.engines.cache.errors import error, printable, unknown_subcommand
 from tenfold.node.engines.cache.resp import OK, Result, encode
 from tenfold.node.engines.cache.scripting.functions import Library, add_library, compile_library
 from tenfold.node.protocols.redis.connection import Connection
@@ -33,7 +34,8 @@ async def FUNCTION(connection: Connection, subcommand: bytes, *words: bytes) -> 
 
     Syntax: `FUNCTION LOAD [REPLACE] code`, `FUNCTION DELETE library`, `FUNCTION FLUSH [SYNC|ASYNC]`,
     `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`, `FUNCTION STATS`, `FUNCTION DUMP` or
-    `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`. Lacks KILL, and the running function in STATS.
+    `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`. Lacks KILL, the running function in STATS, and a DUMP that Redis
+    can read.
     """
     return encode(await _run_subcommand(connection, subcommand, words), connection.context.proto)
 
@@ -106,10 +108,13 @@ def _describe(library: Library, *, with_code: bool) -> dict[bytes, object]:
 
 
 def _sources_in(payload: bytes) -> list[bytes]:
-    """Return the code of the libraries in the result of FUNCTION DUMP."""
+    """Return the code of the libraries in the result of FUNCTION DUMP, from Tenfold or from Redis."""
+    data = strip_checksum(payload)
+    if data is None and rdb.is_redis_payload(payload):
+        return rdb.read_libraries(payload)
     try:
-        return msgpack.decode(strip_checksum(payload), type=list[bytes])
-    except (MsgspecError, RedisError):
+        return msgpack.decode(data or b"", type=list[bytes])
+    except MsgspecError:
         raise error("payload version or checksum are wrong") from None
 
 

@@ -1,1 +1,1 @@
-"""Job queues and locks on Redis: rq, Celery and redis-py at an unchanged `REDIS_URL`."""
+"""Job queues and locks on Redis: rq, Celery, a consumer group and redis-py at an unchanged `REDIS_URL`."""

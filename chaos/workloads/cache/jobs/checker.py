@@ -23,11 +23,11 @@ import msgspec
 
 from tenfold.chaos.checkers.result import CheckResult, Result, Witness, build_result
 from tenfold.chaos.history import NEVER_NS, History, Operation
-from tenfold.chaos.workloads.cache.jobs.plan import CELERY_QUEUES, LOCKS, RQ_QUEUES
+from tenfold.chaos.workloads.cache.jobs.plan import CELERY_QUEUES, LOCKS, RQ_QUEUES, STREAM_QUEUES
 
 GUARANTEE = "every acknowledged job ran, and no lock was granted twice"
 WORKER_RESTART = "restart-worker"
-QUEUES = (*RQ_QUEUES, *CELERY_QUEUES)
+QUEUES = (*RQ_QUEUES, *CELERY_QUEUES, *STREAM_QUEUES)
 CONNECTION_ERRORS = ("ConnectionError:", "TimeoutError:")
 CLOCK_DRIFT = 0.01
 """The share of a lock's timeout that a holder does not rely on, as in the Redlock algorithm."""

@@ -11,7 +11,12 @@ SOCKET_TIMEOUT_S = 3.0
 RETRIES = 20
 
 
-def connect(url: str) -> Redis:
-    """Return a client that resends a command after a connection error or a timeout, but not after an error reply."""
+def connect(url: str, protocol: int | None = None) -> Redis:
+    """Return a client that resends a command after a connection error or a timeout, but not after an error reply.
+
+    `protocol` is the RESP version, if it is not to be redis-py's default.
+    """
+    if protocol is not None:
+        url += f"?protocol={protocol}"
     retry = Retry(ExponentialBackoff(cap=1.0, base=0.02), RETRIES)
     return Redis.from_url(url, retry=retry, socket_timeout=SOCKET_TIMEOUT_S, socket_connect_timeout=SOCKET_TIMEOUT_S)

@@ -8,6 +8,7 @@ from tenfold.chaos.workloads.generic.clients import WorkerConfig
 
 RQ_QUEUES = ("rq-high", "rq-default", "rq-low")
 CELERY_QUEUES = ("celery-high", "celery-default")
+STREAM_QUEUES = ("stream",)
 
 
 class WorkerPlan(NamedTuple):
@@ -22,6 +23,7 @@ WORKERS = (
     WorkerPlan("rq", RQ_QUEUES),  # with several, it uses BLPOP
     WorkerPlan("celery", CELERY_QUEUES),
     WorkerPlan("celery", CELERY_QUEUES),
+    WorkerPlan("streams", STREAM_QUEUES),
 )
 
 JOB_DURATION_S = 0.03
@@ -37,7 +39,7 @@ class Assignment(WorkerConfig, kw_only=True):
     """What a process of the workload does."""
 
     role: str
-    """One of "producers", "contenders" and "drainer", or the library of a worker: "rq" or "celery"."""
+    """One of "producers", "contenders" and "drainer", or the library of a worker: "rq", "celery" or "streams"."""
     url: str
     queues: tuple[str, ...]
     """The queues from which a worker takes jobs."""

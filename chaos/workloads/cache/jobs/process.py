@@ -23,7 +23,8 @@ from redis import RedisError
 from tenfold.chaos.workloads.cache.jobs.connection import connect
 from tenfold.chaos.workloads.cache.jobs.journal import Journal
 from tenfold.chaos.workloads.cache.jobs.locks import contend
-from tenfold.chaos.workloads.cache.jobs.plan import CELERY_QUEUES, DRAIN_TIMEOUT_S, RQ_QUEUES, Assignment
+from tenfold.chaos.workloads.cache.jobs.plan import CELERY_QUEUES, DRAIN_TIMEOUT_S, RQ_QUEUES, STREAM_QUEUES, Assignment
+from tenfold.chaos.workloads.cache.jobs.stream_jobs import StreamJobs
 from tenfold.chaos.workloads.generic.clients import open_worker_history
 
 RQ_JOBS_PER_S = 1.5
@@ -41,7 +42,7 @@ QUIET_S = 8.0
 
 
 class Library(Protocol):
-    """A job queue library: `RqJobs` or `CeleryJobs`."""
+    """A job queue library: `RqJobs`, `CeleryJobs` or `StreamJobs`."""
 
     def enqueue(self, queue: str, job_id: str) -> None:
         """Add a job to a queue."""
@@ -65,7 +66,9 @@ class Library(Protocol):
 
 
 def open_library(name: str, url: str) -> Library:
-    """Return the library "rq" or "celery". Only that one is imported, so that a worker restarts quickly."""
+    """Return the library "rq", "celery" or "streams". Only that one is imported, so a worker restarts quickly."""
+    if name == "streams":
+        return StreamJobs(url)
     if name == "rq":
         from tenfold.chaos.workloads.cache.jobs.rq_jobs import RqJobs
 
@@ -78,7 +81,8 @@ def open_library(name: str, url: str) -> Library:
 def libraries_by_queue(url: str) -> dict[str, Library]:
     rq = open_library("rq", url)
     celery = open_library("celery", url)
-    return dict.fromkeys(RQ_QUEUES, rq) | dict.fromkeys(CELERY_QUEUES, celery)
+    streams = open_library("streams", url)
+    return dict.fromkeys(RQ_QUEUES, rq) | dict.fromkeys(CELERY_QUEUES, celery) | dict.fromkeys(STREAM_QUEUES, streams)
 
 
 def produce(library: Library, queue: str, journal: Journal, random: Random) -> None:

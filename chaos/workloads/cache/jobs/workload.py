@@ -1,4 +1,4 @@
-"""The `jobs` workload: rq, Celery and redis-py's lock use `REDIS_URL` from processes of their own.
+"""The `jobs` workload: rq, Celery, a consumer group and redis-py's lock use `REDIS_URL` from processes of their own.
 
 Producers and lock contenders stop when the faults end. Workers keep running until the queues have drained, and a
 worker that exits is restarted, as a process supervisor would do.
@@ -12,7 +12,7 @@ from importlib.util import find_spec
 
 from tenfold.chaos.faults.steps import RecoveryError
 from tenfold.chaos.workloads.cache.jobs.checker import WORKER_RESTART, check
-from tenfold.chaos.workloads.cache.jobs.plan import DRAIN_TIMEOUT_S, WORKERS, Assignment
+from tenfold.chaos.workloads.cache.jobs.plan import DRAIN_TIMEOUT_S, STREAM_QUEUES, WORKERS, Assignment
 from tenfold.chaos.workloads.generic.clients import start_task
 from tenfold.chaos.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.workloads.generic.workers import Worker, WorkerPool
@@ -37,6 +37,9 @@ class JobsWorkload(WorkerPool):
 
     async def open(self) -> None:
         """Start all processes and wait until they are ready. Raises RecoveryError if one is not."""
+        from tenfold.chaos.workloads.cache.jobs.stream_jobs import StreamJobs  # It needs redis-py, which is optional.
+
+        await asyncio.to_thread(StreamJobs(self._process_context.variables["REDIS_URL"]).set_up, STREAM_QUEUES)
         workers = [(await self._spawn(role, queues), queues) for role, queues in WORKERS]
         self._clients = [await self._spawn(role) for role in ("producers", "contenders")]
         for worker in self.workers:

@@ -8,6 +8,7 @@ from zlib import crc32
 
 from msgspec import msgpack
 
+from tenfold.node.engines.cache.commands import rdb
 from tenfold.node.engines.cache.commands.arguments import INT_MAX, INT_MIN, Options, integer
 from tenfold.node.engines.cache.commands.spec import ALL_KEYS, TWO_KEYS, KeyRange, command
 from tenfold.node.engines.cache.errors import RedisError, error, printable, syntax_error
@@ -237,12 +238,10 @@ def add_checksum(data: bytes) -> bytes:
     return data + b"%08x" % crc32(data)
 
 
-def strip_checksum(payload: bytes) -> bytes:
-    """Reverse `add_checksum`. Raises RedisError if the payload is damaged."""
+def strip_checksum(payload: bytes) -> bytes | None:
+    """Reverse `add_checksum`. Returns None if the payload is damaged, or is not Tenfold's."""
     data = payload[:-CHECKSUM_BYTES]
-    if add_checksum(data) != payload:
-        raise error(BAD_PAYLOAD)
-    return data
+    return data if add_checksum(data) == payload else None
 
 
 @command("DUMP", slow=True)
@@ -259,9 +258,10 @@ def dump(space: Keyspace, key: bytes) -> bytes | None:
 
 @command("RESTORE", write=True)
 def restore(space: Keyspace, key: bytes, time: bytes, payload: bytes, *words: bytes) -> str:
-    """Create a key from the result of DUMP.
+    """Create a key from the result of DUMP, which may come from Tenfold or from Redis 7.
 
-    Syntax: `RESTORE key milliseconds payload [REPLACE] [ABSTTL]`. Lacks IDLETIME and FREQ.
+    Syntax: `RESTORE key milliseconds payload [REPLACE] [ABSTTL]`. Lacks IDLETIME and FREQ, and in Redis's format
+    streams and payloads of more than 1 MiB.
     """
     flags = [word.upper() for word in words]
     for flag in flags:
@@ -274,7 +274,11 @@ def restore(space: Keyspace, key: bytes, time: bytes, payload: bytes, *words: by
     milliseconds = integer(time)
     if milliseconds < 0:
         raise error("Invalid TTL value, must be >= 0")
-    if type(value := unpack(strip_checksum(payload))) not in TYPE_NAMES:
+    data = strip_checksum(payload)
+    if data is None and not rdb.is_redis_payload(payload):
+        raise error(BAD_PAYLOAD)
+    value = rdb.read_value(payload) if data is None else unpack(data)
+    if type(value) not in TYPE_NAMES:
         raise error(BAD_PAYLOAD)
     base_ms = 0 if b"ABSTTL" in flags else space.clock()
     expiry_ms = expiry_time(milliseconds, 1, base_ms, "restore")

@@ -10,6 +10,7 @@ A session is one client connection. Its receipt is the stored response to its la
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 
 import structlog
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.durable.execution import Executor
+from tenfold.node.engines.cache.durable.group_commit import GroupCommit
 from tenfold.node.engines.cache.durable.journal import Journal, LeadershipLost
 from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace
 from tenfold.node.engines.cache.durable.messages import Kind, Publication, Request, Response
@@ -25,7 +27,7 @@ from tenfold.node.engines.cache.durable.persistence import Encoder
 from tenfold.node.engines.cache.durable.receipts import Receipts
 from tenfold.node.engines.cache.durable.waiters import Outcome, Waiter
 from tenfold.node.engines.cache.errors import RedisError, error
-from tenfold.node.engines.cache.resp import NULL_ARRAY, encode
+from tenfold.node.engines.cache.resp import NULL_ARRAY, OK_REPLY, encode
 from tenfold.node.engines.cache.scripting.runner import ScriptAborted, ScriptRunner
 from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
@@ -33,6 +35,8 @@ from tenfold.node.engines.cache.transactions import atomic
 
 PIPELINE_REPLY_BYTES = MIB
 """A pipeline is cut short when its replies are longer than this."""
+PLAIN_SET = (b"SET", b"set")
+"""The usual spellings. Any other takes the general path."""
 
 log = structlog.get_logger("redis")
 
@@ -71,6 +75,7 @@ class Database:
         self._exclusive = asyncio.Lock()
         """Held while a request runs or a batch is encoded."""
         self._wake_writer = asyncio.Event()
+        self._group_commit = GroupCommit()
         self._has_garbage = True
         """Whether the shard's state may hold records that nothing refers to."""
         self._garbage_due = False
@@ -158,6 +163,7 @@ class Database:
         """Have a batch committed and wait for that. Raises RolledBack or LeadershipLost."""
         if batch is self.space.open_batch:
             self._wake_writer.set()
+            self._group_commit.add_writer(batch)
         await batch.wait_for_commit()
 
     async def _start(self, request: Request, proto: int, is_disconnected: Callable[[], bool]) -> Outcome | Waiter:
@@ -223,6 +229,9 @@ class Database:
         executor = self._executor
         size = 0
         for args in request.commands:
+            if len(args) == 3 and args[0] in PLAIN_SET and executor.try_plain_set(args[1], args[2]):
+                replies.append(OK_REPLY)
+                continue
             executor.update_clock()
             replies.append(await atomic.run(executor, self._scripts, args, proto))
             if self.waiters.ready_keys:
@@ -314,6 +323,7 @@ class Database:
         try:
             while True:
                 await self._wake_writer.wait()
+                await self._group_commit.wait_for_writers(self.space.open_batch)
                 await self._write_batch()
                 if self._garbage_due:
                     self._garbage_due = False
@@ -341,9 +351,11 @@ class Database:
             self.receipts.move_changes_to(encoder.atomic)
             expiries = [ms for ms in (executor.next_expiry_ms, encoder.earliest_expiry_ms) if ms is not None]
             executor.next_expiry_ms = min(expiries, default=None)
+        started_s = time.monotonic()
         if encoder.atomic:
             await self._journal.commit(encoder.unreferenced, encoder.atomic)
         self._has_garbage |= encoder.made_garbage
+        self._group_commit.record_commit(batch, space.open_batch, time.monotonic() - started_s)
         space.committing = None
         batch.end()
         if batch.notifications:

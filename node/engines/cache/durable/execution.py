@@ -121,6 +121,23 @@ class Executor:
             return encode(failure, proto)
         return await encode_in_slices(value, proto) if is_long(value) else encode(value, proto)
 
+    def try_plain_set(self, key: bytes, value: bytes) -> bool:
+        """Run a SET without options in a fraction of the time of `call`. Returns False if it needs `call` after all.
+
+        Clients that block on the key are not served, which is right because none of them waits for a string.
+        """
+        space = self.space
+        if space.pool.ttl_ms or space.notifier.enabled:
+            return False
+        if key not in space.data:
+            if not space.create_string(key, value):
+                return False
+            self._watched.pop(key, None)
+        elif not space.overwrite(key, value):
+            space.put(key, value)
+            space.update_size(key, value)
+        return True
+
     async def preload(self, command: Command, args: list[bytes]) -> None:
         """Bring a command's keys into memory, and yield to the event loop while reading large ones."""
         for key in command.keys(args):

@@ -150,7 +150,8 @@ class Journal:
     async def _append(self, writes: Writes) -> int:
         """Propose one entry and wait until it is applied. Returns its index."""
         puts = {name: value for name, value in writes.items() if value is not None}
-        command = RedisWrites(put_names=puts, put_values=puts.values(), delete_names=writes.keys() - puts.keys())
+        deleted_names = writes.keys() - puts.keys() if len(puts) < len(writes) else ()
+        command = RedisWrites(put_names=puts, put_values=puts.values(), delete_names=deleted_names)
         request = Request(capability=SERVICE_NAME, body=command.SerializeToString())
         while self.leading:
             proposal = Proposal(Latch(), request, command, frozenset())

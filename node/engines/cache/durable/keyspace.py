@@ -35,6 +35,7 @@ from tenfold.node.engines.cache.errors import error
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
+from tenfold.node.engines.cache.memory.sizes import STRING_KEY_OVERHEAD_BYTES
 from tenfold.node.engines.cache.memory.stream import GroupPart, Stream, stream_from_rows
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.memory.values import TYPES, ElementId, Value, unpack
@@ -58,6 +59,10 @@ class Batch:
     def __init__(self) -> None:
         self.keys: dict[bytes, None] = {}
         """The changed keys, as an ordered set."""
+        self.new_heads: dict[bytes, bytes] = {}
+        """The names of the heads of some of those keys, which are known not to be stored yet."""
+        self.writers = 0
+        """The number of requests that have waited for it while it was open."""
         self.flushed_generations: list[bytes] = []
         """The generations that FLUSHDB has ended (see `layout.py`)."""
         self.notifications: list[Message] = []
@@ -169,10 +174,28 @@ class DurableKeyspace(Keyspace):
             stored.changes.list_changed(left, right, indexes)
         self.mark_modified(key, replaced=False)
 
+    def create_string(self, key: bytes, value: bytes) -> bool:
+        """Store a string under a key that is not in memory. Returns False, with nothing changed, if it may be stored.
+
+        This is a hot path. It does the work of `put` and `finish_write`, but does not call `on_change`.
+        """
+        head_name = self.names.heads(self.meta.generation) + digest(key)
+        if self._is_uncommitted(key) or self.view.get(head_name) is not None:
+            return False
+        batch = self.dependency = self.open_batch
+        batch.keys[key] = None
+        batch.new_heads[key] = head_name
+        self.write_count += 1
+        self.data[key] = value
+        size = STRING_KEY_OVERHEAD_BYTES + len(key) + len(value)
+        self.memory.add_usage(self, self.eviction_queue.set_size(key, size))
+        return True
+
     def flush(self) -> None:
         """Delete all keys, in constant time on disk."""
         self._empty_memory()
         self.open_batch.keys.clear()
+        self.open_batch.new_heads.clear()
         self.open_batch.flushed_generations.append(self.meta.generation)
         self.meta = Meta(generation=self.new_id())
         self.dependency = self.open_batch

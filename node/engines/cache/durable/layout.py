@@ -87,7 +87,7 @@ class Names:
         return self._db + b"d" + generation
 
     def heads(self, generation: bytes) -> bytes:
-        return self.generation(generation) + b"k"
+        return b"%bd%bk" % (self._db, generation)
 
     def expiries(self, generation: bytes) -> bytes:
         return self.generation(generation) + b"x"

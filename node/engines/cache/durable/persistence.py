@@ -16,6 +16,7 @@ from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace, StoredContainer, StoredString
 from tenfold.node.engines.cache.durable.layout import (
     GROUPS_FORMAT,
+    WHOLE,
     Head,
     Writes,
     decode_head,
@@ -28,7 +29,7 @@ from tenfold.node.engines.cache.durable.layout import (
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.sizes import payload_bytes
 from tenfold.node.engines.cache.memory.stream import Stream
-from tenfold.node.engines.cache.memory.values import TYPE_NAMES, Container, pack
+from tenfold.node.engines.cache.memory.values import MAGIC, TYPE_NAMES, Container, pack
 
 CHUNK_BYTES = 64 * KIB
 """A longer string is stored in rows of this size."""
@@ -64,12 +65,32 @@ class Encoder:
         """Collect the writes for a batch, and yield to the event loop now and then."""
         for generation in batch.flushed_generations:
             self._mark_as_garbage(self._names.generation(generation))
+        finished_keys = await self._encode_new_strings(batch)
         # Advancing `steps` does the work: each step encodes one record.
-        steps = (step for key in batch.keys for step in self._encode_key(key))
+        steps = (step for key in batch.keys if key not in finished_keys for step in self._encode_key(key))
         while len(list(islice(steps, RECORDS_PER_TURN))) == RECORDS_PER_TURN:
             await asyncio.sleep(0)
         if batch.keys or batch.flushed_generations:
             self.atomic[self._names.meta] = msgpack.encode(self._space.meta)
+
+    async def _encode_new_strings(self, batch: Batch) -> set[bytes]:
+        """Add the heads of the new keys that hold a short string and nothing else, and return these keys.
+
+        This is the hot path of `_encode_key`, for keys whose previous head need not be looked up.
+        """
+        space = self._space
+        finished_keys = set()
+        for key, name in batch.new_heads.items():
+            value = space.data.get(key)
+            if type(value) is not bytes or len(key) + len(value) > CHUNK_BYTES or value.startswith(MAGIC):
+                continue
+            if key not in space.expiries and key not in space.tags:
+                self.atomic[name] = WHOLE + msgpack.encode(Head(key, "string", value))
+                finished_keys.add(key)
+                if not len(finished_keys) % RECORDS_PER_TURN:
+                    await asyncio.sleep(0)
+        space.meta.keys += len(finished_keys)
+        return finished_keys
 
     def _encode_key(self, key: bytes) -> Iterator[None]:
         """Add the writes for one key, and yield after each record."""

@@ -101,8 +101,11 @@ class DurableService:
             and executor.leader(executor.shard_of_key(db, b"")) == executor.node_id
         )
 
-    async def _open_for_deliveries(self, db: int) -> None:
-        """Open a database without a request, so that it learns of recent deliveries before the nodes forget them."""
+    async def _open_without_request(self, db: int) -> None:
+        """Open a database without a request.
+
+        It then learns of recent deliveries before the nodes forget them, and reports the keys that expire.
+        """
         with suppress(RedisError, TimeoutError):
             await self._open(db)
 
@@ -132,9 +135,9 @@ class DurableService:
     def tick(self) -> None:
         """Close databases whose leadership has ended, resolve deliveries, and forget old reports."""
         self._close_stale()
-        if self._deliveries and not self._opening.locked():
+        if (self._deliveries or self._executor.memory.notifier.enabled) and not self._opening.locked():
             for db in filter(self._leads_unopened, range(DATABASES)):
-                self._executor.spawn(self._open_for_deliveries(db))
+                self._executor.spawn(self._open_without_request(db))
         for database in self.databases.values():
             for session in database.receipts.unconfirmed_sessions():
                 self._check_delivery(database, session)

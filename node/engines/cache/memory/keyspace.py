@@ -15,6 +15,7 @@ from typing import TypeVar, overload
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.errors import error, wrong_type
 from tenfold.node.engines.cache.memory.events import EventClass, Message
+from tenfold.node.engines.cache.memory.key_index import KeyIndex
 from tenfold.node.engines.cache.memory.sizes import (
     SMALL_CONTAINER_ELEMENTS,
     STRING_KEY_OVERHEAD_BYTES,
@@ -65,6 +66,7 @@ class Keyspace:
         self.tags: dict[bytes, tuple[bytes, ...]] = {}
         self.busy_keys: Counter[bytes] = Counter()
         """Keys that no command may write now, because they are being written in the store or read on a thread."""
+        self._key_index: KeyIndex | None = None
         self.used_bytes = 0
         self.size_estimates: dict[bytes, PayloadEstimate] = {}
         self.pool = memory.pool(db)
@@ -75,6 +77,7 @@ class Keyspace:
         """Free the memory of all keys."""
         self.memory.release(self)
         self.data = {}
+        self._key_index = None
         self.expiries = {}
         self.tags = {}
 
@@ -126,6 +129,15 @@ class Keyspace:
         """Return all keys that have not expired."""
         now_ms = self.clock()
         return [key for key in self.data if self.expiries.get(key, NEVER_MS) > now_ms]
+
+    def indexed_keys(self) -> list[bytes]:
+        """Return the keys in memory as `KeyIndex` orders them. The caller must not change the list.
+
+        The index is built on first use. From then on, a call costs time only for the keys that are new.
+        """
+        if self._key_index is None:
+            self._key_index = KeyIndex(self.data)
+        return self._key_index.keys()
 
     def is_live_in_memory(self, key: bytes) -> bool:
         """Return whether a key is in memory and has not expired. This does not count as an access."""
@@ -299,6 +311,8 @@ class Keyspace:
     def unload(self, key: bytes) -> None:
         """Remove a key from memory without reporting a change."""
         self.data.pop(key, None)
+        if self._key_index is not None:
+            self._key_index.remove(key)
         self.expiries.pop(key, None)
         if self.tags:
             self.tags.pop(key, None)

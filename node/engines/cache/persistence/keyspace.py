@@ -213,6 +213,9 @@ class PersistedKeyspace(Keyspace):
             self.check_string_size(max(map(len, args)))
         if command.name == "XADD":
             self._reserve_stream_bytes(keys[0], args)
+        elif command.name in ("XREADGROUP", "XCLAIM") or (command.name == "XGROUP" and b"CREATE" in args[1].upper()):
+            for stream in (value for value in map(self.find, keys) if type(value) is Stream):
+                self.check_string_size(len(pack(stream)))  # Its groups are about to grow.
 
     def _reserve_stream_bytes(self, key: bytes, xadd_args: list[bytes]) -> None:
         """Add an XADD to the size estimate of its stream. Raises RedisError if the stream would be too large.
@@ -259,6 +262,7 @@ class PersistedKeyspace(Keyspace):
 
     def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
         self.dirty[key] = None
+        self._stream_bytes.pop(key, None)
         self._schedule_flush()
 
     def set_tags(self, key: bytes, tags: tuple[bytes, ...]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from itertools import islice
+from typing import NamedTuple
 
 from tenfold.client.cache import PERSISTED_MODES
 from tenfold.node.engines.cache.commands.arguments import ScanOptions
@@ -19,11 +19,19 @@ from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.sharding.shard_state import KeyCount, ShardState
 
 SCAN_ID_BITS = 18
-"""The bits of a SCAN cursor that name a list of keys."""
+"""The bits of a SCAN cursor that name the list of keys in which it has a position."""
 SCANS_MAX = 16
-"""A shard keeps the lists of this many scans. An older scan starts the shard again."""
+"""A shard keeps the lists of this many scans of persisted databases. An older scan starts the shard again."""
 COUNT_REUSE_FACTOR = 100
 """The count of a larger persisted shard is cached for this multiple of the time that counting took."""
+
+
+class ScanPage(NamedTuple):
+    """A page of a shard's keys, and where the scan continues. `next_position` is 0 at its end."""
+
+    scan_id: int
+    next_position: int
+    keys: list[bytes]
 
 
 async def run_on_shard(router: Router, context: Context, operation: bytes, shard: bytes, *words: bytes) -> bytes:
@@ -71,8 +79,7 @@ def _random_key(state: ShardState, space: Keyspace) -> bytes | None:
     if isinstance(space, PersistedKeyspace):
         return PersistedListing(space, state.replica).random_key()
     for _ in range(RANDOM_KEY_ATTEMPTS if space.data else 0):
-        # A dict has no access by position, but skipping an entry takes only nanoseconds.
-        key = next(islice(space.data, random.randrange(len(space.data)), None))
+        key = random.choice(space.indexed_keys())
         if space.is_live_in_memory(key):
             return key
     return random.choice(space.keys() or [None])
@@ -96,37 +103,52 @@ def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
 
 
 def _scan_page(
-    state: ShardState, space: Keyspace, list_id: bytes, position: bytes, limit: bytes, glob: bytes, type_name: bytes
+    state: ShardState, space: Keyspace, scan_id: bytes, position: bytes, limit: bytes, glob: bytes, type_name: bytes
 ) -> bytes:
-    """Return the id of the scan's list of keys, the next position in it or 0 at its end, and a page of keys.
+    """Return the id of the scan, its next position or 0 at its end, and a page of keys.
 
-    In a database that is only in memory, a scan copies the shard's keys into the list and pages through it. In a
-    persisted database, the list has only the first key of each page so far. `list_id` and `position` are those of the
-    previous reply, or 0 at first. `limit`, `glob` and `type_name` are the COUNT, MATCH and TYPE options of SCAN.
+    `scan_id` and `position` are those of the previous reply, or 0 at first. `limit`, `glob` and `type_name` are the
+    COUNT, MATCH and TYPE options of SCAN.
     """
-    scan_id = int(list_id)
-    start = int(position)
-    if start >= len(state.scans.get(scan_id, ())):  # This is the first page, or the list is gone and it starts again.
-        scan_id = 1 + next(state.host.tokens) % ((1 << SCAN_ID_BITS) - 1)  # Never 0, which starts a scan.
-        start = 0
-        state.scans[scan_id] = [b""] if isinstance(space, PersistedKeyspace) else list(space.data)
-        while len(state.scans) > SCANS_MAX:
-            del state.scans[next(iter(state.scans))]
-    keys = state.scans[scan_id]
     if isinstance(space, PersistedKeyspace):
-        page, next_key = PersistedListing(space, state.replica).page(keys[start], int(limit))
-        end = len(keys)  # Always a new position, so that a repeated request does not change what a cursor means.
-        if next_key is not None:
-            keys.append(next_key)
+        scanned = _scan_store(state, space, int(scan_id), int(position), int(limit))
     else:
-        end = start + int(limit)
-        page = list(filter(space.is_live_in_memory, keys[start:end]))
-    if end >= len(keys):
-        del state.scans[scan_id]
-    page = list(filter(ScanOptions(glob).matches, page))
+        scanned = _scan_memory(state, space, int(scan_id), int(position), int(limit))
+    page = list(filter(ScanOptions(glob).matches, scanned.keys))
     if type_name:
         page = [key for key in page if TYPE_NAMES.get(type(space.find(key)), "").encode() == type_name]
-    return encode([scan_id, end if end < len(keys) else 0, page], 2)
+    return encode([scanned.scan_id, scanned.next_position, page], 2)
+
+
+def _as_scan_id(number: int) -> int:
+    """Map a number to the range of a scan's id. That excludes 0, which starts a scan."""
+    return 1 + number % ((1 << SCAN_ID_BITS) - 1)
+
+
+def _scan_memory(state: ShardState, space: Keyspace, scan_id: int, position: int, limit: int) -> ScanPage:
+    """Walk down the index of a pure cache. Another leader has another index, so the scan starts again there."""
+    keys = space.indexed_keys()
+    current_id = _as_scan_id(state.term)
+    end = min(position, len(keys)) if scan_id == current_id else len(keys)
+    start = max(0, end - limit)
+    return ScanPage(current_id, start, list(filter(space.is_live_in_memory, keys[start:end])))
+
+
+def _scan_store(state: ShardState, space: PersistedKeyspace, scan_id: int, position: int, limit: int) -> ScanPage:
+    """Read a page of a persisted database. A scan has a list with the first key of each of its pages so far."""
+    if position >= len(state.scans.get(scan_id, ())):  # This is the first page, or the list is gone.
+        scan_id = _as_scan_id(next(state.host.tokens))
+        position = 0
+        state.scans[scan_id] = [b""]
+        while len(state.scans) > SCANS_MAX:
+            del state.scans[next(iter(state.scans))]
+    first_keys = state.scans[scan_id]
+    page, next_key = PersistedListing(space, state.replica).page(first_keys[position], limit)
+    if next_key is None:
+        del state.scans[scan_id]
+        return ScanPage(scan_id, 0, page)
+    first_keys.append(next_key)  # Always a new position, so that a repeated request does not change a cursor's meaning.
+    return ScanPage(scan_id, len(first_keys) - 1, page)
 
 
 async def _delete_all_keys(state: ShardState, dbs: set[int]) -> bytes:

@@ -110,7 +110,7 @@ class ShardState:
         """The token of each watched key. A change of the key removes it."""
         self.blocked_clients: dict[DatabaseKey, list[BlockedClient]] = {}
         self.scans: dict[int, list[bytes]] = {}
-        """The lists of keys that SCAN cursors refer to."""
+        """The lists of keys that the SCAN cursors of persisted databases refer to."""
         self.key_counts: dict[int, KeyCount] = {}
         self.handed_over = False
         self.rows_prefix = shard_rows_prefix(replica.shard, host.shard_count)

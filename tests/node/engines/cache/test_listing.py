@@ -1,6 +1,7 @@
 """DBSIZE, RANDOMKEY and SCAN in distributed databases are right, and do not read all keys."""
 
 import asyncio
+import random
 
 import pytest
 
@@ -31,6 +32,22 @@ async def test_commands_on_all_keys_need_no_list_of_all_keys(write, monkeypatch)
         assert sorted([key async for key in client.scan_iter(count=50)]) == sorted(keys)
         cursor, _ = await client.scan(count=10)
         assert (await client.scan(cursor, count=10))[1] == (await client.scan(cursor, count=10))[1]
+
+
+async def test_a_scan_of_a_cache_returns_every_key_that_stays_while_others_come_and_go():
+    async with asyncio.timeout(60), World(nodes=1, shards=1) as world:
+        client = world.client()
+        staying = {b"stays %d" % number for number in range(200)}
+        leaving = [b"leaves %d" % number for number in range(200)]
+        await client.mset(dict.fromkeys(random.Random(1).sample([*staying, *leaving], 400), 1))
+        cursor, seen = await client.scan(count=10)
+        while cursor:
+            await client.delete(*(leaving.pop() for _ in range(5)))
+            await client.set(f"comes {cursor}", 1)
+            cursor, page = await client.scan(cursor, count=10)
+            seen += page
+        assert staying <= set(seen)
+        assert sorted([key async for key in client.scan_iter()]) == sorted(await client.keys())
 
 
 async def test_a_listing_includes_what_is_not_in_the_store_yet():

@@ -9,8 +9,10 @@ import socket
 import subprocess
 import time
 from contextlib import asynccontextmanager, closing
+from itertools import cycle
 
 import pytest
+from redis.asyncio import Redis, ResponseError
 
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.node.engines.cache.durable import journal, layout, persistence
@@ -182,6 +184,34 @@ async def test_keyspace_notifications_are_those_of_redis(redis_port, db, seed):
             ours, expected = [await read_until_marker(subscriber) for subscriber in subscribers]
             assert ours == expected, commands
         await client.check(["CONFIG", "SET", "notify-keyspace-events", ""])
+
+
+async def test_what_redis_has_dumped_can_be_restored(redis_port):
+    numbers = [sign * 2**bits for bits in (0, 6, 7, 11, 12, 14, 15, 22, 23, 31, 40) for sign in (1, -1)]
+    texts = ["", "a" * 63, "ab" * 62, "b" * 126, random.Random(1).randbytes(5000), "c" * 16378, "d" * 20_000]
+    many = range(600)
+    reads = {"string": "GET", "list": "LRANGE 0 -1", "set": "SORT ALPHA", "hash": "HGETALL", "zset": "ZPOPMIN 999"}
+    async with asyncio.timeout(60), DurableWorld(nodes=1) as world, Redis(port=redis_port) as reference:
+        ours = world.client()
+        await reference.flushdb()
+        await reference.mset({f"string {index}": value for index, value in enumerate([*numbers, *texts])})
+        for index, members in enumerate([numbers, texts, ["x", 1], many]):
+            await reference.rpush(f"list {index}", *members)
+            await reference.sadd(f"set {index}", *members)
+            await reference.hset(f"hash {index}", mapping=dict.fromkeys(members, index))
+            await reference.zadd(f"zset {index}", dict(zip(members, cycle([1, -2.5, float("inf")]))))
+        for key in await reference.keys():
+            payload = await reference.dump(key)
+            with pytest.raises(ResponseError, match="checksum"):
+                await ours.restore(key, 0, payload[:-1] + bytes([payload[-1] ^ 1]))
+            await ours.restore(key, 0, payload)
+            name, *words = reads[key.decode().split()[0]].split()
+            assert await ours.execute_command(name, key, *words) == await reference.execute_command(name, key, *words)
+        await reference.function_load("#!lua name=dumped\nredis.register_function('seven', function() return 7 end)")
+        await ours.function_restore(await reference.function_dump())
+        await reference.function_flush()
+        await ours.function_restore(await ours.function_dump(), policy="FLUSH")
+        assert await ours.fcall("seven", 0) == 7
 
 
 async def test_functions_and_connection_commands_reply_like_redis(redis_port):

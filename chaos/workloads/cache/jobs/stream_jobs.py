@@ -1,0 +1,69 @@
+"""Enqueue, run and recover jobs with a stream and a consumer group. Producers call a stored function."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import cast
+
+from redis import ResponseError
+
+from tenfold.chaos.workloads.cache.jobs.connection import SOCKET_TIMEOUT_S, connect
+from tenfold.chaos.workloads.cache.jobs.journal import Journal
+
+GROUP = "workers"
+BLOCK_MS = round(1000 * SOCKET_TIMEOUT_S / 3)
+LIBRARY = """#!lua name=chaos_jobs
+redis.register_function('chaos_enqueue', function(keys, args)
+  return redis.call('XADD', keys[1], '*', 'job', args[1])
+end)
+"""
+
+Entry = tuple[bytes, dict[bytes, bytes]]
+"""The id and the fields of a stream's entry."""
+
+
+class StreamJobs:
+    """The `Library` for consumer groups. Entries are never deleted, so only the group's state says what is done."""
+
+    def __init__(self, url: str) -> None:
+        self._redis = connect(url, protocol=2)
+
+    def set_up(self, queues: Sequence[str]) -> None:
+        """Load the function and create the groups. It is called once, so that losing either makes jobs fail."""
+        self._redis.function_load(LIBRARY, replace=True)
+        for queue in queues:
+            with suppress(ResponseError):  # BUSYGROUP, if redis-py has resent the command.
+                self._redis.xgroup_create(queue, GROUP, id="0", mkstream=True)
+
+    def enqueue(self, queue: str, job_id: str) -> None:
+        self._redis.fcall("chaos_enqueue", 1, queue, job_id)
+
+    def work(self, queues: Sequence[str], journal: Journal, on_ready: Callable[[], None]) -> None:
+        """Run each new entry as a job, and then acknowledge it."""
+        consumer = f"worker-{os.getpid()}"
+        on_ready()
+        while True:
+            reply = self._redis.xreadgroup(GROUP, consumer, dict.fromkeys(queues, ">"), count=2, block=BLOCK_MS)
+            for queue, entries in cast("list[tuple[bytes, list[Entry]]]", reply):
+                for entry_id, fields in entries:
+                    journal.run_job(queue.decode(), fields[b"job"].decode())
+                    self._redis.xack(queue, GROUP, entry_id)
+
+    def count_queued(self, queue: str) -> int:
+        return self._describe_group(queue)["lag"]
+
+    def count_in_flight(self, queue: str) -> int:
+        return self._describe_group(queue)["pending"]
+
+    def recover(self, queue: str) -> None:
+        """Claim the pending entries and enqueue their jobs again."""
+        _, entries, _ = cast("tuple[bytes, list[Entry], object]", self._redis.xautoclaim(queue, GROUP, "recovery", 0))
+        for entry_id, fields in entries:
+            self.enqueue(queue, fields[b"job"].decode())
+            self._redis.xack(queue, GROUP, entry_id)
+
+    def _describe_group(self, queue: str) -> dict[str, int]:
+        (group,) = cast("list[dict[str, int]]", self._redis.xinfo_groups(queue))
+        return group

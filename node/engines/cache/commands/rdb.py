@@ -1,0 +1,254 @@
+"""Reads the payloads of Redis's own DUMP and FUNCTION DUMP, so that keys can be copied from a real server.
+
+A payload is a value in the RDB file format, followed by that format's version and a CRC-64. This reads strings, lists,
+sets, hashes and sorted sets as Redis 7 writes them. It does not read streams, or the ziplists of earlier versions.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import deque
+from collections.abc import Iterator
+from enum import IntEnum
+from functools import cache
+from math import isnan
+
+from tenfold.cluster.limits import MIB
+from tenfold.node.engines.cache.errors import RedisError, error
+from tenfold.node.engines.cache.memory.values import SortedSet, Value, is_empty
+
+VERSION_MAX = 12
+"""The RDB version of Redis 7.4."""
+VERSION_BYTES = 2
+CRC_BYTES = 8
+CRC_POLYNOMIAL = 0x95AC9329AC4BC9B5
+"""That of CRC-64/Jones, with its bits reversed."""
+PAYLOAD_BYTES_MAX = MIB
+"""The checksum is computed in Python, and other clients wait meanwhile."""
+UNCOMPRESSED_BYTES_MAX = 16 * MIB
+FUNCTION_OPCODE = 0xF5
+LISTPACK_HEADER_BYTES = 6
+LISTPACK_END = 0xFF
+LISTPACK_LONG_STRING = 0xF0
+LISTPACK_INTEGER_BYTES = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
+PLAIN_NODE = 1
+"""A node of a list that holds one large element in place of a listpack."""
+
+
+class ValueType(IntEnum):
+    """The first byte of a payload."""
+
+    STRING = 0
+    SET = 2
+    HASH = 4
+    SORTED_SET = 5
+    SET_INTSET = 11
+    HASH_LISTPACK = 16
+    SORTED_SET_LISTPACK = 17
+    LIST_QUICKLIST = 18
+    SET_LISTPACK = 20
+
+
+@cache
+def _crc_table() -> tuple[int, ...]:
+    table = []
+    for crc in range(256):
+        remainder = crc
+        for _ in range(8):
+            remainder = (remainder >> 1) ^ (CRC_POLYNOMIAL if remainder & 1 else 0)
+        table.append(remainder)
+    return tuple(table)
+
+
+def is_redis_payload(payload: bytes) -> bool:
+    """Return whether a payload has the version and the checksum of Redis. Raises RedisError if it is too long."""
+    content = payload[:-CRC_BYTES]
+    if len(content) <= VERSION_BYTES or int.from_bytes(content[-VERSION_BYTES:], "little") > VERSION_MAX:
+        return False
+    if len(payload) > PAYLOAD_BYTES_MAX:
+        raise error(f"a payload in Redis's format has {len(payload)} bytes, must be at most {PAYLOAD_BYTES_MAX}")
+    table = _crc_table()
+    crc = 0
+    for byte in content:
+        crc = table[(crc ^ byte) & 0xFF] ^ (crc >> 8)
+    return crc == int.from_bytes(payload[-CRC_BYTES:], "little")
+
+
+def _malformed() -> RedisError:
+    return error("Bad data format")
+
+
+class Reader:
+    """Reads the parts of the format from left to right. Every method raises RedisError if the data is malformed."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._position = 0
+        self._uncompressed_bytes = 0
+
+    @property
+    def at_end(self) -> bool:
+        return self._position == len(self._data)
+
+    def take(self, size: int) -> bytes:
+        if self._position + size > len(self._data):
+            raise _malformed()
+        self._position += size
+        return self._data[self._position - size : self._position]
+
+    def byte(self) -> int:
+        return self.take(1)[0]
+
+    def integer_text(self, size: int) -> bytes:
+        """Read a signed little-endian integer, and return it as decimal text."""
+        return b"%d" % int.from_bytes(self.take(size), "little", signed=True)
+
+    def length(self, first: int | None = None) -> int:
+        """Read a length, whose size is in the two highest bits of its first byte. That byte may have been read."""
+        first = self.byte() if first is None else first
+        if first < 0x40:
+            return first
+        if first < 0x80:
+            return (first & 0x3F) << 8 | self.byte()
+        if first in (0x80, 0x81):
+            return int.from_bytes(self.take(4 if first == 0x80 else 8))
+        raise _malformed()
+
+    def string(self) -> bytes:
+        """Read a string, which may be stored as an integer of 1, 2 or 4 bytes, or compressed."""
+        first = self.byte()
+        if first in (0xC0, 0xC1, 0xC2):
+            return self.integer_text(1 << (first - 0xC0))
+        if first != 0xC3:
+            return self.take(self.length(first))
+        compressed_size = self.length()
+        size = self.length()
+        self._uncompressed_bytes += size
+        if self._uncompressed_bytes > UNCOMPRESSED_BYTES_MAX:
+            raise error(f"a payload in Redis's format must expand to at most {UNCOMPRESSED_BYTES_MAX} bytes")
+        return _decompress(Reader(self.take(compressed_size)), size)
+
+
+def _decompress(reader: Reader, size: int) -> bytes:
+    """Expand LZF, which alternates between literal runs and references to earlier output."""
+    output = bytearray()
+    while not reader.at_end and len(output) < size:
+        length, low_bits = divmod(reader.byte(), 32)
+        if length == 0:
+            output += reader.take(low_bits + 1)
+            continue
+        length += 2 + (reader.byte() if length == 7 else 0)
+        distance = (low_bits << 8) + reader.byte() + 1
+        if distance > len(output):
+            raise _malformed()
+        start = len(output) - distance
+        output += (output[start : start + length] * (length // distance + 1))[:length]  # It may overlap itself.
+    if len(output) != size or not reader.at_end:
+        raise _malformed()
+    return bytes(output)
+
+
+def _listpack_element(reader: Reader, first: int) -> tuple[bytes, int]:
+    """Read the rest of an element whose first byte is `first`. Returns it and the size of its encoding."""
+    if first < 0x80:
+        return b"%d" % first, 1
+    if first in LISTPACK_INTEGER_BYTES:
+        return reader.integer_text(LISTPACK_INTEGER_BYTES[first]), 1 + LISTPACK_INTEGER_BYTES[first]
+    if first < 0xC0:
+        header_bytes, size = 1, first & 0x3F
+    elif first < 0xE0:  # A signed integer of 13 bits.
+        number = (first & 0x1F) << 8 | reader.byte()
+        return b"%d" % (number - (1 << 13) if number >> 12 else number), 2
+    elif first < LISTPACK_LONG_STRING:
+        header_bytes, size = 2, (first & 0x0F) << 8 | reader.byte()
+    elif first == LISTPACK_LONG_STRING:
+        header_bytes, size = 5, int.from_bytes(reader.take(4), "little")
+    else:
+        raise _malformed()
+    return reader.take(size), header_bytes + size
+
+
+def _listpack(data: bytes) -> Iterator[bytes]:
+    reader = Reader(data)
+    reader.take(LISTPACK_HEADER_BYTES)
+    while (first := reader.byte()) != LISTPACK_END:
+        element, size = _listpack_element(reader, first)
+        # The size follows again, for reading backwards, with seven bits in each byte.
+        reader.take(1 if size < 128 else ((size + 1).bit_length() + 6) // 7)
+        yield element
+
+
+def _listpack_pairs(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+    elements = list(_listpack(data))
+    return zip(elements[::2], elements[1::2], strict=True)
+
+
+def _intset(data: bytes) -> set[bytes]:
+    reader = Reader(data)
+    size, count = struct.unpack("<II", reader.take(8))
+    if size not in (2, 4, 8):
+        raise _malformed()
+    return {reader.integer_text(size) for _ in range(count)}
+
+
+def _quicklist(reader: Reader) -> deque[bytes]:
+    elements: deque[bytes] = deque()
+    for _ in range(reader.length()):
+        is_plain = reader.length() == PLAIN_NODE
+        node = reader.string()
+        elements.extend([node] if is_plain else _listpack(node))
+    return elements
+
+
+def _sorted_set(scores: dict[bytes, float]) -> SortedSet:
+    if any(map(isnan, scores.values())):
+        raise _malformed()
+    return SortedSet(scores)
+
+
+def _value(reader: Reader) -> Value:
+    match type_number := reader.byte():
+        case ValueType.STRING:
+            return reader.string()
+        case ValueType.LIST_QUICKLIST:
+            return _quicklist(reader)
+        case ValueType.SET:
+            return {reader.string() for _ in range(reader.length())}
+        case ValueType.SET_INTSET:
+            return _intset(reader.string())
+        case ValueType.SET_LISTPACK:
+            return set(_listpack(reader.string()))
+        case ValueType.HASH:
+            return {reader.string(): reader.string() for _ in range(reader.length())}
+        case ValueType.HASH_LISTPACK:
+            return dict(_listpack_pairs(reader.string()))
+        case ValueType.SORTED_SET:
+            return _sorted_set(
+                {reader.string(): struct.unpack("<d", reader.take(8))[0] for _ in range(reader.length())}
+            )
+        case ValueType.SORTED_SET_LISTPACK:
+            return _sorted_set({member: float(score) for member, score in _listpack_pairs(reader.string())})
+    raise error(f"RDB type {type_number} is not supported: streams, and containers from before Redis 7, cannot be read")
+
+
+def read_value(payload: bytes) -> Value:
+    """Return the value in a payload that `is_redis_payload` accepts. Raises RedisError if it is malformed."""
+    reader = Reader(payload[: -VERSION_BYTES - CRC_BYTES])
+    try:
+        value = _value(reader)
+    except ValueError:  # An element has no partner, or a score is not a number.
+        raise _malformed() from None
+    if not reader.at_end or is_empty(value):
+        raise _malformed()
+    return value
+
+
+def read_libraries(payload: bytes) -> list[bytes]:
+    """Return the code of each library in a payload of FUNCTION DUMP that `is_redis_payload` accepts."""
+    reader = Reader(payload[: -VERSION_BYTES - CRC_BYTES])
+    sources = []
+    while not reader.at_end:
+        if reader.byte() != FUNCTION_OPCODE:
+            raise error("given type is not a function")
+        sources.append(reader.string())
+    return sources

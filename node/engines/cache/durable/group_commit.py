@@ -1,0 +1,51 @@
+"""Decides how long a batch waits for more writers, like `commit_delay` in PostgreSQL but without a setting.
+
+A log entry costs all replicas far more CPU than the writes in it. Clients that send one write after another come back
+just after a commit. Without a delay, the first of them would get an entry to itself, and the others would wait for
+that commit and then for their own. So a batch waits until it has as many writers as were active during the last
+commit, but for no longer than that commit took. A single client never waits, and neither does one after a pause.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+from tenfold.node.engines.cache.durable.keyspace import Batch
+
+DELAY_S_MAX = 0.005
+FULL_BATCH_KEYS = 400
+"""A batch with this many keys does not wait, because its entry is cheap in proportion."""
+
+
+class GroupCommit:
+    """The delay before the commits of one database."""
+
+    def __init__(self) -> None:
+        self._expected_writers = 0
+        self._deadline_s = 0.0
+        self._wait_over = asyncio.Event()
+
+    def add_writer(self, open_batch: Batch) -> None:
+        """Count a request that waits for the open batch."""
+        open_batch.writers += 1
+        if self._is_complete(open_batch):
+            self._wait_over.set()
+
+    async def wait_for_writers(self, open_batch: Batch) -> None:
+        """Return when the open batch should be committed."""
+        delay_s = self._deadline_s - time.monotonic()
+        if delay_s <= 0 or self._is_complete(open_batch):
+            return
+        self._wait_over.clear()
+        timer = asyncio.get_running_loop().call_later(delay_s, self._wait_over.set)
+        await self._wait_over.wait()
+        timer.cancel()
+
+    def record_commit(self, committed: Batch, open_batch: Batch, duration_s: float) -> None:
+        """Set the expectations for the next batch."""
+        self._expected_writers = committed.writers + open_batch.writers
+        self._deadline_s = time.monotonic() + min(duration_s, DELAY_S_MAX)
+
+    def _is_complete(self, batch: Batch) -> bool:
+        return batch.writers >= self._expected_writers or len(batch.keys) >= FULL_BATCH_KEYS
