@@ -16,6 +16,8 @@ from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
 
 LOCK_TOKENS_MAX = 1000
 """The locks of this many recent tokens are released when the link breaks. Older locks expire by themselves."""
+PLACEHOLDER_DELAY_S = 0.05
+"""An answer that only defers replies waits this long for a real reply to travel with, so that it wakes no node."""
 
 
 class PeerConnection(asyncio.Protocol):
@@ -31,7 +33,9 @@ class PeerConnection(asyncio.Protocol):
         self._lock_tokens: dict[bytes, None] = {}
         """The lock tokens that the other node has used, oldest first. The empty token stands for no locks."""
         self._deferred_numbers = count()
-        self._unsent_deferred: list[bytes] = []
+        self._unsent: list[bytes] = []
+        self._flush_scheduled = False
+        self._placeholder_timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -57,7 +61,11 @@ class PeerConnection(asyncio.Protocol):
                 replies.append(engine.serve(self._context, args, forwarded=True))
         if replies and not self._transport.is_closing():
             encoded = [reply if isinstance(reply, bytes) else self._reply_or_defer(reply) for reply in replies]
-            write_pieces(self._transport, pack_in_pieces(encoded))
+            self._unsent += pack_in_pieces(encoded)
+            if any(encoded):
+                self._flush()
+            elif self._placeholder_timer is None:
+                self._placeholder_timer = asyncio.get_running_loop().call_later(PLACEHOLDER_DELAY_S, self._flush)
         while len(self._lock_tokens) > LOCK_TOKENS_MAX:
             del self._lock_tokens[next(iter(self._lock_tokens))]
 
@@ -76,16 +84,21 @@ class PeerConnection(asyncio.Protocol):
 
     def send_deferred(self, numbers: list[int], reply: bytes) -> None:
         """Queue the reply to the deferred commands with these numbers."""
-        if not self._unsent_deferred:
-            asyncio.get_running_loop().call_soon(self._flush_deferred)
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            asyncio.get_running_loop().call_soon(self._flush)
         encoded_numbers = b"".join([b":%d\r\n" % number for number in numbers])
         header = b"*%d\r\n%b$%d\r\n" % (len(numbers) + 1, encoded_numbers, len(reply))
-        self._unsent_deferred += (header, reply, b"\r\n")
+        self._unsent += (header, reply, b"\r\n")
 
-    def _flush_deferred(self) -> None:
-        """Write the queued deferred replies together."""
-        pieces = self._unsent_deferred
-        self._unsent_deferred = []
+    def _flush(self) -> None:
+        """Write all queued replies together."""
+        pieces = self._unsent
+        self._unsent = []
+        self._flush_scheduled = False
+        if self._placeholder_timer is not None:
+            self._placeholder_timer.cancel()
+            self._placeholder_timer = None
         if not self._transport.is_closing():  # Writing to a closed transport would raise.
             write_pieces(self._transport, pieces)
 

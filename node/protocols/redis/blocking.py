@@ -168,7 +168,7 @@ async def _read_groups(connection: Connection, request: ReadRequest) -> tuple[by
     args = [b"XREADGROUP", b"GROUP", request.group, request.consumer, b"COUNT", b"%d" % (request.limit or 0)]
     if request.no_ack:
         args.append(b"NOACK")
-    replies = []
+    replies: list[bytes] = []
     for key, after in zip(request.keys, request.ids, strict=True):
         if connection.ended:  # The entries would be pending for a consumer that never saw them.
             raise ConnectionError

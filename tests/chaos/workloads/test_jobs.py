@@ -50,7 +50,7 @@ RAN = operation("run", "celery-high", "x", 4)
 
 def test_a_good_history_is_ok_with_full_confidence():
     result = checked(good_operations()).result
-    assert (result.verdict, result.weak, result.acknowledged, result.holds) == ("ok", False, 300, 30)
+    assert (result.verdict, result.weak, result.acknowledged, result.holds) == ("ok", False, 360, 30)
 
 
 def test_a_job_that_runs_again_is_allowed_and_counted_once():

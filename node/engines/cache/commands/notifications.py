@@ -26,7 +26,7 @@ class Event(NamedTuple):
 
 def _events_by_command(event_class: EventClass, text: str) -> dict[str, tuple[EventClass, bytes]]:
     """Parse words of the form `event`, for the command of that name, or `event=COMMAND,COMMAND`."""
-    events = {}
+    events: dict[str, tuple[EventClass, bytes]] = {}
     for word in text.split():
         name, _, commands = word.partition("=")
         events |= dict.fromkeys((commands or name.upper()).split(","), (event_class, name.encode()))

@@ -134,7 +134,14 @@ class LeaderTable:
     def spawn_reply(self, work: Coroutine[object, None, bytes]) -> PendingReply:
         """Compute a reply in a task. The client's next command waits for it."""
         pending = PendingReply(blocks_connection=True)
-        self.spawn(work).add_done_callback(lambda task: pending.fill(_reply_of_task(task)))
+
+        def finish(task: asyncio.Task[bytes]) -> None:
+            self.tasks.discard(task)
+            pending.fill(_reply_of_task(task))
+
+        task = asyncio.get_running_loop().create_task(work)  # Not `spawn`, whose callback every request would pay for.
+        self.tasks.add(task)
+        task.add_done_callback(finish)
         return pending
 
     async def run_maintenance(self) -> None:
