@@ -1,0 +1,325 @@
+"""Named credentials and TLS on a real cluster, with the unchanged client of every protocol.
+
+Each service has the resources `app-data` and `other-data`. The credentials have rights on the prefix `app-`.
+"""
+
+import asyncio
+import json
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+
+import elasticsearch
+import psycopg
+import pytest
+import redis
+from confluent_kafka import Consumer, KafkaException
+from confluent_kafka.admin import AdminClient, NewTopic
+
+from tenfold import PermissionDenied, SyncClient, SyncLocalCluster, TenfoldError, Unauthenticated
+from tests.process.access_clients import TIMEOUT_S, Clients, aws_error
+from tests.process.command import run_failing, run_json, run_text, wait_until
+
+MINE, OTHER = "app-data", "other-data"
+ITEM = {"id": {"S": "1"}}
+ARN = "arn:aws:sqs:us-east-1:000000000000:"
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with SyncLocalCluster(nodes=2, shards=2, tls=True) as cluster:
+        yield cluster
+        cluster.kill(*cluster.nodes)  # A graceful stop of Postgres would take seconds.
+
+
+@pytest.fixture(scope="module")
+def owner(cluster):
+    with Clients(cluster, cluster.env()) as owner:
+        native = owner.native
+        for name in (MINE, OTHER):
+            native.kv.put(name, name)
+            native.queue.create(name)
+            native.blob.create(name)
+            native.blob.put(name, "key", b"x")
+            native.items.create(name, partition="id")
+            native.stream.create(name, partitions=1)
+            owner.elastic.index(index=name, id="1", document={"name": name}, refresh=True)
+        yield owner
+
+
+def log_in(cluster, name, *grants):
+    run_text(cluster.layout.root, "access", "create", name, *grants)
+    return Clients(cluster, run_json(cluster.layout.root, "access", "env", name))
+
+
+@pytest.fixture(scope="module")
+def reader(cluster, owner):
+    with log_in(cluster, "reader", "read:all:app-", "read:edge") as clients:
+        yield clients
+
+
+@pytest.fixture(scope="module")
+def admin(cluster, owner):
+    with log_in(cluster, "app", "admin:all:app-") as clients:
+        yield clients
+
+
+def test_the_native_client_can_use_every_service_within_its_prefix(admin):
+    client = admin.native
+    with client.kv.watch(prefix="app-") as watch, client.lock.hold("app-lock", ttl=60) as held:
+        client.kv.put("app-key", "value", if_fence=held)
+        assert next(iter(watch)).key == b"app-key"
+    assert [entry.key for entry in client.kv.scan(prefix="app-")] == [b"app-data", b"app-key"]
+    client.blob.create("app-new", encrypted=True)
+    client.blob.put("app-new", "large", b"x" * 100_000)
+    assert client.blob.get("app-new", "large") == b"x" * 100_000
+    client.items.create("app-new", partition="id", indexes={"by-name": "name"})
+    with client.transaction(token="once") as transaction:
+        transaction.put("app-paid", "yes")
+        transaction.table("app-new").put({"id": "1", "name": "ann"})
+        transaction.send(MINE, "paid")
+    assert client.items.table("app-new").get({"id": "1"})["name"] == "ann"
+    client.stream.send(MINE, b"value")
+
+
+def test_the_native_client_is_refused_writes_other_names_and_administration(cluster, reader, admin, monkeypatch):
+    assert reader.native.kv.get(MINE).value == MINE.encode()
+    refused = [
+        lambda: reader.native.kv.put(MINE, "changed"),
+        lambda: reader.native.lock.acquire(MINE, ttl=60),
+        lambda: reader.native.queue.send(MINE, "message"),
+        lambda: reader.native.blob.put(MINE, "key", b"x" * 100_000),
+        lambda: reader.native.items.table(MINE).put({"id": "1"}),
+        lambda: reader.native.stream.send(MINE, b"value"),
+        lambda: admin.native.kv.get(OTHER),
+        lambda: list(admin.native.kv.scan()),
+        lambda: admin.native.blob.get(OTHER, "key"),
+        lambda: admin.native.items.table(OTHER).get({"id": "1"}),
+        lambda: admin.native.access.list(),
+        lambda: admin.native.access.create("more", "admin:all"),
+    ]
+    for request in refused:
+        with pytest.raises(PermissionDenied):
+            request()
+
+
+def test_s3(reader, admin):
+    assert reader.s3.get_object(Bucket=MINE, Key="key")["Body"].read() == b"x"
+    assert reader.fetch(reader.s3.generate_presigned_url("get_object", {"Bucket": MINE, "Key": "key"})) == 200
+    assert reader.fetch(reader.s3.generate_presigned_url("get_object", {"Bucket": OTHER, "Key": "key"})) == 403
+    admin.s3.put_object(Bucket=MINE, Key="new", Body=b"y")
+    admin.s3.copy_object(Bucket=MINE, Key="copy", CopySource=f"{MINE}/key")
+    notification = {"QueueConfigurations": [{"QueueArn": ARN + OTHER, "Events": ["s3:ObjectCreated:*"]}]}
+    refused = [
+        lambda: reader.s3.put_object(Bucket=MINE, Key="key", Body=b"y"),
+        lambda: reader.s3.delete_objects(Bucket=MINE, Delete={"Objects": [{"Key": "key"}]}),
+        lambda: admin.s3.list_buckets(),
+        lambda: admin.s3.list_objects_v2(Bucket=OTHER),
+        lambda: admin.s3.copy_object(Bucket=MINE, Key="copy", CopySource=f"{OTHER}/key"),
+        lambda: admin.s3.put_bucket_notification_configuration(Bucket=MINE, NotificationConfiguration=notification),
+    ]
+    for request in refused:
+        with aws_error("AccessDenied"):
+            request()
+
+
+def test_a_grant_on_a_folder_of_a_bucket_covers_listings_deletes_and_forms(cluster, owner):
+    import urllib3
+
+    with log_in(cluster, "uploads", f"write:s3:{MINE}/in/") as uploads:
+        s3 = uploads.s3
+        s3.head_bucket(Bucket=MINE)
+        with urllib3.PoolManager(ca_certs=uploads.env["AWS_CA_BUNDLE"]) as http:
+            for key, status in (("in/file", 204), ("file", 403)):
+                form = s3.generate_presigned_post(MINE, key)
+                assert http.request("POST", form["url"], fields=form["fields"] | {"file": ("a", b"a")}).status == status
+        assert s3.list_objects_v2(Bucket=MINE, Prefix="in/")["KeyCount"] == 1
+        with aws_error("AccessDenied"):
+            s3.list_objects_v2(Bucket=MINE)
+        with aws_error("AccessDenied"):
+            s3.delete_objects(Bucket=MINE, Delete={"Objects": [{"Key": "in/file"}, {"Key": "key"}]})
+        assert s3.get_object(Bucket=MINE, Key="in/file")["Body"].read() == b"a"
+
+
+def test_sqs(reader, admin):
+    (url,) = reader.sqs.list_queues(QueueNamePrefix="app-")["QueueUrls"]
+    assert url.startswith("https://")
+    admin.sqs.send_message(QueueUrl=url, MessageBody="message")
+    policy = json.dumps({"deadLetterTargetArn": ARN + OTHER, "maxReceiveCount": 1})
+    refused = [
+        lambda: reader.sqs.send_message(QueueUrl=url, MessageBody="message"),
+        lambda: reader.sqs.receive_message(QueueUrl=url),
+        lambda: admin.sqs.list_queues(),
+        lambda: admin.sqs.send_message(QueueUrl=url.replace(MINE, OTHER), MessageBody="message"),
+        lambda: admin.sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": policy}),
+        lambda: admin.sqs.start_message_move_task(SourceArn=ARN + MINE, DestinationArn=ARN + OTHER),
+    ]
+    for request in refused:
+        with aws_error("AccessDenied"):
+            request()
+
+
+def test_dynamodb(reader, admin):
+    admin.dynamodb.put_item(TableName=MINE, Item=ITEM)
+    assert reader.dynamodb.get_item(TableName=MINE, Key=ITEM)["Item"] == ITEM
+    puts = [{"Put": {"TableName": table, "Item": ITEM}} for table in (MINE, OTHER)]
+    other_arn = f"arn:aws:dynamodb:us-east-1:000000000000:table/{OTHER}"
+    refused = [
+        lambda: reader.dynamodb.put_item(TableName=MINE, Item=ITEM),
+        lambda: admin.dynamodb.list_tables(),
+        lambda: admin.dynamodb.list_tags_of_resource(ResourceArn=other_arn),
+        lambda: admin.dynamodb.batch_get_item(RequestItems={table: {"Keys": [ITEM]} for table in (MINE, OTHER)}),
+        lambda: admin.dynamodb.transact_write_items(TransactItems=puts),
+    ]
+    for request in refused:
+        with aws_error("AccessDeniedException"):
+            request()
+
+
+@pytest.mark.parametrize(("variable", "protocol"), [("REDIS_URL", 2), ("REDIS_CACHE_URL", 3)])
+def test_redis(owner, reader, admin, variable, protocol):
+    owner.redis(variable).set(OTHER, "secret")
+    reading, writing = (clients.redis(variable, protocol=protocol) for clients in (reader, admin))
+    writing.set(MINE, "value")
+    assert reading.get(MINE) == b"value" and list(reading.scan_iter("app-*")) == [MINE.encode()]
+    refused = [
+        (reading, "SET", MINE, "changed"),
+        (reading, "PUBLISH", MINE, "message"),
+        (writing, "MGET", MINE, OTHER),
+        (writing, "COPY", OTHER, "app-copy"),
+        (writing, "KEYS", "*"),
+        (writing, "SCAN", 0, "MATCH", "app-*", "MATCH", "*"),
+        (writing, "SORT", "app-list", "GET", "other-*"),
+        (writing, "EVAL", f"return redis.call('GET', '{OTHER}')", 1, MINE),
+        (writing, "PSUBSCRIBE", "app*"),
+        (writing, "FLUSHDB"),
+        (writing, "CLIENT", "KILL", "TYPE", "normal"),
+    ]
+    for client, *words in refused:
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            client.execute_command(*words)
+    allowed, denied = writing.pipeline(transaction=False).get(MINE).get(OTHER).execute(raise_on_error=False)
+    assert allowed == b"value" and isinstance(denied, redis.exceptions.NoPermissionError)
+    with pytest.raises(redis.exceptions.NoPermissionError):
+        writing.pipeline().set(MINE, "changed").delete(OTHER).execute()
+    assert reading.get(MINE) == b"value"
+
+
+def test_elasticsearch(owner, reader, admin):
+    owner.elastic.indices.put_alias(index=OTHER, name="app-alias")
+    hits = reader.elastic.search(index="*-data")["hits"]["hits"]
+    assert [hit["_index"] for hit in hits] == [MINE]
+    assert list(reader.elastic.indices.get_mapping()) == [MINE]
+    operations = [line for index in ("app-logs", OTHER) for line in ({"index": {"_index": index}}, {"a": 1})]
+    assert [item["index"]["status"] for item in admin.elastic.bulk(operations=operations)["items"]] == [201, 403]
+    scroll_id = owner.elastic.search(index=OTHER, scroll="1m")["_scroll_id"]
+    refused = [
+        lambda: reader.elastic.index(index=MINE, document={}),
+        lambda: reader.elastic.search(index=OTHER),
+        lambda: reader.elastic.search(index="app-alias"),
+        lambda: reader.elastic.scroll(scroll_id=scroll_id),
+        lambda: admin.elastic.reindex(source={"index": OTHER}, dest={"index": "app-copy"}),
+        lambda: admin.elastic.indices.put_alias(index=OTHER, name="app-other"),
+        lambda: admin.elastic.indices.put_alias(index=MINE, name="other-alias"),
+    ]
+    for request in refused:
+        with pytest.raises(elasticsearch.AuthorizationException):
+            request()
+
+
+def test_kafka(reader, admin):
+    assert admin.produce(MINE, **{"sasl.mechanism": "SCRAM-SHA-512", "enable.idempotence": True}) is None
+    assert reader.produce(MINE, **{"sasl.mechanism": "SCRAM-SHA-256"}) == "TOPIC_AUTHORIZATION_FAILED"
+    assert admin.produce(OTHER) == "TOPIC_AUTHORIZATION_FAILED"
+    for mechanism in ("PLAIN", "SCRAM-SHA-256"):
+        assert admin.produce(MINE, **{"sasl.mechanism": mechanism, "sasl.password": "wrong"}) == "_AUTHENTICATION"
+    kafka_admin = AdminClient(reader.kafka)
+    assert list(kafka_admin.list_topics(timeout=TIMEOUT_S).topics) == [MINE]
+    with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+        kafka_admin.create_topics([NewTopic("app-new")])["app-new"].result(TIMEOUT_S)
+    for group, error in (("app-group", None), ("other-group", "GROUP_AUTHORIZATION_FAILED")):
+        consumer = Consumer(reader.kafka | {"group.id": group, "auto.offset.reset": "earliest"})
+        consumer.subscribe([MINE])
+        message = consumer.poll(TIMEOUT_S)
+        consumer.close()
+        assert (message.error() and message.error().name()) == error
+
+
+def test_the_edge_shows_its_status_only_with_a_right_on_it(owner, reader, admin):
+    assert [clients.edge_status() for clients in (owner, reader, admin)] == [200, 200, 403]
+
+
+def test_a_revoked_credential_loses_its_connections_and_every_protocol(cluster, owner):
+    with log_in(cluster, "leaver", "admin:all") as leaver:
+        subscriber = leaver.redis().pubsub()
+        subscriber.subscribe("news")
+        assert subscriber.get_message(timeout=TIMEOUT_S)["type"] == "subscribe"
+        assert leaver.native.access.list()
+        with leaver.native.kv.watch(prefix="app-") as watch:
+            run_text(cluster.layout.root, "access", "revoke", "leaver")
+            owner.native.kv.put("app-later", "unseen")
+            with pytest.raises((Unauthenticated, PermissionDenied)):
+                next(iter(watch))
+        with pytest.raises(redis.ConnectionError):
+            subscriber.get_message(timeout=TIMEOUT_S)
+        with pytest.raises((Unauthenticated, PermissionDenied)):
+            leaver.native.kv.get(MINE)
+        with pytest.raises(redis.AuthenticationError):
+            leaver.redis().get(MINE)
+        for request in (leaver.s3.list_buckets, leaver.sqs.list_queues, leaver.dynamodb.list_tables):
+            with aws_error("InvalidAccessKeyId"):
+                request()
+        with pytest.raises(elasticsearch.AuthenticationException):
+            leaver.elastic.search()
+        assert leaver.produce(MINE) == "_AUTHENTICATION"
+        assert leaver.edge_status() == 404
+
+
+def test_the_commands_show_a_secret_only_when_asked_and_rotation_replaces_it(cluster, owner):
+    root = cluster.layout.root
+    created = run_json(root, "access", "create", "job", "write:sqs:app-", "read:kv")
+    assert created["grants"] == ["write:queue:app-", "read:kv"]
+    assert "there is a credential 'job'" in run_failing(root, "access", "create", "job", "read:kv")
+    assert "is not a service" in run_failing(root, "access", "create", "typo", "read:keys", expect=64)
+    assert "there is no credential" in run_failing(root, "access", "revoke", "typo")
+    listing = run_text(root, "access", "list", "--json")
+    assert '"job"' in listing and created["secret"] not in listing
+    assert "DATABASE_URL" not in run_json(root, "access", "env", "job")
+    assert not any(created["secret"].encode() in entry.value for entry in owner.native.kv.scan())
+
+    rotated = run_json(root, "access", "rotate", "job")
+    with SyncClient(cluster.addresses, token=rotated["token"]) as client:
+        assert client.kv.get(MINE) is not None
+    with pytest.raises(Unauthenticated), SyncClient(cluster.addresses, token=created["token"]):
+        pass
+    assert not any(rotated["secret"] in path.read_text() for path in root.glob("n*/node.log"))
+
+
+@pytest.mark.long
+def test_postgres_verifies_the_certificate_at_every_node_and_can_cancel(cluster, monkeypatch):
+    env = cluster.env()
+    monkeypatch.setenv("PGSSLROOTCERT", env["PGSSLROOTCERT"])
+    assert env["DATABASE_URL"].endswith("sslmode=verify-full")
+    for node in cluster.nodes:
+        port = cluster.layout.read_run(node).doors["postgres"]
+        with psycopg.connect(env["DATABASE_URL"], port=port, autocommit=True) as connection:
+            assert connection.pgconn.ssl_in_use
+            assert len(connection.execute("SELECT repeat('x', 3000000)").fetchone()[0]) == 3_000_000
+    with psycopg.connect(env["DATABASE_URL"]) as connection, ThreadPoolExecutor() as threads:
+        sleep = threads.submit(connection.execute, "SELECT pg_sleep(300)")
+        wait_until(lambda: connection.cancel() or sleep.done(), "the statement was not cancelled")
+        assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+
+
+@pytest.mark.long
+def test_credentials_survive_a_reset_and_are_in_a_backup(tmp_path):
+    with SyncLocalCluster(nodes=1, shards=1, protocols=["redis"]) as original:
+        token = run_json(original.layout.root, "access", "create", "app", "write:kv:app/")["token"]
+        original.reset()
+        with SyncClient(original.addresses, token=token) as client:
+            client.kv.put("app/key", "value")
+        run_text(original.layout.root, "backup", tmp_path / "backup")
+    run_text(tmp_path / "restored", "restore", tmp_path / "backup")
+    with SyncLocalCluster(dir=tmp_path / "restored") as restored, SyncClient(restored.addresses, token=token) as client:
+        assert client.kv.get("app/key").value == b"value"
+        with pytest.raises(PermissionDenied):
+            client.kv.get("key")
