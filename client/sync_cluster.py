@@ -12,6 +12,7 @@ from tenfold.client.sync_faults import SyncLocalFaults
 from tenfold.cluster.local.cluster_file import ClusterFile
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.protocols import Login
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -102,12 +103,12 @@ class SyncLocalCluster(SyncWrapper[LocalCluster]):
         """The cluster's settings, as stored in its directory."""
         return self._facade.cluster
 
-    def env(self) -> dict[str, str]:
+    def env(self, login: Login | None = None) -> dict[str, str]:
         """Return the environment variables that point boto3 and other third-party clients at this cluster.
 
         Apply them with `os.environ |= cluster.env()`.
         """
-        return self._facade.env()
+        return self._facade.env(login)
 
     def endpoints(self) -> tuple[dict[str, str], dict[str, str]]:
         """Return the addresses of the protocols being served, and the reason for each that failed to start."""

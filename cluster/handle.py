@@ -17,7 +17,7 @@ from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.placement import PlacementOperations
 from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
 from tenfold.cluster.ports import Dial
-from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.protocols import Login, ProtocolSettings
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
 
@@ -114,8 +114,8 @@ class ClusterHandle(PlacementOperations, ABC):
         return names
 
     @abstractmethod
-    def env(self) -> dict[str, str]:
-        """Return the environment variables that point third-party clients at this cluster."""
+    def env(self, login: Login | None = None) -> dict[str, str]:
+        """Return the environment variables that point third-party clients at this cluster, logged in as `login`."""
 
     @abstractmethod
     def endpoints(self) -> tuple[dict[str, str], dict[str, str]]:

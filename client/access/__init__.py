@@ -16,6 +16,7 @@ from tenfold.client.txn import Transactions
 from tenfold.cluster.access.grants import check_credential_name, parse_grant
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.security.token import Token
 from tenfold.proto.gen.access_pb2 import AccessOp, RefreshAccessRequest, StoredCredential, StoredCredentials
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -72,13 +73,13 @@ class Access:
             session_key=secrets.token_bytes(SECRET_BYTES),
             created_ms=self._context.clock.wall_ms(),
         )
-        return await self._with_secret(await self._change(AccessOp.CREATE, credential))
+        return await self._change(AccessOp.CREATE, credential)
 
     async def get(self, name: str) -> IssuedCredential:
         """Return a credential with its secret. Fails with the code CONDITION_FAILED if there is none."""
         for stored in await self.read_stored():
             if stored.name == name:
-                return await self._with_secret(stored)
+                return _with_secret(stored, await self._refresh_nodes())
         raise TenfoldError(Code.CONDITION_FAILED, f"there is no credential {name!r}; see `tenfold access list`")
 
     async def list(self) -> Sequence[CredentialInfo]:
@@ -92,28 +93,34 @@ class Access:
     async def rotate(self, name: str) -> IssuedCredential:
         """Give a credential a new secret, and close the connections that have logged in with the old one."""
         credential = StoredCredential(name=as_text(name, "name"), secret=secrets.token_hex(SECRET_BYTES))
-        return await self._with_secret(await self._change(AccessOp.ROTATE, credential))
+        return await self._change(AccessOp.ROTATE, credential)
 
     async def read_stored(self) -> Sequence[StoredCredential]:
         """Return the low-level records of all credentials."""
         answer = await self._transactions.ask(TxnOp(layer=STORE, key=ROUTING_KEY))
         return StoredCredentials.FromString(answer).credentials
 
-    async def _change(self, kind: AccessOp.Kind.ValueType, credential: StoredCredential) -> StoredCredential:
+    async def _change(self, kind: AccessOp.Kind.ValueType, credential: StoredCredential) -> IssuedCredential:
         """Commit a change, and have all nodes load it."""
         body = AccessOp(kind=kind, credential=credential).SerializeToString()
         (result,) = await self._transactions.run(TxnOp(layer=STORE, key=ROUTING_KEY, body=body))
-        await asyncio.gather(*map(self._refresh, self._context.router.placement.addresses))
-        return StoredCredential.FromString(result)
+        return _with_secret(StoredCredential.FromString(result), await self._refresh_nodes())
 
-    async def _refresh(self, node: str) -> None:
+    async def _refresh_nodes(self) -> str:
+        """Have every node that responds load the credentials, and return the hash of the CA that they report."""
+        return max(await asyncio.gather(*map(self._refresh, self._context.router.placement.addresses)))
+
+    async def _refresh(self, node: str) -> str:
         with suppress(TenfoldError, ChannelBroken):  # A node that does not respond polls for changes.
             channel = self._context.router.channel(node)
-            await channel.call("Access", "Refresh", RefreshAccessRequest(), timeout_s=REFRESH_TIMEOUT_S)
+            reply = await channel.call("Access", "Refresh", RefreshAccessRequest(), timeout_s=REFRESH_TIMEOUT_S)
+            return str(reply.ca_hash)
+        return ""
 
-    async def _with_secret(self, stored: StoredCredential) -> IssuedCredential:
-        token = f"{stored.name}:{stored.secret}"
-        return IssuedCredential(stored.name, [*stored.grants], _created(stored), stored.secret, token)
+
+def _with_secret(stored: StoredCredential, ca_hash: str) -> IssuedCredential:
+    token = Token(stored.secret, stored.name, ca_hash)
+    return IssuedCredential(stored.name, [*stored.grants], _created(stored), stored.secret, str(token))
 
 
 def _created(stored: StoredCredential) -> datetime:

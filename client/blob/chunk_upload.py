@@ -13,7 +13,7 @@ from contextlib import suppress
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.core.tasks import Tasks
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, Unauthenticated
 
 QUEUED_BLOCKS_MAX = 8
 GRACE_S = 5.0
@@ -39,6 +39,8 @@ class FileUpload:
         self.is_durable = False
         self.failure = ""
         """Why the transfer has failed, or "" if it has not."""
+        self.refusal: TenfoldError | None = None
+        """The node's error if the client lacks a right, which no retry would change."""
         self._write_file = write_file
         self._progress = progress
         self._queue: asyncio.Queue[bytes | None] = asyncio.Queue()
@@ -51,6 +53,8 @@ class FileUpload:
             self.is_durable = True
         except CHUNK_STORE_ERRORS as error:
             self.failure = str(error) or type(error).__name__
+            if isinstance(error, PermissionDenied | Unauthenticated):
+                self.refusal = error
         finally:
             if not self.is_durable and not self.failure:
                 self.failure = "given up"
@@ -171,6 +175,8 @@ class ChunkUpload:
         """Return the transfers that have not failed. Raises TooFewNodes if they are too few."""
         alive = [file for file in self.files if not file.failure]
         if len(alive) < self._required:
+            if refusal := next((file.refusal for file in self.files if file.refusal), None):
+                raise refusal
             failures = ", ".join(f"{file.node} ({file.failure})" for file in self.files if file.failure)
             message = f"the data could not be stored on {failures}; run `tenfold status` and retry"
             raise TooFewNodes(Code.UNAVAILABLE, message)

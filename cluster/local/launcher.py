@@ -26,6 +26,7 @@ import psutil
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local import forking, node_command
 from tenfold.cluster.local import process as processes
+from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.cluster_file import ClusterFile, zone_for
 from tenfold.cluster.local.free_ports import PortClaims, free_ports, is_free
 from tenfold.cluster.local.layout import Layout
@@ -70,6 +71,8 @@ class Launcher:
         """The old port of each protocol that the last `start` moved because the port was in use."""
         self.transport: Transport | None = None
         """The transport of the nodes that start from now on. None keeps the stored one."""
+        self.tls: bool | None = None
+        """Whether the protocols are to offer TLS. None keeps the stored choice."""
         self.doors: Callable[[ProtocolSettings | None], ProtocolSettings] = _default_protocol_settings
         """A function from the stored protocol settings to those to start with. "Doors" is the released term."""
         self.fork_server: subprocess.Popen[bytes] | None = None
@@ -240,9 +243,22 @@ class Launcher:
         for entry, port in zip(conflicting, free_ports(len(conflicting), cluster.ports, claims), strict=True):
             entry.port = port
         self._assign_protocol_ports(cluster, claims)
+        self._apply_tls(cluster)
         if self.transport is not None:  # Nodes with different transports work together, so running ones keep theirs.
             cluster.transport = msgspec.UNSET if self.transport is Transport.GRPC else self.transport
         self.layout.write(cluster, unusable)
+
+    def _apply_tls(self, cluster: ClusterFile) -> None:
+        """Create or delete the CA for clients. Raises InvalidArgument for a change while any node is running."""
+        files = ClientTls(self.layout.root)
+        if self.tls is None or self.tls == bool(files.ca_file):
+            return
+        if self.processes(cluster.names):
+            raise invalid("tls", "cannot be changed while nodes are running; stop them first with `tenfold down`")
+        if self.tls:
+            files.enable(cluster.cluster_id)
+        else:
+            files.disable()
 
     def _assign_protocol_ports(self, cluster: ClusterFile, claims: PortClaims) -> None:
         """Update the protocol settings in `cluster` and give each endpoint a free port.

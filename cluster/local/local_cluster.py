@@ -14,6 +14,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import READY_TIMEOUT_S as READY_TIMEOUT_S  # first released in this module
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.handle import NodeStatus as NodeStatus
+from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster, parse_transport
 from tenfold.cluster.local.durable_files import make_directory
 from tenfold.cluster.local.free_ports import free_ports, is_free
@@ -26,7 +27,7 @@ from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.rolling import Restarted, RollingRestart
-from tenfold.cluster.protocols import parse_service_names, update_settings
+from tenfold.cluster.protocols import Login, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.cluster.wire import channel
 from tenfold.proto.gen import node_pb2
@@ -53,6 +54,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
     - `repair_after_s` is how many seconds a node may be down before its replicas are rebuilt on other nodes.
     - `protocols` selects the third-party protocols to serve, by default all. `env` returns their settings.
     - `auth=False` turns off authentication for those protocols.
+    - `tls=True` makes those protocols offer TLS, and `env` return the settings for it.
     - `transport` is how the nodes talk to each other: "grpc", as on several hosts, or the faster "socket". It is kept
       for later starts, and is "grpc" in a new cluster.
 
@@ -78,6 +80,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         protocols: Iterable[str] | None = None,
         auth: bool | None = None,
         transport: str | None = None,
+        tls: bool | None = None,
         doors: Iterable[str] | None = None,
         closed: bool | None = None,
     ) -> None:
@@ -99,6 +102,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         _, auth = resolve_argument("auth", auth, closed)
         services = None if protocols is None else parse_service_names(protocols)
         self.launcher.doors = lambda stored: update_settings(stored, services, auth)
+        self.launcher.tls = tls
         self.launcher.transport = None if transport is None else parse_transport(transport)
 
     @classmethod
@@ -152,17 +156,18 @@ class LocalCluster(MemberOperations, ClusterHandle):
         """The host:port of each node by name, including nodes that are down."""
         return {node: self.launcher.address(node) for node in self.nodes}
 
-    def env(self) -> dict[str, str]:
+    def env(self, login: Login | None = None) -> dict[str, str]:
         """Return the environment variables that point boto3 and other third-party clients at this cluster.
 
-        Apply them with `os.environ |= cluster.env()`. Only protocols that are being served are included.
+        Apply them with `os.environ |= cluster.env()`. Only protocols that are being served are included. `login` is
+        the name and the secret of a named credential, and by default the cluster's own.
         """
         settings = self.cluster.doors  # the protocol settings
         variables: dict[str, str] = {}
         if settings is not None:
             addresses, _ = self.endpoints()
             for endpoint, address in addresses.items():
-                variables |= settings.variables(endpoint, address)
+                variables |= settings.variables(endpoint, address, login, ClientTls(self.layout.root).ca_file)
         return variables
 
     def endpoints(self) -> tuple[dict[str, str], dict[str, str]]:

@@ -202,11 +202,13 @@ class RemoteCluster(ClusterHandle):
             addresses = {name: join_address(contacted_host, split_address(own)[1]) for name, own in addresses.items()}
         return addresses | self.forwarded_endpoints, dict(description.unavailable)
 
-    def env(self) -> dict[str, str]:
+    def env(self, login: Login | None = None) -> dict[str, str]:
         """Return the variables for third-party clients and for Tenfold's own. This stores the CA in a file."""
         ca_file = str(store_ca_certificate(self._ca_pem)) if self._ca_pem else ""
-        login = None
-        if self._description.requires_login and not self._description.secret:  # The token has a named credential.
+        variables = {ADDRESS_VARIABLE: ",".join(self.seeds)}
+        if login is None:  # This handle's own token must not be handed on with another login.
+            variables[TOKEN_VARIABLE] = self.target.token
+        if login is None and self._description.requires_login and not self._description.secret:  # a named credential
             token = Token.parse(self.target.token)
             login = Login(token.name, token.secret)
         addresses, _ = self.endpoints()
@@ -214,7 +216,6 @@ class RemoteCluster(ClusterHandle):
             nodes = sorted(self._description.endpoints.items())
             brokers = [addresses["kafka"], *(endpoints.addresses.get("kafka") for _, endpoints in nodes)]
             addresses["kafka"] = ",".join(dict.fromkeys(filter(None, brokers)))
-        variables = {ADDRESS_VARIABLE: ",".join(self.seeds), TOKEN_VARIABLE: self.target.token}
         if ca_file:
             variables["TENFOLD_CA_FILE"] = ca_file
         for protocol, address in addresses.items():

@@ -16,6 +16,7 @@ from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import is_credential_name
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import USER
+from tenfold.cluster.security.identity import Identity
 
 LOAD_TIMEOUT_S = 10.0
 OWNER_NAMES = (USER, "default")
@@ -32,6 +33,7 @@ class CredentialTable:
 
     def __init__(self, read: ReadCredentials = _no_credentials) -> None:
         self.read = read
+        self.on_revoked: Callable[[], None] = lambda: None
         self.in_use = asyncio.Event()
         """Set while the table has entries, which must then be kept current."""
         self._credentials: dict[str, Credential] = {}
@@ -47,6 +49,18 @@ class CredentialTable:
     def cached(self, name: str) -> Credential | None:
         """Return a credential if this node's copy has it."""
         return self._credentials.get(name)
+
+    def restricting(self, identity: Identity | None) -> Credential | None:
+        """Return the credential that limits a caller of the node port, or None if it may do everything.
+
+        Raises Unauthenticated if the credential has been revoked since the caller was admitted.
+        """
+        if identity is None or identity.is_admin:
+            return None
+        credential = self._credentials.get(identity.name)
+        if credential is None:
+            raise TenfoldError(Code.UNAUTHENTICATED, f"the credential {identity.name!r} is no longer valid")
+        return None if credential.is_admin else credential
 
     def must_load(self, name: str) -> bool:
         """Return whether there may be a credential `name` that this node's copy lacks."""
@@ -101,6 +115,8 @@ class CredentialTable:
             self.in_use.clear()
         for credential in outdated.values():
             credential.revoke()
+        if outdated:
+            self.on_revoked()
 
 
 def secrets_match(expected: str, received: str) -> bool:

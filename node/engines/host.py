@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.app import Node
 from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.security.node_security import NodeSecurity
 from tenfold.node.transport.peer_streams import PeerStreams
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ class EngineHost(Protocol):
     host: str
     """The address on which the node's protocols listen."""
     settings: ProtocolSettings
+    security: NodeSecurity
     ports: dict[str, int]
     """This node's own port for each protocol that it serves."""
     peer_streams: PeerStreams | None

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ports import Channel
@@ -35,6 +36,9 @@ class NamedCredentials(Protocol):
     def is_admin(self, name: str) -> bool:
         """Return whether a verified credential may administer the whole cluster."""
 
+    def has_some(self, name: str, right: Right, service: str) -> bool:
+        """Return whether a verified credential has a right on any name of a service."""
+
 
 class NodeSecurity:
     """The security of a node of a local cluster: plaintext on loopback, and the secret for other users.
@@ -50,7 +54,7 @@ class NodeSecurity:
         self.settings = settings
         self.certificate: NodeCertificate | None = None
         self.ca_file: Path | None = None
-        """The certificate of the cluster's CA, or None in a local cluster."""
+        """The certificate of the cluster's CA, or None in a local cluster without TLS."""
         self.named_credentials: NamedCredentials | None = None
         self.on_secret_changed: list[Callable[[], None]] = []
         self.recheck_streams: Callable[[], None] = lambda: None
@@ -139,6 +143,10 @@ class NodeSecurity:
         match level:
             case Level.CLIENT:
                 return True
+            case Level.BLOB_READER | Level.BLOB_WRITER:
+                named = self.named_credentials
+                right = Right.READ if level is Level.BLOB_READER else Right.WRITE
+                return identity.is_admin or (named is not None and named.has_some(identity.name, right, "blob"))
             case Level.ADMIN:
                 named = self.named_credentials
                 return identity.is_admin or (named is not None and named.is_admin(identity.name))

@@ -11,6 +11,8 @@ class Level(Enum):
     """The least that a caller must be. The values complete the sentence "this method needs ..."."""
 
     CLIENT = "a valid credential"  # The handler checks a named credential's rights on each resource.
+    BLOB_READER = "a right on blobs"  # Only readers of an object know the random names of its chunks.
+    BLOB_WRITER = "the right to write blobs"
     ADMIN = "admin rights"
     SECRET = "the cluster's secret or its join token"
     OWNER = "the cluster's join token"
@@ -27,6 +29,9 @@ LEVELS = {
     "Cluster": Level.CLIENT,
     "MasterKeys": Level.SECRET,
     "PostgresBackup": Level.SECRET,
+    "Chunk/Read": Level.BLOB_READER,
+    "Chunk/Unseal": Level.BLOB_READER,
+    "Chunk/Write": Level.BLOB_WRITER,
     "Node/Join": Level.NODE,
     "Peer": Level.NODE,
     "Trust": Level.OWNER,

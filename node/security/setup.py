@@ -6,12 +6,13 @@ from pathlib import Path
 
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.ports import Handlers
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.security.addresses import is_loopback
 from tenfold.cluster.security.host_directory import TrustFiles
 from tenfold.cluster.types import Transport
-from tenfold.node.config import NodeConfig
+from tenfold.node.config import CERTIFICATE_LIFETIME_S, NodeConfig
 from tenfold.node.security.certificate import NodeCertificate
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
 from tenfold.node.transport.server import Server
@@ -22,7 +23,7 @@ def create_security(config: NodeConfig, directory: Path) -> NodeSecurity:
     """Return the security of the node in `directory`. Raises InvalidArgument if it would be open to the network."""
     settings = config.doors or ProtocolSettings(only=[])  # `doors` is the key of the protocol settings in node.json.
     if config.tls is None:
-        return NodeSecurity(settings, nodes_use_unix_socket=config.transport is Transport.SOCKET)
+        return _local_security(config, settings, ClientTls(directory.resolve().parent))
     files = TrustFiles(directory)
     try:
         certificate = NodeCertificate(
@@ -36,6 +37,19 @@ def create_security(config: NodeConfig, directory: Path) -> NodeSecurity:
         raise invalid(
             "listen", f"{config.listen or config.address} needs authentication, but the cluster has no secret"
         )
+    return security
+
+
+def _local_security(config: NodeConfig, settings: ProtocolSettings, tls: ClientTls) -> NodeSecurity:
+    """Return the security of a node of `tenfold up`. With `--tls`, it has a certificate for its protocols' clients."""
+    security = NodeSecurity(settings, nodes_use_unix_socket=config.transport is Transport.SOCKET)
+    if tls.ca_file:
+        try:
+            authority = tls.read_authority()
+            security.certificate = NodeCertificate(authority, config.node, [config.host], CERTIFICATE_LIFETIME_S)
+        except (OSError, ValueError) as error:
+            raise invalid("dir", f"{tls.ca_file}: no certificate can be issued: {error}") from None
+        security.ca_file = Path(tls.ca_file)
     return security
 
 

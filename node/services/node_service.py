@@ -11,7 +11,7 @@ resolved. In protobuf messages, the field `capability` holds the name of a servi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Protocol
@@ -20,7 +20,10 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.validation import require_in_range
+from tenfold.node.access.machine_rights import check_watch
+from tenfold.node.access.native import NativeGuard, filter_key_events
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import Shards
 from tenfold.node.replication.ready_loop import ReadyLoop
@@ -35,6 +38,8 @@ from tenfold.proto.gen import entry_pb2, meta_pb2, node_pb2
 
 class CallContext(Protocol):
     """What the transport knows about a call."""
+
+    identity: Identity | None
 
     def remaining_s(self) -> float | None:
         """Return the time until the caller's deadline, or None if it has none."""
@@ -63,6 +68,7 @@ class NodeService:
         status: StatusSource,
         stop: Callable[[], None],
         requests: NativeHook,
+        guard: NativeGuard,
     ) -> None:
         self.draining = False  # The node is stopping and rejects new requests.
         self._shards = shards
@@ -76,6 +82,8 @@ class NodeService:
         self._status = status
         self._stop = stop
         self._requests = requests
+        self._credentials = requests.hook.credentials
+        self._guard = guard
         self._watch_count = 0
         self._watchable = {name: service for name, service in services.items() if isinstance(service, WatchableService)}
         self._default_watched = next(name for name in services if hasattr(services[name], "watched_by_default"))
@@ -84,11 +92,17 @@ class NodeService:
     # -- commands and queries ------------------------------------------------------------------------------------------
 
     async def call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
-        """Answer a call. While endpoint faults are in force, it goes through the request hook first."""
+        """Answer a call. That of a named credential passes the guard, and one under faults the request hook."""
+        if (credential := self._credentials.restricting(context.identity)) is not None:
+            self._check_call(request, context)
+            return await self._guard.call(credential, request, partial(self._call_allowed, context=context))
+        return await self._call_allowed(request, context)
+
+    def _call_allowed(self, request: node_pb2.CallRequest, context: CallContext) -> Awaitable[node_pb2.CallReply]:
         if self._requests.hook.has_rules or self._requests.past.keep_s:
             self._check_call(request, context)
-            return await self._requests.call(request, partial(self._serve_call, context=context))
-        return await self._serve_call(request, context)
+            return self._requests.call(request, partial(self._serve_call, context=context))
+        return self._serve_call(request, context)
 
     async def _serve_call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
         """Start all sub-requests, wait until they finish or the deadline passes, and return their replies in order."""
@@ -246,6 +260,8 @@ class NodeService:
         self._watch_count += 1
         try:
             self._check_watch(request)
+            if (credential := self._credentials.restricting(context.identity)) is not None:
+                check_watch(credential, request)
             replica = self._shards.lookup(request.shard, request.shard_version)
             latest_index = await self._confirm_latest_index(replica)
             after_index = latest_index if request.from_now else request.after_index
@@ -256,6 +272,9 @@ class NodeService:
             yield node_pb2.WatchReply(index=after_index)
             async with aclosing(self._stream_changes(replica, request, after_index)) as replies:
                 async for reply in replies:
+                    credential = self._credentials.restricting(context.identity)  # It may have been revoked.
+                    if credential is not None and request.capability == "kv":
+                        filter_key_events(credential, reply)
                     yield reply
             raise TenfoldError(Code.SHUTTING_DOWN if self.draining else Code.NOT_LEADER)
         except TenfoldError as error:

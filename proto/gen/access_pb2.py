@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from tenfold.proto.gen import bound_pb2 as tenfold_dot_proto_dot_gen_dot_bound__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1etenfold/proto/gen/access.proto\x12\ntenfold.v1\x1a\x1dtenfold/proto/gen/bound.proto\"\x8c\x01\n\x10StoredCredential\x12\x16\n\x04name\x18\x01 \x01(\tB\x08\xa2\xd4\x18\x04\x08\x01\x10@\x12\x17\n\x06secret\x18\x02 \x01(\tB\x07\xa2\xd4\x18\x03\x10\x80\x01\x12\x16\n\x06grants\x18\x03 \x03(\tB\x06\xa2\xd4\x18\x02(d\x12\x1b\n\x0bsession_key\x18\x04 \x01(\x0c\x42\x06\xa2\xd4\x18\x02\x10@\x12\x12\n\ncreated_ms\x18\x05 \x01(\x03\"\x91\x01\n\x08\x41\x63\x63\x65ssOp\x12\'\n\x04kind\x18\x01 \x01(\x0e\x32\x19.tenfold.v1.AccessOp.Kind\x12\x30\n\ncredential\x18\x02 \x01(\x0b\x32\x1c.tenfold.v1.StoredCredential\"*\n\x04Kind\x12\n\n\x06\x43REATE\x10\x00\x12\n\n\x06REVOKE\x10\x01\x12\n\n\x06ROTATE\x10\x02\"\r\n\x0b\x41\x63\x63\x65ssQuery\"F\n\x11StoredCredentials\x12\x31\n\x0b\x63redentials\x18\x01 \x03(\x0b\x32\x1c.tenfold.v1.StoredCredential\"\x16\n\x14RefreshAccessRequest\"\x14\n\x12RefreshAccessReply2U\n\x06\x41\x63\x63\x65ss\x12K\n\x07Refresh\x12 .tenfold.v1.RefreshAccessRequest\x1a\x1e.tenfold.v1.RefreshAccessReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1etenfold/proto/gen/access.proto\x12\ntenfold.v1\x1a\x1dtenfold/proto/gen/bound.proto\"\x8c\x01\n\x10StoredCredential\x12\x16\n\x04name\x18\x01 \x01(\tB\x08\xa2\xd4\x18\x04\x08\x01\x10@\x12\x17\n\x06secret\x18\x02 \x01(\tB\x07\xa2\xd4\x18\x03\x10\x80\x01\x12\x16\n\x06grants\x18\x03 \x03(\tB\x06\xa2\xd4\x18\x02(d\x12\x1b\n\x0bsession_key\x18\x04 \x01(\x0c\x42\x06\xa2\xd4\x18\x02\x10@\x12\x12\n\ncreated_ms\x18\x05 \x01(\x03\"\x91\x01\n\x08\x41\x63\x63\x65ssOp\x12\'\n\x04kind\x18\x01 \x01(\x0e\x32\x19.tenfold.v1.AccessOp.Kind\x12\x30\n\ncredential\x18\x02 \x01(\x0b\x32\x1c.tenfold.v1.StoredCredential\"*\n\x04Kind\x12\n\n\x06\x43REATE\x10\x00\x12\n\n\x06REVOKE\x10\x01\x12\n\n\x06ROTATE\x10\x02\"\r\n\x0b\x41\x63\x63\x65ssQuery\"F\n\x11StoredCredentials\x12\x31\n\x0b\x63redentials\x18\x01 \x03(\x0b\x32\x1c.tenfold.v1.StoredCredential\"\x16\n\x14RefreshAccessRequest\"%\n\x12RefreshAccessReply\x12\x0f\n\x07\x63\x61_hash\x18\x01 \x01(\t2U\n\x06\x41\x63\x63\x65ss\x12K\n\x07Refresh\x12 .tenfold.v1.RefreshAccessRequest\x1a\x1e.tenfold.v1.RefreshAccessReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -53,7 +53,7 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REFRESHACCESSREQUEST']._serialized_start=455
   _globals['_REFRESHACCESSREQUEST']._serialized_end=477
   _globals['_REFRESHACCESSREPLY']._serialized_start=479
-  _globals['_REFRESHACCESSREPLY']._serialized_end=499
-  _globals['_ACCESS']._serialized_start=501
-  _globals['_ACCESS']._serialized_end=586
+  _globals['_REFRESHACCESSREPLY']._serialized_end=516
+  _globals['_ACCESS']._serialized_start=518
+  _globals['_ACCESS']._serialized_end=603
 # @@protoc_insertion_point(module_scope)

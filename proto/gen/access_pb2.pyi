@@ -151,12 +151,17 @@ Global___RefreshAccessRequest: _TypeAlias = RefreshAccessRequest  # noqa: Y015
 class RefreshAccessReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    CA_HASH_FIELD_NUMBER: _builtins.int
+    ca_hash: _builtins.str
+    """what a token needs to verify the node port; empty in a local cluster"""
     def __init__(
         self,
+        *,
+        ca_hash: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ca_hash", b"ca_hash"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

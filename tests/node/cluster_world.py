@@ -35,6 +35,8 @@ TIMEOUT_S = 120
 class Context:
     """A call context without a deadline."""
 
+    identity = None
+
     def remaining_s(self):
         return None
 

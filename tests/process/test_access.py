@@ -3,19 +3,24 @@
 Each service has the resources `app-data` and `other-data`. The credentials have rights on the prefix `app-`.
 """
 
-import asyncio
 import json
-import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import elasticsearch
 import psycopg
 import pytest
 import redis
+import urllib3
 from confluent_kafka import Consumer, KafkaException
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from tenfold import PermissionDenied, SyncClient, SyncLocalCluster, TenfoldError, Unauthenticated
+from tenfold import Client, PermissionDenied, SyncClient, SyncLocalCluster, Unauthenticated
+from tenfold.cluster.wire.secure import TokenDial
+from tenfold.proto.gen.backup_pb2 import ResumeRequest
+from tenfold.proto.gen.blob_pb2 import ListChunks
+from tenfold.proto.gen.fault_pb2 import FaultRule, ListFaultsRequest
+from tenfold.proto.gen.node_pb2 import DrainRequest
+from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tests.process.access_clients import TIMEOUT_S, Clients, aws_error
 from tests.process.command import run_failing, run_json, run_text, wait_until
 
@@ -77,11 +82,11 @@ def test_the_native_client_can_use_every_service_within_its_prefix(admin):
         transaction.put("app-paid", "yes")
         transaction.table("app-new").put({"id": "1", "name": "ann"})
         transaction.send(MINE, "paid")
-    assert client.items.table("app-new").get({"id": "1"})["name"] == "ann"
+    assert client.items.table("app-new").get("1")["name"] == "ann"
     client.stream.send(MINE, b"value")
 
 
-def test_the_native_client_is_refused_writes_other_names_and_administration(cluster, reader, admin, monkeypatch):
+def test_the_native_client_is_refused_writes_other_names_and_the_credentials(reader, admin):
     assert reader.native.kv.get(MINE).value == MINE.encode()
     refused = [
         lambda: reader.native.kv.put(MINE, "changed"),
@@ -93,13 +98,34 @@ def test_the_native_client_is_refused_writes_other_names_and_administration(clus
         lambda: admin.native.kv.get(OTHER),
         lambda: list(admin.native.kv.scan()),
         lambda: admin.native.blob.get(OTHER, "key"),
-        lambda: admin.native.items.table(OTHER).get({"id": "1"}),
+        lambda: admin.native.items.table(OTHER).get("1"),
         lambda: admin.native.access.list(),
         lambda: admin.native.access.create("more", "admin:all"),
     ]
     for request in refused:
         with pytest.raises(PermissionDenied):
             request()
+
+
+async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(cluster, admin):
+    address = cluster.addresses["n1"]
+    requests = {
+        ("Fault", "List"): ListFaultsRequest(),
+        ("Fault", "Add"): FaultRule(),
+        ("Reset", "Run"): ResetRequest(),
+        ("Backup", "Resume"): ResumeRequest(),
+        ("Node", "Drain"): DrainRequest(node="n9"),
+        ("Chunk", "List"): ListChunks(),
+    }
+    restricted = TokenDial(admin.env["TENFOLD_TOKEN"])(address)
+    for (service, method), request in requests.items():
+        with pytest.raises(PermissionDenied):
+            await restricted.call(service, method, request, timeout_s=TIMEOUT_S)
+    await restricted.close()
+    async with Client(cluster.addresses) as owner:
+        operator = TokenDial((await owner.access.create("operator", "admin:all")).token)(address)
+    await operator.call("Fault", "List", ListFaultsRequest(), timeout_s=TIMEOUT_S)
+    await operator.close()
 
 
 def test_s3(reader, admin):
@@ -123,8 +149,6 @@ def test_s3(reader, admin):
 
 
 def test_a_grant_on_a_folder_of_a_bucket_covers_listings_deletes_and_forms(cluster, owner):
-    import urllib3
-
     with log_in(cluster, "uploads", f"write:s3:{MINE}/in/") as uploads:
         s3 = uploads.s3
         s3.head_bucket(Bucket=MINE)
@@ -300,7 +324,7 @@ def test_postgres_verifies_the_certificate_at_every_node_and_can_cancel(cluster,
     monkeypatch.setenv("PGSSLROOTCERT", env["PGSSLROOTCERT"])
     assert env["DATABASE_URL"].endswith("sslmode=verify-full")
     for node in cluster.nodes:
-        port = cluster.layout.read_run(node).doors["postgres"]
+        _, _, port = cluster.layout.read_run(node).doors["postgres"].rpartition(":")
         with psycopg.connect(env["DATABASE_URL"], port=port, autocommit=True) as connection:
             assert connection.pgconn.ssl_in_use
             assert len(connection.execute("SELECT repeat('x', 3000000)").fetchone()[0]) == 3_000_000

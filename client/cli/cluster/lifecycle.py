@@ -77,6 +77,14 @@ TransportName = Annotated[
         "change when they restart. Default: the previous choice, or grpc for a new cluster."
     ),
 ]
+Tls = Annotated[
+    bool | None,
+    typer.Option(
+        "--tls/--no-tls",
+        help="Offer TLS on every protocol, and make `tenfold env` use it. Default: the previous choice, or off for a "
+        "new cluster.",
+    ),
+]
 NoAuth = Annotated[
     bool,
     typer.Option("--no-auth", help="Turn off authentication. Use this only if no one else can reach this host."),
@@ -103,6 +111,7 @@ async def up(
     protocols: Protocols = None,
     no_auth: NoAuth = False,
     transport: TransportName = None,
+    tls: Tls = None,
     timeout: Annotated[
         float, typer.Option(help="Wait at most this many seconds for every shard to have a leader.", min=1)
     ] = 60.0,
@@ -133,6 +142,7 @@ async def up(
             protocols=protocols.split(",") if protocols is not None else None,
             auth=False if no_auth else None,
             transport=transport,
+            tls=tls,
         )
         cluster.launcher.fork_server = context.obj  # Started by `tenfold.main`.
         try:

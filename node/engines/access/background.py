@@ -16,6 +16,8 @@ import structlog
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import parse_grant
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.security.token import hash_certificate
+from tenfold.node.access.named import NamedCallers
 from tenfold.node.access.table import CredentialTable
 from tenfold.node.engines.background import BackgroundTasks
 from tenfold.proto.gen.access_pb2 import RefreshAccessReply, RefreshAccessRequest
@@ -36,18 +38,24 @@ class Background(BackgroundTasks):
     def __init__(self) -> None:
         self.handlers = [("Access", self)]
         self._table = CredentialTable()
+        self._ca_hash = ""
 
     async def run(self, host: EngineHost) -> None:
         self._table = host.node.access
         self._table.read = partial(_read_credentials, host)
         host.node.native_guard.tables.read = partial(_read_table_ids, host)
+        security = host.security
+        security.named_credentials = NamedCallers(self._table)
+        self._table.on_revoked = security.recheck_streams
+        if security.certificate is not None and not security.is_local_cluster:
+            self._ca_hash = hash_certificate(security.certificate.authority.certificate)
         await keep_current(self._table)
 
     async def refresh(self, request: RefreshAccessRequest, context: object) -> RefreshAccessReply:
         """Load the credentials, unless this node has none in memory and will load them on first use."""
         if self._table.is_loaded:
             await self._table.refresh()
-        return RefreshAccessReply()
+        return RefreshAccessReply(ca_hash=self._ca_hash)
 
 
 async def keep_current(table: CredentialTable) -> None:

@@ -22,6 +22,7 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNK_BYTES, PADDING
 from tenfold.cluster.ports import DiskFull, StorageFailed
+from tenfold.cluster.security.identity import Identity
 from tenfold.node.engines.blob.key_exchange import KeyExchange
 from tenfold.node.faults.disk import DiskFaults
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
@@ -203,9 +204,18 @@ class ChunkService:
     # -- the RPC service `Chunk` of proto/blob.proto -------------------------------------------------------------------
 
     async def write(self, requests: AsyncIterator[Block], context: object) -> AsyncIterator[Stored]:
-        """Store the file that the first message names, and confirm that it is durable."""
+        """Store the file that the first message names, and confirm that it is durable.
+
+        A named credential cannot replace a file, which may be that of an object that it can only read.
+        """
+        identity: Identity | None = getattr(context, "identity", None)
         async for first in requests:
-            await self.write_file(first.chunk, _blocks_of_stream(first, requests))
+            blocks = _blocks_of_stream(first, requests)
+            if identity is None or identity.is_admin or first.chunk not in self.names:
+                await self.write_file(first.chunk, blocks)
+            else:  # An honest client is repeating its upload.
+                async for _ in blocks:
+                    pass
             yield Stored()
             return
 

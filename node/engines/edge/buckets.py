@@ -10,8 +10,8 @@ or goes to S3, which authenticates it.
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from time import time
-from typing import NamedTuple
 
 from tenfold.client.edge import spec
 from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
@@ -32,7 +32,8 @@ signs_other_headers = re.compile(rb"[?&]X-Amz-SignedHeaders=(?!host(&|\Z))").sea
 """Matches a URL that is bound to headers such as Range. It is not cached, since a revalidation would remove them."""
 
 
-class S3Endpoint(NamedTuple):
+@dataclass
+class S3Endpoint:
     """The HOST:PORT of the cluster's S3 endpoint, and its secret, which is empty if authentication is off."""
 
     address: str
@@ -45,7 +46,6 @@ class BucketPolicy:
     def __init__(self, bucket: spec.Bucket, s3: S3Endpoint, cache: Cache) -> None:
         self.s3 = s3
         self._ttl_s = bucket.ttl_s
-        self._secrets = {USER: s3.secret} if s3.secret else {}
         self._cache_policy = CachePolicy(spec.Cached(), cache)
 
     def __call__(self, exchange: Exchange, position: int) -> bool:
@@ -77,9 +77,10 @@ class BucketPolicy:
         for raw_name, raw_value in exchange.headers:
             name, value = raw_name.decode(), raw_value.decode(errors="surrogateescape")
             headers[name] = f"{headers[name]},{value}" if name in headers else value
+        secrets = {USER: self.s3.secret} if self.s3.secret else {}
         try:
             path, _, query = exchange.target.decode("ascii").partition("?")
-            return verify_request(exchange.method.decode(), path, query, headers, self._secrets, time())
+            return verify_request(exchange.method.decode(), path, query, headers, secrets, time())
         except ValueError:
             return "AccessDenied"
 

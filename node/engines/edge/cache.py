@@ -56,6 +56,11 @@ class Waiter(NamedTuple):
     miss_reason: bytes  # the `fwd` parameter of Cache-Status
 
 
+def derive_shield_token(secret: bytes) -> bytes:
+    """Return the value by which nodes recognise each other's requests to the shield."""
+    return blake2b(b"edge", key=secret, digest_size=16).hexdigest().encode()
+
+
 class Cache:
     """The stored responses and running fetches of an edge. All of its cache policies share one."""
 
@@ -69,7 +74,7 @@ class Cache:
         self.modified_urls: OrderedDict[bytes, bool] = OrderedDict()
         """An ordered set of the URLs written through this node. Their shields must revalidate them on the next miss."""
         self.last_purge_index = 0  # in the Raft log
-        self.shield_token = blake2b(b"edge", key=secret, digest_size=16).hexdigest().encode()
+        self.shield_token = derive_shield_token(secret)
         """Proves to a shield that a request comes from a node of this cluster."""
 
     def respond(self, exchange: Exchange, url: bytes, response: CachedResponse, outcome: bytes) -> None:

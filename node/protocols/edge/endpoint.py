@@ -44,6 +44,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     edge.network = endpoints.faults.network
     edge.shared_ports = endpoints.shared
     edge.hook = edge.access_log.hook = endpoints.hook("edge")
+    endpoints.security.on_secret_changed.append(lambda: edge.set_secret(endpoints.settings.secret))
     endpoints.reset_hooks["edge"] = ConfigurationFollower(edge)
     edge.spawn(keep_registered(edge))
     return edge.stop

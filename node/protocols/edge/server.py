@@ -12,6 +12,7 @@ from time import monotonic
 import structlog
 
 from tenfold.client.client import Client
+from tenfold.node.engines.edge.cache import derive_shield_token
 from tenfold.node.engines.edge.table import StoredValues, Table
 from tenfold.node.protocols.edge.certificates import Certificates
 from tenfold.node.protocols.edge.client_connection import ClientConnection
@@ -64,6 +65,16 @@ class EdgeServer(Proxy):
         connection = ClientConnection(self)
         connection.is_trusted_proxy = True
         return connection
+
+    def set_secret(self, cluster_secret: str) -> None:
+        """Follow a rotation of the cluster's secret. Sticky cookies change with it."""
+        self.admin_token = cluster_secret
+        self.secret = self.cluster.cluster_id + cluster_secret.encode()
+        self.cache.shield_token = derive_shield_token(self.secret)
+        if self.policies.s3 is not None:
+            self.policies.s3.secret = cluster_secret
+        self.table = Table(self.stored_values, self.servers, self.policies, self.secret)
+        self.rebuild_table()
 
     def schedule_rebuild(self) -> None:
         """Rebuild the table in the next iteration of the event loop, so that a batch of changes makes one table."""

@@ -309,6 +309,8 @@ def resolve_expression(
         name = part[1:] if excludes else part
         if name.startswith("_"):
             raise request_error(f"Invalid index name [{name}], must not start with '_'", "invalid_index_name_exception")
+        if "*" not in name and not excludes:
+            access.require_access(name)
         members = [member for match in select_by_wildcard(name, catalog) for member in _member_indexes(match, catalog)]
         may_be_missing = allow_none if "*" in name else lenient
         if not members and not may_be_missing:

@@ -50,6 +50,7 @@ from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
+from tenfold.node.protocols.endpoints.tls import EndpointTls
 from tenfold.node.security.node_security import NodeSecurity
 from tenfold.node.transport.peer_streams import PEER_PORT, PeerStreams
 
@@ -112,6 +113,9 @@ class Endpoints:
         }
         for sock in self._sockets.values():
             sock.host_names = self.host_names
+        if (context := self.security.server_context()) is not None:
+            for name, sock in self._sockets.items():
+                sock.tls = EndpointTls(name, lambda: context, is_required=not self.security.is_local_cluster)
         self.ports: dict[str, int] = {name: sock.getsockname()[1] for name, sock in self._sockets.items()}
         self._peer_port: PeerPort | None = None
         self.peer_streams: PeerStreams | None = None

@@ -1,4 +1,4 @@
-"""The authorized operations that responses report. There are no ACLs, so every operation on a resource is allowed."""
+"""The authorized operations that responses report. They are the owner's, whatever the client's credential."""
 
 from __future__ import annotations
 

@@ -25,6 +25,7 @@ from kio.static.primitive import i16
 
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.security.local_user import is_own_user
 from tenfold.node.faults.hook import INJECTED, RequestHook
 from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.kafka import access, faults, sasl
@@ -195,10 +196,11 @@ class Connection:
         self._reader = reader
         self._writer = writer
         peer = writer.get_extra_info("peername")
-        self._caller = Caller(local_host=writer.get_extra_info("sockname")[0], peer_host=peer[0] if peer else "")
+        sockname = writer.get_extra_info("sockname")
+        self._caller = Caller(local_host=sockname[0], peer_host=peer[0] if peer else "")
         self._responses: asyncio.Queue[ResponseTask | None] = asyncio.Queue(REQUESTS_IN_FLIGHT_MAX)
         self._sasl = sasl.SaslExchange(server.settings, server.hook.credentials)
-        self._is_authenticated = True
+        self._is_authenticated = not server.settings.secret or is_own_user(peer or (), sockname)
         self._log_out: Callable[[], object] = lambda: None
 
     async def serve(self) -> None:

@@ -1,0 +1,42 @@
+"""The CA of a local cluster that offers TLS to its clients (`tenfold up --tls`). TLS is on while these files exist.
+
+DIR/tls/ca.pem    the certificate, for clients
+DIR/tls/ca.key    its key, with which each node issues its own certificate
+"""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from tenfold.cluster.local.durable_files import make_directory, replace_file
+from tenfold.cluster.security.certificates import KeyPair, create_authority
+
+
+class ClientTls:
+    """The folder `tls` in the directory of a local cluster."""
+
+    def __init__(self, cluster_directory: Path) -> None:
+        self._root = cluster_directory / "tls"
+        self._ca_path = self._root / "ca.pem"
+        self._key_path = self._root / "ca.key"
+
+    @property
+    def ca_file(self) -> str:
+        """The path of the CA's certificate, or "" if TLS is off."""
+        return str(self._ca_path) if self._ca_path.exists() else ""
+
+    def enable(self, cluster_id: str) -> None:
+        """Create the CA. Its certificate comes last, so that file marks a complete folder."""
+        authority = create_authority(cluster_id)
+        make_directory(self._root, 0o700)
+        replace_file(self._key_path, authority.key)
+        replace_file(self._ca_path, authority.certificate)
+
+    def disable(self) -> None:
+        self._ca_path.unlink()
+        shutil.rmtree(self._root)
+
+    def read_authority(self) -> KeyPair:
+        """Return the CA's certificate and key. Raises OSError."""
+        return KeyPair(self._ca_path.read_bytes(), self._key_path.read_bytes())
