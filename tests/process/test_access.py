@@ -83,7 +83,7 @@ def test_the_native_client_can_use_every_service_within_its_prefix(admin):
         transaction.table("app-new").put({"id": "1", "name": "ann"})
         transaction.send(MINE, "paid")
     assert client.items.table("app-new").get("1")["name"] == "ann"
-    client.stream.send(MINE, b"value")
+    client.stream.produce(MINE, b"value")
 
 
 def test_the_native_client_is_refused_writes_other_names_and_the_credentials(reader, admin):
@@ -94,7 +94,7 @@ def test_the_native_client_is_refused_writes_other_names_and_the_credentials(rea
         lambda: reader.native.queue.send(MINE, "message"),
         lambda: reader.native.blob.put(MINE, "key", b"x" * 100_000),
         lambda: reader.native.items.table(MINE).put({"id": "1"}),
-        lambda: reader.native.stream.send(MINE, b"value"),
+        lambda: reader.native.stream.produce(MINE, b"value"),
         lambda: admin.native.kv.get(OTHER),
         lambda: list(admin.native.kv.scan()),
         lambda: admin.native.blob.get(OTHER, "key"),
