@@ -70,7 +70,8 @@ async def answer_to_another_process(port):
 
 
 @pytest.mark.parametrize(
-    ("protocol", "refusal"), [("aws", b"HTTP/1.1 400"), ("redis", b"-ERR this endpoint requires TLS"), ("postgres", b"E")]
+    ("protocol", "refusal"),
+    [("aws", b"HTTP/1.1 400"), ("redis", b"-ERR this endpoint requires TLS"), ("postgres", b"E")],
 )
 def test_required_tls_refuses_plaintext_except_from_the_node_itself(protocol, refusal):
     async def check():
