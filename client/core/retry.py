@@ -152,7 +152,7 @@ def _shorten_grpc_message(message: str) -> str:
     if message.startswith("failed to connect") and ("timed out" in message or "Timeout" in message):
         return "no answer"
     if message.startswith("failed to connect") and "Socket closed" in message:
-        return "the node closed the connection immediately; it may have reached its connection limit"
+        return "the node closed the connection immediately; it may have reached its connection limit, or need a token"
     return message
 
 

@@ -54,6 +54,11 @@ def is_loopback(host: str) -> bool:
     return host.lower() == "localhost" if ip is None else ip.is_loopback
 
 
+def is_loopback_address(address: str) -> bool:
+    """Return whether the host of `host:port` is a loopback host."""
+    return is_loopback(address.rpartition(":")[0].strip("[]"))
+
+
 def is_wildcard(host: str) -> bool:
     """Return whether `host` stands for all interfaces: 0.0.0.0 or ::."""
     ip = parse_ip(host)

@@ -11,8 +11,8 @@ import hmac
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
-from tenfold.cluster.security.addresses import is_loopback, split_address
-from tenfold.cluster.security.token import Token, hash_certificate, prove_certificate
+from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.security.token import TOKEN_VARIABLE, Token, hash_certificate, prove_certificate
 
 CA_PATH = b"/ca.pem"
 PROOF_PATH = b"/ca.pem?proof"
@@ -24,26 +24,26 @@ REPLY_BYTES_MAX = 16 * 1024
 HTTP2_SETTINGS_FRAME = b"\x04"  # The fourth byte that a plaintext gRPC server sends.
 
 
-async def fetch_authority(address: str, token: Token) -> bytes | None:
-    """Return the verified CA certificate of the node at `address`, or None for a node of a local cluster.
+async def fetch_authority(address: str, token: Token | None) -> bytes | None:
+    """Return the verified CA certificate of the node at `address`, or None if the node does not use TLS.
 
     Raises ChannelBroken if no node answers, and UNAUTHENTICATED if the node does not belong to the token's cluster.
     """
     try:
         host, port = split_address(address)
         async with asyncio.timeout(TIMEOUT_S):
-            reply = await _request(host, port, CA_PATH if token.ca_hash else PROOF_PATH)
+            reply = await _request(host, port, CA_PATH if token is None or token.ca_hash else PROOF_PATH)
     except ConnectionRefusedError:
         raise ChannelBroken("connection refused", sent=False) from None
     except (OSError, ValueError) as error:
         raise ChannelBroken(str(error) or "no answer", sent=False) from None
     if reply[3:4] == HTTP2_SETTINGS_FRAME:
-        if token.ca_hash or not is_loopback(host):
-            raise TenfoldError(Code.UNAUTHENTICATED, f"{address} does not use TLS, so the token is not for its cluster")
         return None
     head, _, pem = reply.partition(b"\r\n\r\n")
     if not head.startswith(b"HTTP/1.1 200") or not pem.endswith(b"-----END CERTIFICATE-----\n"):
         raise ChannelBroken("it did not answer like a Tenfold node", sent=False)
+    if token is None:
+        raise TenfoldError(Code.UNAUTHENTICATED, f"the cluster at {address} needs a token; set {TOKEN_VARIABLE}")
     if token.ca_hash:
         if hash_certificate(pem) != token.ca_hash:
             raise TenfoldError(Code.UNAUTHENTICATED, f"the token belongs to another cluster than the one at {address}")

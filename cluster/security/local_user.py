@@ -51,6 +51,7 @@ def is_own_user(peername: Sequence[object], sockname: Sequence[object]) -> bool:
     own = _loopback_endpoint(sockname)
     if peer is None or own is None or peer.ip.version != own.ip.version:
         return False
+    entry: _SocketEntry | None
     try:
         entry = _ask_sock_diag(peer, own)
     except OSError:

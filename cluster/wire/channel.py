@@ -331,6 +331,7 @@ class GrpcChannel:
         self._limits = limits
         self._credentials = credentials
         self._metadata = credentials.metadata()
+        self._may_use_unix_socket = credentials.may_use_unix_socket(address)
         self._body_bytes_max = limits.message_bytes_max - FRAME_BYTES
         self._multicallables: dict[tuple[str, str], Any] = {}
         self._multiplexers: dict[tuple[str, str], CallMultiplexer] = {}
@@ -410,7 +411,7 @@ class GrpcChannel:
 
     def _open_local_stream(self, service: str, name: str) -> LocalStream | ClientFrameStream | None:
         """Open a stream over a Unix socket. Return None if the method or the node does not support that."""
-        if not self._credentials.unix_socket or self._closed:
+        if not self._may_use_unix_socket or self._closed:
             return None
         if (service, name) not in LARGE_MESSAGE_METHODS | SMALL_MESSAGE_METHODS:
             return None

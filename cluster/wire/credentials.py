@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from tenfold.cluster.security.addresses import is_loopback_address
 from tenfold.cluster.security.certificates import KeyPair
 from tenfold.cluster.security.token import Token
 
@@ -31,6 +32,10 @@ class Credentials(NamedTuple):
     tls: Tls | None = None
     token: Token | None = None
     unix_socket: bool = True
+
+    def may_use_unix_socket(self, address: str) -> bool:
+        """Return whether to try the Unix socket. Off loopback, only the node itself does; others need a token."""
+        return self.unix_socket and (self.tls is not None or is_loopback_address(address))
 
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
         """Return the metadata of each gRPC call."""

@@ -1,4 +1,4 @@
-"""Channels for a caller that has a token.
+"""Channels for clients, which log in with a token or as their operating-system user.
 
 A token names the cluster's CA but does not contain it. The first use of any channel fetches and verifies the CA's
 certificate, and later channels are plain `GrpcChannel`s.
@@ -11,28 +11,32 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
 
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.cluster.security.addresses import is_loopback_address
 from tenfold.cluster.security.certificates import NODE_NAME
 from tenfold.cluster.security.discovery import fetch_authority
 from tenfold.cluster.security.token import Token
-from tenfold.cluster.wire.channel import GrpcChannel, client_limits
-from tenfold.cluster.wire.credentials import Credentials, Tls
+from tenfold.cluster.wire.channel import GrpcChannel, client_limits, dial
+from tenfold.cluster.wire.credentials import LOCAL_USER, Credentials, Tls
 
 
 class TokenDial:
     """A `ports.Dial` whose channels log in with `token`. Raises InvalidArgument if the token is malformed.
 
-    Calls raise UNAUTHENTICATED if a node belongs to another cluster or refuses the token.
+    Calls raise UNAUTHENTICATED if a node belongs to another cluster or refuses the token. With `is_default`, the
+    token of a remote cluster is left out for a local one: it came from the environment and was not meant for it.
     """
 
-    def __init__(self, token: str | Token, limits: Limits = DEFAULT) -> None:
+    def __init__(self, token: str | Token, limits: Limits = DEFAULT, *, is_default: bool = False) -> None:
+        self._is_default = is_default
         self.token = token if isinstance(token, Token) else Token.parse(token)
         self._limits = client_limits(limits)
         self._credentials: Credentials | None = None
 
     def __call__(self, address: str) -> Channel:
-        if self._credentials is not None and self._credentials.tls is not None:
+        if self._credentials is not None:
             return GrpcChannel(address, self._limits, self._credentials)
         return _VerifyingChannel(address, self._open)
 
@@ -49,12 +53,30 @@ class TokenDial:
         if self._credentials is None:
             ca_pem = await fetch_authority(address, self.token)
             if ca_pem is None:
-                return Credentials(token=self.token, unix_socket=False)
+                return self._plaintext_credentials(address)
             self._credentials = Credentials(Tls(ca_pem, NODE_NAME), self.token, unix_socket=False)
         return self._credentials
 
+    def _plaintext_credentials(self, address: str) -> Credentials:
+        """Return the credentials for a node without TLS. A secret never leaves this host in plaintext."""
+        if is_loopback_address(address) and not self.token.ca_hash:
+            return Credentials(token=self.token, unix_socket=False)
+        if is_loopback_address(address) and self._is_default:
+            return LOCAL_USER
+        raise TenfoldError(Code.UNAUTHENTICATED, f"{address} does not use TLS, so the token is not for its cluster")
+
     async def _open(self, address: str) -> GrpcChannel:
         return GrpcChannel(address, self._limits, await self._verify(address))
+
+
+def dial_without_token(address: str) -> Channel:
+    """Open a channel as the operating-system user. Its calls say so if the node is on a host that needs a token."""
+
+    async def open_if_plaintext(address: str) -> GrpcChannel:
+        await fetch_authority(address, None)
+        return dial(address)
+
+    return dial(address) if is_loopback_address(address) else _VerifyingChannel(address, open_if_plaintext)
 
 
 class _VerifyingChannel:

@@ -65,15 +65,20 @@ class NodeSecurity:
 
     def server_context(self) -> ssl.SSLContext | None:
         """Return a new context for an endpoint that serves clients. It follows renewals. None without a CA."""
-        return self.certificate and self.certificate.create_context(server_side=True, mutual=False)
+        return self._create_context(server_side=True, mutual=False)
 
     def peer_server_context(self) -> ssl.SSLContext | None:
         """Return a new context that accepts only other nodes. It follows renewals. None in a local cluster."""
-        return self.certificate and self.certificate.create_context(server_side=True, mutual=True)
+        return self._create_context(server_side=True, mutual=True)
 
     def peer_client_context(self) -> ssl.SSLContext | None:
         """Return the counterpart of `peer_server_context`. Connect with `server_hostname=PEER_NAME`."""
-        return self.certificate and self.certificate.create_context(server_side=False, mutual=True)
+        return self._create_context(server_side=False, mutual=True)
+
+    def _create_context(self, *, server_side: bool, mutual: bool) -> ssl.SSLContext | None:
+        if self.certificate is None:
+            return None
+        return self.certificate.create_context(server_side=server_side, mutual=mutual)
 
     def peer_dial(self, address: str) -> Channel:
         """Open a channel to another node, for Raft and placement."""

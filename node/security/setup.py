@@ -32,8 +32,7 @@ def create_security(config: NodeConfig, directory: Path) -> NodeSecurity:
     except ValueError as error:
         raise invalid("dir", f"{files.root.resolve()}: no certificate can be issued: {error}") from None
     security = HostSecurity(settings, files, certificate, config.address)
-    is_exposed = not (is_loopback(config.listen_host) and is_loopback(config.host))
-    if not security.secrets.token_secret or (is_exposed and not security.secrets.secret):
+    if not security.secrets.token_secret or (_is_exposed(config) and not security.secrets.secret):
         raise invalid(
             "listen", f"{config.listen or config.address} needs authentication, but the cluster has no secret"
         )
@@ -53,12 +52,22 @@ def _local_security(config: NodeConfig, settings: ProtocolSettings, tls: ClientT
     return security
 
 
+def _is_exposed(config: NodeConfig) -> bool:
+    """Return whether other hosts may reach the node, directly or through a proxy at its advertised address."""
+    return not (is_loopback(config.listen_host) and is_loopback(config.host))
+
+
 def create_server(handlers: Handlers, config: NodeConfig, security: NodeSecurity, limits: Limits) -> Server:
     """Return a server whose callers `security` admits."""
     tls = None
     if isinstance(security, HostSecurity):
         certificate = security.certificate
-        tls = ServerTls(certificate.authority.certificate, lambda: certificate.current, security.prove_authority)
+        tls = ServerTls(
+            certificate.authority.certificate,
+            lambda: certificate.current,
+            security.prove_authority,
+            admits_own_user=not _is_exposed(config),
+        )
     server = Server(handlers, address=config.address, limits=limits, listen=config.listen, gatekeeper=security, tls=tls)
     security.recheck_streams = server.recheck_streams
     return server

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tenfold.cluster.security.host_directory import HostDirectory
 
 DEFAULT_LISTEN = "127.0.0.1:7400"
-SETUP_WAIT_S = 10.0
+SETUP_WAIT_S = 5.0
 """How long `token` waits for a `serve` that was started just before it."""
 POLL_S = 0.05
 
@@ -30,7 +30,11 @@ Advertise = Annotated[
 ]
 Init = Annotated[
     bool,
-    typer.Option("--init", help="Create a new cluster, unless the directory or a host of --join already has one."),
+    typer.Option(
+        "--init",
+        help="Create a new cluster, unless the directory has one. With --join, only the host that is listed first "
+        "does, and only if no other has one.",
+    ),
 ]
 Join = Annotated[
     list[str] | None,

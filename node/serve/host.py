@@ -26,7 +26,7 @@ from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, Tr
 from tenfold.node.config import NodeConfig, read_config
 from tenfold.node.serve.first_host import create_cluster, gather_founders
 from tenfold.node.serve.founding import read_founding
-from tenfold.node.serve.joining import Enrollment
+from tenfold.node.serve.joining import Enrollment, missing_token
 from tenfold.node.serve.options import METRICS, NewCluster, ServeOptions
 from tenfold.node.serve.progress import report
 
@@ -55,6 +55,10 @@ def _check_intent(host: HostDirectory, options: ServeOptions) -> None:
         return
     if not options.init and not options.join:
         raise invalid("dir", f"{host.root} contains no node; use --init on the first host and --join on the others")
+    if not options.join:
+        options.chosen_token_secret()
+    elif options.token is None:
+        raise missing_token()
     if stray := next(host.root.glob(f"*/{NODE_FILE}"), None):
         raise invalid("dir", f"{stray.parent} has lost its folder `trust`; delete the directory and use --join")
 
@@ -72,7 +76,9 @@ def _lock(host: HostDirectory) -> None:
 async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
     """Write an up-to-date node.json, waiting for other hosts if necessary. Return the node's directory."""
     async with _answering_probes(options):
-        if not host.exists() and not (options.join and await Enrollment(host, options).run()):
+        if options.join and not _has_cluster(host):
+            await Enrollment(host, options).run()
+        if not host.exists():
             create_cluster(host, options)
         directory = host.node_directory
         _check_same_node(directory, options)
@@ -90,6 +96,14 @@ async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
     replace_file(path, msgspec.json.encode(options.apply(config)))
     report(f"starting {config.node} at {options.advertise}")
     return directory
+
+
+def _has_cluster(host: HostDirectory) -> bool:
+    """Return whether the directory belongs to a cluster, other than one that still waits for its founders."""
+    if not host.exists():
+        return False
+    founding = read_founding(TrustFiles(host.node_directory))
+    return founding is None or founding.is_complete
 
 
 def _check_same_node(directory: Path, options: ServeOptions) -> None:

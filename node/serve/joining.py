@@ -14,7 +14,7 @@ from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.certificates import KeyPair
-from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, Secrets, TrustFiles
+from tenfold.cluster.security.host_directory import NODE_FILE, TRUST_DIRECTORY, HostDirectory, Secrets, TrustFiles
 from tenfold.cluster.security.token import TOKEN_VARIABLE
 from tenfold.cluster.types import node_name
 from tenfold.cluster.wire.secure import TokenDial
@@ -25,10 +25,14 @@ from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest
 
 ATTEMPT_TIMEOUT_S = 10.0
 PAUSE_S = 0.25
-SEARCH_ROUNDS = 8
-"""How often a host that may create the cluster first tries the other hosts, in case the cluster exists."""
+SEARCH_S = 2.0
+"""For how long a host that may create the cluster first tries the other hosts, in case the cluster exists."""
 FINAL_CODES = (Code.INVALID_ARGUMENT, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
 STAGING = ".enrolling"
+
+
+def missing_token() -> TenfoldError:
+    return invalid("token", f"is needed to join; pass it, or use --token-file or {TOKEN_VARIABLE}")
 
 
 class Enrollment:
@@ -36,7 +40,7 @@ class Enrollment:
 
     def __init__(self, host: HostDirectory, options: ServeOptions) -> None:
         if options.token is None:
-            raise invalid("token", f"is needed to join; pass it, or use --token-file or {TOKEN_VARIABLE}")
+            raise missing_token()
         self._host = host
         self._options = options
         self._dial = TokenDial(options.token)
@@ -44,13 +48,13 @@ class Enrollment:
         self._problems: dict[str, str] = {}
         self._found_cluster = False
 
-    async def run(self) -> bool:
-        """Retry until the host is enrolled, and return True. Raises TenfoldError if the cluster refuses it for good.
+    async def run(self) -> None:
+        """Retry until the host is enrolled. Raises TenfoldError if the cluster refuses it for good.
 
-        With `--init`, return False instead if no other host belongs to a cluster.
+        On the host that may create the cluster, give up if no other host has one.
         """
         options = self._options
-        if not self._seeds and not options.init:
+        if not self._seeds and not options.may_create:
             raise invalid("join", "names only this host's own address; use --init on the first host")
         if not self._host.enrollment_path.exists():
             replace_file(self._host.enrollment_path, secrets.token_hex(16).encode())
@@ -60,15 +64,14 @@ class Enrollment:
             address=options.advertise,
             zone=options.zone,
         )
-        rounds = 0
-        while self._found_cluster or not options.init or (self._seeds and rounds < SEARCH_ROUNDS):
+        loop = asyncio.get_running_loop()
+        search_until = loop.time() + SEARCH_S
+        while self._found_cluster or not options.may_create or (self._seeds and loop.time() < search_until):
             for address in self._seeds:
                 if reply := await self._attempt(address, request):
                     self._store(reply)
-                    return True
-            rounds += 1
+                    return
             await asyncio.sleep(PAUSE_S)
-        return False
 
     async def _attempt(self, address: str, request: EnrollRequest, may_redirect: bool = True) -> EnrollReply | None:
         """Ask the node at `address`, and the metadata leader if it names one. Return None if a retry is needed."""
@@ -85,6 +88,7 @@ class Enrollment:
             problem = error.message
         except (ChannelBroken, TimeoutError) as error:
             problem = str(error).partition(";")[0] or "no answer"
+            self._dial = TokenDial(self._dial.token)  # The first host may come back with another CA.
         finally:
             await channel.close()
         if self._problems.get(address) != problem:
@@ -93,7 +97,10 @@ class Enrollment:
         return None
 
     def _store(self, reply: EnrollReply) -> None:
-        """Create the node's directory. It appears under its name only when it is complete."""
+        """Create the node's directory. It appears under its name only when it is complete.
+
+        It replaces a cluster that this host has created and that has never started, which holds no data.
+        """
         config = msgspec.json.decode(reply.config, type=NodeConfig)
         staging = self._host.root / STAGING
         shutil.rmtree(staging, ignore_errors=True)
@@ -103,6 +110,10 @@ class Enrollment:
         cluster_secrets = msgspec.json.decode(reply.secrets, type=Secrets)
         TrustFiles(directory).create(KeyPair(reply.ca_certificate, reply.ca_key), cluster_secrets)
         replace_file(directory / NODE_FILE, msgspec.json.encode(self._options.apply(config)))
+        if (unstarted := self._host.find_node_directory()) is not None:
+            TrustFiles(unstarted).secrets_path.unlink()  # From here on, the folder no longer counts as a node's.
+            shutil.rmtree(unstarted)
+        shutil.rmtree(self._host.root / config.node / TRUST_DIRECTORY, ignore_errors=True)
         directory.rename(self._host.root / config.node)
         make_directory(self._host.root / config.node)  # It exists, so this only makes the new name durable.
         staging.rmdir()

@@ -74,6 +74,13 @@ class ServeOptions:
     tls: TlsConfig = field(default_factory=TlsConfig)
     new_cluster: NewCluster = NewCluster()
 
+    @property
+    def may_create(self) -> bool:
+        """Whether this host creates the cluster if it finds none. So all hosts can share one command line."""
+        if not self.init or not self.join:
+            return self.init
+        return self.join[0] == self.advertise and not (self.token is not None and self.token.ca_hash)
+
     def check(self) -> None:
         """Raise InvalidArgument, naming the option, for the first one that is invalid."""
         listen_host = _host_of("listen", self.listen)

@@ -20,7 +20,7 @@ from tenfold.cluster.wire.credentials import Credentials, Tls
 from tenfold.node.serve.trust_service import new_secret
 from tenfold.proto.gen.trust_pb2 import ReadSecretsRequest, RotateRequest, SecretsReply
 
-CALL_TIMEOUT_S = 3.0
+CALL_TIMEOUT_S = 10.0
 SPREAD_TIMEOUT_S = 10.0
 POLL_S = 0.05
 CERTIFICATE_LIFETIME_S = 3600.0

@@ -33,15 +33,16 @@ class Gatekeeper(Protocol):
 
 
 def describe_grpc_caller(grpc_context: Any, plaintext_address: tuple[str, int] | None) -> Caller:
-    """Collect the evidence about a gRPC call. `plaintext_address` is where the server listens, or None with TLS."""
+    """Collect the evidence about a gRPC call. `plaintext_address` is where the server takes plaintext, if it does."""
     for key, value in grpc_context.invocation_metadata() or ():
         if key == AUTHORIZATION_KEY:
             return Caller(authorization=value)
-    if plaintext_address is None:
+    transport, _, peer_address = grpc_context.peer().partition(":")  # "ipv4:127.0.0.1:50712"
+    if plaintext_address is None or transport not in ("ipv4", "ipv6"):  # TLS arrives over a Unix socket.
         names = grpc_context.auth_context().get("x509_common_name")
         return Caller(certified_node=names[0].decode() if names else "")
     try:
-        peername = split_address(unquote(grpc_context.peer()).partition(":")[2])  # "ipv4:127.0.0.1:50712"
+        peername = split_address(unquote(peer_address))
     except ValueError:
         return Caller()
     host, port = plaintext_address

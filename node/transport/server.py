@@ -143,6 +143,7 @@ class Server:
         else:
             listener = _bind_listener(host, port)
             port = listener.getsockname()[1]
+            self._plaintext_address = self._tls_port.plaintext_address
             self._local_server.start(self.address)
             await self._server.start()
             await self._tls_port.start(listener)

@@ -3,6 +3,8 @@
 gRPC's Python server either requires a certificate from every caller or asks none for one. So gRPC listens on two Unix
 sockets, one of each kind, and this module relays each TCP connection to one of them, still encrypted. It chooses by the
 server name in the TLS ClientHello. That choice grants nothing: gRPC performs the handshake and verifies the caller.
+
+A node that only this host can reach also relays plaintext from its own operating-system user, as in a local cluster.
 """
 
 from __future__ import annotations
@@ -17,20 +19,26 @@ import grpc
 
 from tenfold.cluster.security.certificates import PEER_NAME, KeyPair
 from tenfold.cluster.security.discovery import CA_PATH, PROOF_PATH, format_reply
+from tenfold.cluster.security.local_user import is_own_user
 
 TLS_HANDSHAKE_RECORD = 0x16
 TLS_HEADER_BYTES = 5  # the record's type, version and length
-GREETING_BYTES_MAX = 20_000  # above the largest TLS record
+HTTP_REQUEST_BYTES_MAX = 8192
 GREETING_TIMEOUT_S = 10.0
 BACKLOG = 1024
+HTTP_GET = b"GET "
 
 
 class ServerTls(NamedTuple):
-    """What the port needs for TLS. `own` returns the current certificate, and `proof` that of the CA."""
+    """What the port needs for TLS. `own` returns the current certificate, and `proof` that of the CA.
+
+    With `admits_own_user`, the node's own user may connect in plaintext over loopback.
+    """
 
     ca_pem: bytes
     own: Callable[[], KeyPair]
     proof: Callable[[], str]
+    admits_own_user: bool = False
 
 
 class TlsPort:
@@ -42,6 +50,10 @@ class TlsPort:
         self.connections_max = connections_max
         self.peer_socket = _add_listener(grpc_server, tls, require_certificate=True)
         self.client_socket = _add_listener(grpc_server, tls, require_certificate=False)
+        self.plaintext_address = (
+            ("127.0.0.1", grpc_server.add_insecure_port("127.0.0.1:0")) if tls.admits_own_user else None
+        )
+        """Where gRPC serves plaintext, if it does. It checks the user again there."""
         self._server: asyncio.Server | None = None
 
     async def start(self, listener: socket.socket) -> None:
@@ -137,27 +149,45 @@ class _Greeting(_Relay):
             super().data_received(data)
             return
         self._greeting += data
-        if len(self._greeting) > GREETING_BYTES_MAX:
-            self._transport.abort()
-        elif self._greeting[0] == TLS_HANDSHAKE_RECORD:
+        if self._greeting[0] == TLS_HANDSHAKE_RECORD:
             self._relay_once_hello_is_complete()
-        elif not b"GET ".startswith(self._greeting[:4]):
-            self._transport.abort()  # plaintext gRPC, for example
+        elif not HTTP_GET.startswith(self._greeting[: len(HTTP_GET)]):
+            self._relay_plaintext_of_own_user()
         elif b"\r\n\r\n" in self._greeting:
             self._answer_http(self._greeting.split(b" ", 2)[1])
+        elif len(self._greeting) > HTTP_REQUEST_BYTES_MAX:
+            self._transport.abort()
 
     def _relay_once_hello_is_complete(self) -> None:
         record_bytes = TLS_HEADER_BYTES + int.from_bytes(self._greeting[3:TLS_HEADER_BYTES])
-        if len(self._greeting) >= record_bytes and self._connecting is None:
-            self._transport.pause_reading()
+        if len(self._greeting) >= record_bytes:
             is_peer = PEER_NAME.encode() in self._greeting
-            target = self._port.peer_socket if is_peer else self._port.client_socket
+            self._relay_to(self._port.peer_socket if is_peer else self._port.client_socket)
+
+    def _relay_plaintext_of_own_user(self) -> None:
+        """Relay plaintext if it may be. gRPC will take the caller for this process, so the user is checked here."""
+        target = self._port.plaintext_address
+        peername, sockname = (self._transport.get_extra_info(name) or () for name in ("peername", "sockname"))
+        if target is not None and is_own_user(peername, sockname):
+            self._relay_to(target)
+        else:
+            self._transport.abort()
+
+    def _relay_to(self, target: str | tuple[str, int]) -> None:
+        if self._connecting is None:
+            self._transport.pause_reading()
             self._connecting = asyncio.create_task(self._connect(target), name="relay to gRPC")
 
-    async def _connect(self, target: str) -> None:
+    async def _connect(self, target: str | tuple[str, int]) -> None:
+        """Connect to a Unix socket or a TCP port of gRPC, and pass the greeting on."""
         loop = asyncio.get_running_loop()
         try:
-            inner, _ = await loop.create_unix_connection(lambda: _Relay(self._transport), sock=_connect_unix(target))
+            if isinstance(target, str):
+                inner, _ = await loop.create_unix_connection(
+                    lambda: _Relay(self._transport), sock=_connect_unix(target)
+                )
+            else:
+                inner, _ = await loop.create_connection(lambda: _Relay(self._transport), *target)
         except OSError:
             self._transport.abort()
             return

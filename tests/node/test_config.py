@@ -78,3 +78,20 @@ def test_an_invalid_field_is_rejected_by_name(fields, text):
     with refused(Code.INVALID_ARGUMENT) as caught:
         read(fields)
     assert caught.value.message.startswith("node.json: ") and text in caught.value.message
+
+
+@pytest.mark.parametrize(
+    ("fields", "field"),
+    [
+        ({"address": "0.0.0.0:7400"}, "address"),
+        ({"address": "[::]:7400"}, "address"),
+        ({"address": "node.invalid:7400"}, "address"),
+        ({"listen": "192.0.2.1:7400"}, "listen"),
+        ({"join": ["192.0.2.1:7400"]}, "join"),
+        ({"peers": [{"node": "n1", "address": "192.0.2.1:7400"}]}, "peers"),
+    ],
+)
+def test_an_address_off_loopback_needs_tls(fields, field):
+    with refused(Code.INVALID_ARGUMENT, f"{field}: .* needs TLS"):
+        read_config(msgspec.json.encode({**JOINING, **fields}), PATH)
+    assert read_config(msgspec.json.encode({**JOINING, **fields, "tls": {}}), PATH).tls is not None

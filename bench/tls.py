@@ -1,0 +1,163 @@
+"""`python -m tenfold.bench.tls`: what TLS costs, as the ratio of two clusters' throughput in one run.
+
+Both clusters have three nodes on loopback and use gRPC between nodes and to the client. One is a local cluster, in
+plaintext. The other consists of `tenfold serve` processes, with mutual TLS between nodes and TLS to the client. They
+are loaded in turns, and the result is the median ratio of neighbouring windows.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import secrets
+import subprocess
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from statistics import median
+from typing import NamedTuple
+
+import uvloop
+
+from tenfold.bench.cluster import SHARDS, RandomData
+from tenfold.bench.load import LoadGenerator, Operation, Phase, ProcessUsage
+from tenfold.client.client import Client
+from tenfold.cluster.limits import MIB
+from tenfold.cluster.local.free_ports import PortClaims, free_ports
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.security.token import TOKEN_VARIABLE
+
+NODES = 3
+START_DEADLINE_S = 60.0
+BUCKET = "bench"
+BLOB = os.urandom(4 * MIB)
+WARMUP_S = 0.2
+
+
+class System(NamedTuple):
+    """A running cluster and its client."""
+
+    client: Client
+    usage: ProcessUsage
+
+
+class Workload(NamedTuple):
+    name: str
+    callers: int
+    operation_of: Callable[[Client], Operation]
+
+
+def _put(client: Client) -> Operation:
+    return RandomData(1).put_operation(client.kv.put)
+
+
+def _get(client: Client) -> Operation:
+    data = RandomData(1)
+
+    async def get() -> int:
+        await client.kv.get(data.next_key())
+        return 1
+
+    return get
+
+
+def _put_blob(client: Client) -> Operation:
+    async def put_blob() -> int:
+        await client.blob.put(BUCKET, "object", BLOB)
+        return 1
+
+    return put_blob
+
+
+WORKLOADS = (
+    Workload("put, 1 caller", 1, _put),
+    Workload("put, 64 callers", 64, _put),
+    Workload("get, 64 callers", 64, _get),
+    Workload("blob of 4 MiB, 2 callers", 2, _put_blob),
+)
+
+
+@asynccontextmanager
+async def plaintext_cluster() -> AsyncIterator[System]:
+    async with LocalCluster(NODES, shards=SHARDS, transport="grpc") as cluster:
+        assert cluster.cluster.doors is not None
+        pids = [status.pid for status in await cluster.status() if status.pid]
+        # A client with a token does not use the Unix sockets.
+        async with Client(cluster.addresses, token=cluster.cluster.doors.secret) as client:
+            yield System(client, ProcessUsage(pids))
+
+
+@asynccontextmanager
+async def tls_cluster() -> AsyncIterator[System]:
+    token = secrets.token_hex(16)
+    async with AsyncExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
+        claims = stack.enter_context(closing(PortClaims()))
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES, claims=claims)]
+        pids = []
+        for number, address in enumerate(addresses):
+            process = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "tenfold", "serve", "--dir", f"{directory}/{number}", "--listen", address),
+                *("--init", "--join", addresses[0], "--expect", str(NODES), "--shards", str(SHARDS)),
+                env={**os.environ, TOKEN_VARIABLE: token},
+                stderr=subprocess.DEVNULL,
+            )
+            stack.push_async_callback(process.wait)
+            stack.callback(process.kill)
+            pids.append(process.pid)
+        client = await stack.enter_async_context(Client(addresses, token=token, deadline_s=START_DEADLINE_S))
+        yield System(client, ProcessUsage(pids))
+
+
+async def _measure_window(system: System, workload: Workload, seconds: float) -> Phase:
+    generator = LoadGenerator(workload.operation_of(system.client), workload.callers, system.usage)
+    try:
+        await generator.start_phase("warm-up", WARMUP_S)
+        window = await generator.start_phase("", seconds)
+    finally:
+        await generator.stop()
+    assert window.operations and not window.failures, f"{workload.name}: {dict(window.failures) or 'no reply'}"
+    return window
+
+
+async def compare(plain: System, tls: System, workload: Workload, rounds: int, seconds: float) -> dict[str, float]:
+    """Load the two clusters in turns, and return their throughput and by how many percent TLS changes it."""
+    pairs = []
+    for _ in range(rounds):
+        pairs.append((await _measure_window(plain, workload, seconds), await _measure_window(tls, workload, seconds)))
+    ratios = [with_tls.per_second / without.per_second for without, with_tls in pairs]
+    cpu_ratios = [_cpu_us(with_tls) / _cpu_us(without) for without, with_tls in pairs]
+    return {
+        "plaintext_per_s": round(median(without.per_second for without, _ in pairs)),
+        "tls_per_s": round(median(with_tls.per_second for _, with_tls in pairs)),
+        "throughput_ratio": round(median(ratios), 2),
+        "lowest_ratio": round(min(ratios), 2),
+        "highest_ratio": round(max(ratios), 2),
+        "cpu_per_operation_ratio": round(median(cpu_ratios), 2),
+    }
+
+
+def _cpu_us(window: Phase) -> float:
+    return window.nodes_cpu_us + window.client_cpu_us
+
+
+async def main(rounds: int, seconds: float) -> None:
+    """Print one line of JSON per workload."""
+    async with plaintext_cluster() as plain, tls_cluster() as tls:
+        for system in (plain, tls):
+            await system.client.blob.create(BUCKET)
+            await _measure_window(system, WORKLOADS[1], seconds)  # Every shard has a leader and a session after this.
+        for workload in WORKLOADS:
+            figures = await compare(plain, tls, workload, rounds, seconds)
+            print(json.dumps({"workload": workload.name, **figures}), flush=True)
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(prog="python -m tenfold.bench.tls", description="Measure the cost of TLS.")
+    parser.add_argument("--rounds", type=int, default=7, help="pairs of windows per workload (default: 7)")
+    parser.add_argument("--seconds", type=float, default=1.0, help="the length of a window (default: 1)")
+    options = parser.parse_args()
+    uvloop.run(main(options.rounds, options.seconds))

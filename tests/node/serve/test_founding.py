@@ -1,0 +1,52 @@
+"""The list of a cluster's first hosts."""
+
+import pytest
+
+from tenfold.cluster.errors import InvalidArgument
+from tenfold.node.serve.founding import Founder, Founding, check_request
+from tenfold.proto.gen.trust_pb2 import EnrollRequest
+
+
+def request(letter, address, node=""):
+    return EnrollRequest(enrollment=32 * letter, address=address, node=node)
+
+
+@pytest.fixture
+def founding():
+    return Founding("00" * 16, 3, 2, 3, None, None, [Founder("n1", "one:1", "", "")])
+
+
+def test_a_host_that_comes_back_empty_replaces_its_entry_and_is_not_counted_twice(founding):
+    founding.add(request("a", "two:1"))
+    founding.add(request("b", "two:1"))
+    assert not founding.is_complete and founding.find(32 * "a") is None
+    founding.add(request("c", "three:1", "third"))
+    assert founding.is_complete and [founder.node for founder in founding.founders] == ["n1", "n2", "third"]
+    first_maps = [founding.config_of(founder).first_map() for founder in founding.founders]
+    assert first_maps[0] == first_maps[1] == first_maps[2]
+
+
+def test_a_lone_founder_keeps_the_replication_factor_to_grow_into(founding):
+    first_map = founding.config_of(founding.founders[0]).first_map()
+    assert first_map.replication_factor == 3 and {len(shard.replicas) for shard in first_map.shards} == {1}
+
+
+@pytest.mark.parametrize("duplicate", [request("a", "one:1"), request("a", "two:1", "n1")])
+def test_the_first_host_cannot_be_replaced(founding, duplicate):
+    with pytest.raises(InvalidArgument, match="the first host"):
+        founding.add(duplicate)
+
+
+@pytest.mark.parametrize(
+    ("invalid", "field"),
+    [
+        (request("", "two:1"), "enrollment"),  # which would match the first host's entry
+        (request("a", "two:1", "../x"), "name"),
+        (request("a", "0.0.0.0:1"), "advertise"),
+        (request("a", "two"), "advertise"),
+        (request("a", "127.0.0.1:1"), "advertise"),
+    ],
+)
+def test_an_invalid_request_is_refused(invalid, field):
+    with pytest.raises(InvalidArgument, match=f"^{field}: "):
+        check_request(invalid, "one:1")

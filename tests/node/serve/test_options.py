@@ -1,0 +1,55 @@
+"""What `tenfold serve` refuses before it writes anything."""
+
+import pytest
+
+from tenfold.cluster.security.token import Token
+from tenfold.node.serve.options import ServeOptions, read_token
+from tests.process.command import tenfold
+
+FULL_TOKEN = f"tenfold1-{'0' * 64}::tenfold:s3cret"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("", "use --init on the first host"),
+        ("--init --listen 0.0.0.0:7400", "--advertise: is needed"),
+        ("--init --listen ::1:7400", "in brackets"),
+        ("--init --listen 127.0.0.1:0", "needs a port"),
+        ("--init --no-auth --listen 0.0.0.0:7400 --advertise a.invalid:7400", "only on loopback"),
+        ("--init --open --advertise a.invalid:7400", "only on loopback"),
+        ("--init --token s3cret", "at least 16"),
+        (f"--init --token {FULL_TOKEN}", "would start a second one"),
+        ("--init --expect 0", "--expect: 0"),
+        ("--init --shards 0", "--shards: 0"),
+        ("--init --name ../x", "--name: "),
+        ("--init --port memcached=1", "PROTOCOL=PORT"),
+        ("--init --port redis=70000", "needs a port"),
+        ("--init --certificate-lifetime 1", "--certificate-lifetime: "),
+        ("--join 127.0.0.1:1", "--token: is needed"),
+        (f"--join 127.0.0.1:1 --token {FULL_TOKEN} --shards 3", "--init: is needed"),
+        ("--join 127.0.0.1:1 --token-file /nonexistent", "No such file"),
+    ],
+)
+def test_invalid_options_are_named_and_change_nothing(arguments, message, tmp_path, monkeypatch):
+    monkeypatch.delenv("TENFOLD_TOKEN", raising=False)
+    monkeypatch.setattr("tenfold.node.serve.host._lock", lambda _: pytest.fail("the options were accepted"))
+    process = tenfold("serve", "--dir", tmp_path / "host", *arguments.split())
+    assert process.returncode == 64 and message in process.stderr.decode() and b"s3cret" not in process.stderr
+    assert not (tmp_path / "host").exists()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_token_file_may_come_from_any_editor_and_overrides_the_environment(encoding, tmp_path, monkeypatch):
+    monkeypatch.setenv("TENFOLD_TOKEN", "from-the-environment")
+    (tmp_path / "token").write_bytes(f"{FULL_TOKEN}\r\n".encode(encoding))
+    assert str(read_token(None, tmp_path / "token")) == FULL_TOKEN
+    assert read_token(None, None) == Token("from-the-environment")
+
+
+def test_of_hosts_with_one_command_line_only_the_first_may_create_the_cluster():
+    def may_create(advertise, token):
+        return ServeOptions("0.0.0.0:1", advertise, True, ["a:1", "b:1"], Token.parse(token)).may_create
+
+    assert may_create("a:1", "short")
+    assert not may_create("b:1", "short") and not may_create("c:1", "short") and not may_create("a:1", FULL_TOKEN)

@@ -1,0 +1,241 @@
+"""`tenfold serve` and `tenfold token` with real processes. The hosts are addresses on loopback."""
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import ssl
+import subprocess
+import time
+import urllib.error
+import urllib.request
+from contextlib import closing
+
+import psutil
+import pytest
+
+from tenfold import Code, LocalCluster, SyncClient
+from tenfold.client.client import Client
+from tenfold.cluster.local.free_ports import PortClaims, free_ports
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
+from tenfold.cluster.security.token import Token
+from tenfold.cluster.wire.secure import TokenDial
+from tests.process.command import LIMIT_S, REPOSITORY, TENFOLD, run_text, tenfold, wait_until
+from tests.refused import refused
+
+CHOSEN_TOKEN = "chosen-by-the-user-0123456789"
+DEADLINE_S = 120
+CONTAINER = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
+
+
+class Host:
+    """One directory and its `tenfold serve`."""
+
+    def __init__(self, directory, address, metrics_port):
+        self.directory = directory
+        self.address = address
+        self.metrics_port = metrics_port
+        self.log_path = directory.with_suffix(".log")
+        self.process = None
+
+    def start(self, *arguments, token="", prefix=()):
+        command = ["serve", "--dir", self.directory, "--listen", self.address, "--metrics-port", self.metrics_port]
+        with self.log_path.open("ab") as log:
+            self.process = subprocess.Popen(
+                [*prefix, *TENFOLD, *map(str, [*command, *arguments])],
+                cwd=REPOSITORY,
+                env={**os.environ, "TENFOLD_TOKEN": token},
+                stderr=log,
+            )
+
+    def stop(self, signal_number=signal.SIGKILL):
+        self.process.send_signal(signal_number)
+        return self.process.wait(LIMIT_S)
+
+    def wait_for(self, condition, problem):
+        wait_until(lambda: self.process.poll() is not None or condition(), problem)
+        assert self.process.poll() is None, self.log_path.read_text()
+
+    def wait_for_log(self, text):
+        self.wait_for(lambda: text in self.log_path.read_text(), f"the log lacks {text!r}")
+
+    def probe(self, path):
+        """Return the status and the body of a page of the metrics port, or 0 if nothing listens."""
+        url = f"http://{self.address.rpartition(':')[0]}:{self.metrics_port}{path}"
+        try:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=LIMIT_S) as response:
+                return response.status, response.read().decode()
+        except urllib.error.HTTPError as error:
+            with error:
+                return error.code, ""
+        except OSError:
+            return 0, ""
+
+    def wait_until_ready(self):
+        self.wait_for(lambda: self.probe("/readyz")[0] == 200, "the node never became ready")
+
+    def secrets(self):
+        return TrustFiles(HostDirectory(self.directory).node_directory).read_secrets()
+
+    def status(self):
+        async def ask():
+            nodes = NodeClient(TokenDial(HostDirectory(self.directory).token()))
+            try:
+                return await nodes.status(self.address, DEADLINE_S)
+            finally:
+                await nodes.close()
+
+        return asyncio.run(ask())
+
+    def votes_in_all_shards(self):
+        status = self.status()
+        replicas = [] if status is None else status.replicas
+        return len(replicas) == 2 and all(row.replica in row.voters and row.role != "quarantined" for row in replicas)
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    """Three hosts, of which the second has a name. Nothing is started."""
+    with closing(PortClaims()) as claims:
+        ports = free_ports(6, claims=claims)
+        names = ("127.0.0.1", "localhost", "127.0.0.3")
+        hosts = [Host(tmp_path / f"host{i}", f"{names[i]}:{ports[i]}", ports[3 + i]) for i in range(3)]
+        yield hosts
+        for host in hosts:
+            if host.process is not None:
+                host.stop()
+
+
+def client_of(host, token):
+    return SyncClient(host.address, token=token, deadline_s=DEADLINE_S)
+
+
+def assert_refused(host, token):
+    with refused(Code.UNAUTHENTICATED, "token"), client_of(host, token):
+        pass
+
+
+def test_three_hosts_survive_a_kill_and_a_rotation_and_reveal_no_secret(hosts):
+    first, second, third = hosts
+    init = ("--init", "--expect", 3, "--shards", 1)
+    first.start(*init)
+    first.wait_for_log("1 of 3 hosts")
+    assert (first.probe("/livez")[0], first.probe("/readyz")[0]) == (200, 503)
+    token = run_text(first.directory, "token")
+    second.start("--join", first.address, "--token", token)
+    third.start("--join", first.address, token=token)
+    for host in hosts:
+        host.wait_until_ready()
+    with client_of(second, token) as client:
+        client.kv.put("private-key", "private-value")
+        first.stop()
+        assert client.kv.get("private-key").value == b"private-value"
+    old = first.secrets()
+    for host in (second, third):
+        node = psutil.Process(host.process.pid)
+        assert old.token_secret not in str([node.cmdline(), node.environ()])
+        assert (host.directory / "master-keys").read_bytes() == (first.directory / "master-keys").read_bytes()
+
+    rotation = tenfold("token", "--rotate", "--rotate-secret", "--dir", third.directory)
+    new_token = rotation.stdout.decode().strip()
+    assert rotation.returncode == 0 and b"n1 did not confirm" in rotation.stderr
+    first.start(*init)  # It was down during the rotation.
+    first.wait_for(lambda: all(host.secrets().version == 2 for host in hosts), "the rotation never arrived")
+    for host in hosts:
+        assert_refused(host, token)
+        assert_refused(host, str(Token(old.secret, ca_hash=Token.parse(token).ca_hash)))
+    with client_of(first, new_token) as client:
+        assert client.kv.get("private-key").value == b"private-value"
+
+    status, metrics = second.probe("/metrics")
+    assert status == 200 and "private" not in metrics
+    assert second.stop(signal.SIGTERM) == 0
+    new = first.secrets()
+    published = metrics + "".join(host.log_path.read_text() for host in hosts)
+    assert not [text for text in (old.secret, old.token_secret, new.secret, new.token_secret) if text in published]
+
+
+@pytest.mark.long
+def test_hosts_with_one_command_line_start_in_any_order_and_the_first_rejoins_without_its_directory(hosts):
+    first, second, third = hosts
+    arguments = ("--init", "--expect", 3, "--shards", 1, "--join", ",".join(host.address for host in hosts))
+    for host in (second, third):
+        host.start(*arguments, token=CHOSEN_TOKEN)
+    third.wait_for_log(f"waiting for {first.address}")
+    assert third.stop(signal.SIGTERM) == 0
+    for host in (third, first):
+        host.start(*arguments, token=CHOSEN_TOKEN)
+    with client_of(second, CHOSEN_TOKEN) as client:
+        client.kv.put("key", "value")
+        for host in hosts:
+            host.wait_until_ready()
+        first.stop()
+        shutil.rmtree(first.directory)
+        first.start(*arguments, token=CHOSEN_TOKEN)
+        first.wait_for_log('"lost": true')  # It has not taken itself for a founder, which may vote at once.
+        first.wait_for(first.votes_in_all_shards, "its replicas were never rebuilt")
+        assert first.status().node == "n1"
+        third.stop()
+        assert client.kv.get("key").value == b"value"
+
+
+@pytest.mark.long
+def test_a_lone_host_grows_into_a_replicated_cluster_whose_certificates_renew_themselves(hosts):
+    first, second, third = hosts
+    short_lived = ("--certificate-lifetime", 6)
+    first.start("--init", "--shards", 1, *short_lived, token=CHOSEN_TOKEN)
+    with client_of(first, CHOSEN_TOKEN) as client:
+        client.kv.put("key", "value")
+    first_certificate = ssl.get_server_certificate(split_address(first.address))
+    expired_at = time.time() + 7
+
+    second.start("--join", first.address, token=CHOSEN_TOKEN + "x")
+    assert second.process.wait(LIMIT_S) == 1 and "does not know this token" in second.log_path.read_text()
+    for host in (second, third):
+        host.start("--join", first.address, *short_lived, token=CHOSEN_TOKEN)
+    for host in (second, third):
+        host.wait_until_ready()
+        host.wait_for(host.votes_in_all_shards, "it never got its replicas")
+    assert {host.status().node for host in hosts} == {"n1", "n2", "n3"}
+
+    wait_until(lambda: time.time() > expired_at, "time stands still")
+    assert ssl.get_server_certificate(split_address(first.address)) != first_certificate
+    third.stop()
+    third.start(*short_lived)  # All its connections are new, in both directions.
+    third.wait_until_ready()
+    second.stop()
+    with client_of(third, CHOSEN_TOKEN) as client:
+        client.kv.put("other key", "value")
+        assert client.kv.get("key").value == b"value"
+
+
+@pytest.mark.long
+def test_as_process_1_of_a_container_it_stops_cleanly(hosts):
+    if subprocess.run([*CONTAINER, "true"], stderr=subprocess.DEVNULL).returncode:
+        pytest.skip("only root can create a process namespace")
+    host = hosts[0]
+    host.start("--init", "--shards", 1, prefix=CONTAINER)
+    host.wait_until_ready()
+    second = subprocess.run([*TENFOLD, "serve", "--dir", host.directory], capture_output=True, timeout=LIMIT_S)
+    assert second.returncode == 1 and b"already running" in second.stderr
+    (process_1,) = psutil.Process(host.process.pid).children()
+    process_1.terminate()
+    assert host.process.wait(LIMIT_S) == 0
+
+
+async def test_a_local_cluster_keeps_its_transport_and_rotates_its_secret(tmp_path):
+    cluster = LocalCluster(nodes=1, shards=1, dir=tmp_path / "c", protocols=["none"], transport="socket")
+    async with asyncio.timeout(LIMIT_S), cluster:
+        old = cluster.cluster.doors.secret
+        rotation = await asyncio.to_thread(
+            subprocess.run, [*TENFOLD, "token", "--rotate-secret", "--dir", cluster.layout.root], capture_output=True
+        )
+        assert (rotation.returncode, rotation.stderr) == (0, b"")
+        with refused(Code.UNAUTHENTICATED, "rotated"):
+            await Client(cluster.addresses, token=old).start()
+        async with Client(cluster.addresses, token=rotation.stdout.decode(), deadline_s=DEADLINE_S) as client:
+            await client.kv.put("key", "value")
+        assert json.loads((cluster.layout.node_directory("n1") / "node.json").read_text())["transport"] == "socket"
