@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 import re
 from collections.abc import Callable
 from functools import cache
@@ -73,6 +74,14 @@ TURKISH_SUFFIX = re.compile(r"(?<=\w)['’]\w+")
 TURKISH_CAPITALS = str.maketrans("Iİ", "ıi")
 
 
+class Branch(NamedTuple):
+    """Identifies one of the synonyms that share the positions from `start` up to `end`."""
+
+    start: int
+    end: int
+    choice: int
+
+
 class Token(NamedTuple):
     """A term with its place in the text.
 
@@ -83,9 +92,38 @@ class Token(NamedTuple):
     position: int
     start: int
     end: int
+    branch: Branch | None = None
 
 
-class Analyzer:
+class Analyzer(ABC):
+    """Turns text into terms."""
+
+    @abstractmethod
+    def terms(self, text: str) -> list[str]:
+        """Return the terms of a text, in order."""
+
+    @abstractmethod
+    def tokens(self, text: str) -> list[Token]:
+        """Return the terms of a text with their positions and offsets."""
+
+    @abstractmethod
+    def token_type(self, token: Token) -> str:
+        """Return Lucene's name for the kind of a token, which `_analyze` shows."""
+
+    @abstractmethod
+    def normalize(self, text: str) -> str:
+        """Apply only the steps that work on single characters, as is done for patterns and range bounds."""
+
+    def tokens_of_values(self, texts: list[str]) -> list[Token]:
+        """Return the tokens of an array with the positions that they have in the index."""
+        tokens: list[Token] = []
+        for text in texts:
+            start = tokens[-1].position + POSITION_GAP + 1 if tokens else 0
+            tokens += [token._replace(position=start + token.position) for token in self.tokens(text)]
+        return tokens
+
+
+class BuiltInAnalyzer(Analyzer):
     """A named analyzer: a character filter (`prepare`), followed by tantivy's tokenizer and filters (`native`).
 
     An earlier release accepted languages for which tantivy has no stemmer. An index that is stored with such a name
@@ -108,39 +146,27 @@ class Analyzer:
         self.native = builder.build()
 
     def terms(self, text: str) -> list[str]:
-        """Return the terms of a text, in order."""
         return list(self.native.analyze(self.prepare(text)))
 
     def tokens(self, text: str) -> list[Token]:
-        """Return the terms of a text with their positions and offsets."""
         tokens = self.native.pre_tokenize(self.prepare(text)).tokens
         return [Token(token.text, token.position, token.char_offset_from, token.char_offset_to) for token in tokens]
 
-    def tokens_of_values(self, texts: list[str]) -> list[Token]:
-        """Return the tokens of an array with the positions that they have in the index."""
-        tokens: list[Token] = []
-        for text in texts:
-            start = tokens[-1].position + POSITION_GAP + 1 if tokens else 0
-            tokens += [token._replace(position=start + token.position) for token in self.tokens(text)]
-        return tokens
-
     def token_type(self, token: Token) -> str:
-        """Return Lucene's name for the kind of a token, which `_analyze` shows."""
         if self.name in ("keyword", "whitespace", "simple", "stop"):
             return "word"
         return next((name for name, pattern in TOKEN_TYPES.items() if pattern.fullmatch(token.text)), "<ALPHANUM>")
 
     def normalize(self, text: str) -> str:
-        """Apply only the steps that work on single characters, as is done for patterns and range bounds."""
         if self.name == "turkish":
             text = text.translate(TURKISH_CAPITALS)
         return text.lower() if self._lowercases else text
 
 
 @cache
-def get_analyzer(name: str) -> Analyzer:
+def get_analyzer(name: str) -> BuiltInAnalyzer:
     """Return the shared analyzer of this name. Compiling its regex takes several milliseconds."""
-    return Analyzer(name)
+    return BuiltInAnalyzer(name)
 
 
 def _tokenizer(name: str) -> Tokenizer:

@@ -5,6 +5,7 @@ Besides settings such as `shards`, `refresh_s` and `dynamic`, a definition has t
 * `number` identifies the index and is never reused. `version` rises with every change.
 * `properties` is the mapping in Elasticsearch's nested form.
 * `fields` has the same fields by dotted path, with their slots (see fields.py).
+* `analysis`, if present, defines custom analyzers. It never changes.
 * `next` maps each series of slots to the highest slot number in use; the next field gets that number plus one.
 
 Each entry of `fields` has its `type`, its `slot`, and in `of` the path at which a document has its values. Definitions
@@ -18,10 +19,12 @@ from string import digits
 from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.node.engines.search.fields import SLOT_KINDS, SlotKind
+from tenfold.node.engines.search.fields import CUSTOM_SERIES, SLOT_KINDS, SlotKind
 from tenfold.node.engines.search.messages import Json, JsonObject
 
 FIELDS_MAX = 1000
+COPIED_OPTIONS = "ignore_above", "format", "normalizer", "index"
+"""The options of a mapping that an entry of `fields` repeats."""
 
 
 class DeclaredField(NamedTuple):
@@ -54,6 +57,19 @@ def declared_fields(properties: Mapping[str, Json], prefix: str = "") -> Iterato
             yield DeclaredField(f"{path}.{subfield_name}", subfield, path)
 
 
+def declared_objects(properties: Mapping[str, Json], prefix: str = "") -> Iterator[tuple[str, JsonObject]]:
+    """Yield the path and the mapping of every object, outer ones first."""
+    for name, mapping in properties.items():
+        if "properties" in mapping:
+            yield prefix + name, mapping
+            yield from declared_objects(mapping["properties"], f"{prefix}{name}.")
+
+
+def nested_paths(properties: Mapping[str, Json]) -> frozenset[str]:
+    """Return the paths of the objects that have the type `nested`."""
+    return frozenset(path for path, mapping in declared_objects(properties) if mapping.get("type") == "nested")
+
+
 def add_fields(definition: JsonObject, properties: Mapping[str, Json]) -> JsonObject:
     """Return a copy of the definition that also has the fields of `properties`, each in a slot of its own.
 
@@ -63,9 +79,11 @@ def add_fields(definition: JsonObject, properties: Mapping[str, Json]) -> JsonOb
     last_slots = last_slot_numbers(definition)
     objects = {parent for field in fields.values() for parent in parent_paths(field["of"])}
     for path, mapping, source_path in declared_fields(properties):
-        series = _slot_series(mapping)
+        analyzers = _analyzer_members(mapping, definition)
+        series = _slot_series(mapping, is_custom="analyzer" in analyzers)
         if path in fields:
-            _check_unchanged(path, fields[path], mapping)
+            _check_unchanged(path, fields[path], mapping["type"], series, analyzers.get("analyzer"))
+            fields[path] = fields[path] | analyzers  # the search analyzer may change
             continue
         parents = parent_paths(source_path)
         for parent in parents:
@@ -75,9 +93,10 @@ def add_fields(definition: JsonObject, properties: Mapping[str, Json]) -> JsonOb
             raise _conflict(f"[{path}] is an object and cannot be a {mapping['type']}")
         if len(fields) >= FIELDS_MAX:
             raise _conflict(f"Limit of total fields [{FIELDS_MAX}] has been exceeded")
-        last_slots[series] = last_slots.get(series, -1) + 1
-        fields[path] = {"type": mapping["type"], "of": source_path, "slot": f"{series}{last_slots[series]}"}
-        fields[path] |= {option: mapping[option] for option in ("ignore_above", "format") if option in mapping}
+        fields[path] = {"type": mapping["type"], "of": source_path, "slot": _take_slot(last_slots, series)}
+        fields[path] |= {option: mapping[option] for option in COPIED_OPTIONS if option in mapping} | analyzers
+        if mapping.get("fielddata"):
+            fields[path]["terms_slot"] = _take_slot(last_slots, SlotKind.KEYWORD.value)
         objects.update(parents)
     all_properties = deep_merge(definition["properties"], properties)
     return definition | {"fields": fields, "next": last_slots, "properties": all_properties}
@@ -95,20 +114,40 @@ def deep_merge(document: Json, patch: Json) -> Json:
     return document | {name: deep_merge(document.get(name), value) for name, value in patch.items()}
 
 
-def _slot_series(mapping: JsonObject) -> str:
+def _take_slot(last_slots: dict[str, int], series: str) -> str:
+    """Return the next free slot of a series, and record that it is in use."""
+    last_slots[series] = last_slots.get(series, -1) + 1
+    return f"{series}{last_slots[series]}"
+
+
+def _analyzer_members(mapping: JsonObject, definition: JsonObject) -> dict[str, str]:
+    """Return the `analyzer` and `search_analyzer` of a field's entry, where its series does not imply them."""
+    members = {key: mapping[key] for key in ("analyzer", "search_analyzer") if key in mapping}
+    if SLOT_KINDS[mapping["type"]] is not SlotKind.TEXT:
+        return members
+    custom_names = definition.get("analysis", {}).get("analyzer", ())
+    if not members and "default_search" in custom_names:
+        members["search_analyzer"] = "default_search"
+    name = members.pop("analyzer", "default")
+    return members | {"analyzer": name} if name in custom_names else members
+
+
+def _slot_series(mapping: JsonObject, *, is_custom: bool) -> str:
     """Return the name of the series of slots that stores a field, such as `k` or `tenglish`."""
     kind = SLOT_KINDS[mapping["type"]]
     analyzer: str = mapping.get("analyzer", "standard")
-    if kind is SlotKind.TEXT and analyzer != "standard":
+    if kind is SlotKind.TEXT and is_custom:
+        return CUSTOM_SERIES
+    if kind is SlotKind.TEXT and analyzer not in ("standard", "default"):
         return f"{kind.value}{analyzer}"
     return kind.value
 
 
-def _check_unchanged(path: str, stored: JsonObject, mapping: JsonObject) -> None:
-    """Raise InvalidArgument if `mapping` would change the type or the analyzer of an existing field."""
-    if stored["type"] != mapping["type"]:
-        raise _conflict(f"mapper [{path}] cannot be changed from type [{stored['type']}] to [{mapping['type']}]")
-    if stored["slot"].rstrip(digits) != _slot_series(mapping):
+def _check_unchanged(path: str, stored: JsonObject, kind: str, series: str, analyzer: str | None) -> None:
+    """Raise InvalidArgument if an existing field would get another type or analyzer."""
+    if stored["type"] != kind:
+        raise _conflict(f"mapper [{path}] cannot be changed from type [{stored['type']}] to [{kind}]")
+    if stored["slot"].rstrip(digits) != series or stored.get("analyzer") != analyzer:
         raise _conflict(f"the [analyzer] of [{path}] cannot be changed")
 
 

@@ -5,10 +5,12 @@ numbered, typed slots, and each new field takes the next free slot of its series
 
 A series is the slots with the same storage options. A slot's name is the name of its series and its number, so `k3` is
 the fourth keyword slot. Text has one series per analyzer: `t0` is for the standard one, and `tenglish0` for English.
+All custom analyzers share the series `tcustom`, because tantivy gets their finished tokens.
 """
 
 from __future__ import annotations
 
+import msgspec
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -46,9 +48,13 @@ SLOT_KINDS: Mapping[str, SlotKind] = MappingProxyType(
     {"text": SlotKind.TEXT, "search_as_you_type": SlotKind.TEXT, "keyword": SlotKind.KEYWORD}
     | dict.fromkeys(("float", "double", "half_float"), SlotKind.FLOAT)
     | dict.fromkeys(("long", "integer", "short", "byte", "date", "boolean"), SlotKind.INTEGER)
+    | {"geo_point": SlotKind.INTEGER, "completion": SlotKind.KEYWORD}
 )
 """The supported field types, with the kind of slot that stores each."""
 
+STRUCTURED_TYPES = "geo_point", "completion"
+"""The types whose values may be objects or arrays, which are read as a whole."""
+CUSTOM_SERIES = "tcustom"
 REPEATED_SUFFIX = "\0repeated"
 """Follows a path in the internal field `_several` if a document has the same number twice in that field."""
 
@@ -67,9 +73,18 @@ class Field:
     ignore_above: int | None = None
     shingle_size: int = 1
     """How many adjacent words a query matches. It is above 1 for subfields of a `search_as_you_type` field."""
+    analysis: bytes = b""
+    """The encoded `analysis` settings of the index, which define the three names below."""
+    analyzer: str = ""
+    """Empty if the slot's series decides."""
+    search_analyzer: str = ""
+    normalizer: str = ""
+    terms_slot: str = ""
+    """With `fielddata`, the keyword slot that has the terms of a text field for aggregations."""
+    is_searchable: bool = True
 
     @classmethod
-    def from_json(cls, path: str, stored: JsonObject) -> Field:
+    def from_json(cls, path: str, stored: JsonObject, analysis: bytes = b"") -> Field:
         """Read a field of an index definition or a mapping. A field of a mapping has no slot yet."""
         return cls(
             stored["type"],
@@ -78,6 +93,12 @@ class Field:
             stored.get("slot", ""),
             stored.get("format", dates.DEFAULT_FORMAT),
             stored.get("ignore_above"),
+            analysis=analysis,
+            analyzer=stored.get("analyzer", ""),
+            search_analyzer=stored.get("search_analyzer", ""),
+            normalizer=stored.get("normalizer", ""),
+            terms_slot=stored.get("terms_slot", ""),
+            is_searchable=stored.get("index", True),
         )
 
     @property
@@ -94,6 +115,15 @@ class Field:
         return self.type == "keyword" or self.is_text
 
     @property
+    def is_structured(self) -> bool:
+        return self.type in STRUCTURED_TYPES
+
+    @property
+    def aggregated(self) -> Field:
+        """The field that aggregations read: for text with `fielddata` its terms, and otherwise the field itself."""
+        return Field("keyword", self.path, self.source_path, self.terms_slot) if self.terms_slot else self
+
+    @property
     def is_float(self) -> bool:
         return SLOT_KINDS.get(self.type) is SlotKind.FLOAT
 
@@ -102,10 +132,10 @@ class Field:
         return dates.date_format(self.format)
 
     @property
-    def analyzer_name(self) -> str:
-        """The analyzer of a text or keyword field."""
+    def built_in_analyzer(self) -> str:
+        """The analyzer of a field that has neither `analyzer` nor `normalizer`."""
         if not self.is_text:
-            return "keyword"
+            return "simple" if self.type == "completion" else "keyword"
         return Series.parse(self.slot.rstrip(digits)).analyzer_name if self.slot else "standard"
 
 
@@ -119,4 +149,15 @@ METADATA_FIELDS: Mapping[str, Field] = MappingProxyType(
 
 def parse_fields(definition: JsonObject) -> dict[str, Field]:
     """Return the fields of an index definition by path."""
-    return {path: Field.from_json(path, stored) for path, stored in definition["fields"].items()}
+    analysis = encode_analysis(definition)
+    return {path: Field.from_json(path, stored, analysis) for path, stored in definition["fields"].items()}
+
+
+def encode_analysis(definition: JsonObject) -> bytes:
+    """Return the `analysis` settings of an index in the form by which their analyzers are cached."""
+    return msgspec.json.encode(definition["analysis"]) if "analysis" in definition else b""
+
+
+def structured_paths(fields: Mapping[str, Field]) -> set[str]:
+    """Return the paths at which a document has points or completions."""
+    return {path for path, field in fields.items() if field.type in STRUCTURED_TYPES and field.source_path == path}

@@ -5,6 +5,7 @@ While a query is translated, each of its parts leaves a marker: a function that 
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -51,7 +52,7 @@ def regex_marker(regex: str) -> Marker:
 
 def fuzzy_marker(word: str, distance: int, transpositions: bool) -> Marker:
     """Return a marker for the tokens within an edit distance of a word."""
-    return term_marker(lambda other: _within_distance(word, other, distance, transpositions))
+    return term_marker(lambda other: within_distance(word, other, distance, transpositions))
 
 
 def phrase_marker(words: Sequence[tuple[int, str]], slop: int, prefix: bool) -> Marker:
@@ -96,7 +97,7 @@ def _has_distinct_choice(candidates: Sequence[Sequence[Token]]) -> bool:
     return True
 
 
-def _within_distance(word: str, other: str, distance: int, transpositions: bool) -> bool:
+def within_distance(word: str, other: str, distance: int, transpositions: bool) -> bool:
     """Return whether at most `distance` edits turn one word into the other (Damerau-Levenshtein distance)."""
     if word == other:
         return True
@@ -110,7 +111,7 @@ def _within_distance(word: str, other: str, distance: int, transpositions: bool)
     edits = [(word[1:], other), (word, other[1:]), (word[1:], other[1:])]  # deletion, insertion, substitution
     if transpositions and word[:2] == other[:2][::-1]:
         edits.append((word[2:], other[2:]))
-    return any(_within_distance(left, right, distance - 1, transpositions) for left, right in edits)
+    return any(within_distance(left, right, distance - 1, transpositions) for left, right in edits)
 
 
 class _Fragment(NamedTuple):
@@ -162,10 +163,22 @@ class _FieldHighlighter:
         """Return `text[start:end]` with tags around the tokens."""
         opening, closing = self.tags
         tagged = ""
-        for token in tokens:
-            tagged += text[start : token.start] + opening + text[token.start : token.end] + closing
-            start = token.end
-        return _Fragment((tagged + text[start:end]).strip(), len(tokens))
+        spans = _merge_overlaps(tokens)
+        for span_start, span_end in spans:
+            tagged += text[start:span_start] + opening + text[span_start:span_end] + closing
+            start = span_end
+        return _Fragment((tagged + text[start:end]).strip(), len(spans))
+
+
+def _merge_overlaps(tokens: Sequence[Token]) -> list[tuple[int, int]]:
+    """Return the offsets of the pieces of text that the tokens cover. N-grams and synonyms overlap."""
+    spans: list[tuple[int, int]] = []
+    for start, end in sorted((token.start, token.end) for token in tokens):
+        if spans and start < spans[-1][1]:
+            start, previous_end = spans.pop()
+            end = max(end, previous_end)
+        spans.append((start, end))
+    return spans
 
 
 class Highlighter:
@@ -204,7 +217,7 @@ class Highlighter:
             slots = [field.slot] if same_field_only else self._markers
             markers = [marker for slot in slots for marker in self._markers.get(slot, ())]
             if markers and field.is_string:
-                analyzer = get_analyzer(field.analyzer_name)
+                analyzer = index_analyzer(field)
                 self._fields[path] = _FieldHighlighter(field, analyzer, markers, tags, size, fragments_max)
 
 

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 
 import tantivy
 
-from tenfold.node.engines.search.analysis import Analyzer, get_analyzer
-from tenfold.node.engines.search.definitions import last_slot_numbers
-from tenfold.node.engines.search.fields import Series, SlotKind, parse_fields
+from tenfold.node.engines.search.analysis import BuiltInAnalyzer, get_analyzer
+from tenfold.node.engines.search.definitions import last_slot_numbers, nested_paths
+from tenfold.node.engines.search.fields import Series, SlotKind, encode_analysis, parse_fields
 from tenfold.node.engines.search.messages import JsonObject
 
 
@@ -25,8 +25,10 @@ class Layout:
 
     def __init__(self, definition: JsonObject) -> None:
         self.fields = parse_fields(definition)
+        self.analysis = encode_analysis(definition)
+        self.nested_paths = nested_paths(definition["properties"])
         self.slots: dict[str, Series] = {}  # the series of each slot
-        self.analyzers: dict[str, Analyzer] = {}  # the analyzer of each text slot
+        self.analyzers: dict[str, BuiltInAnalyzer] = {}  # what tantivy runs for each series of text
         last_numbers = last_slot_numbers(definition)
         default_series = [kind.value for kind in SlotKind]  # present even before they have a field
         for name in default_series + sorted(last_numbers):
@@ -34,7 +36,7 @@ class Layout:
             slots = [f"{name}{number}" for number in range(_capacity(last_numbers.get(name, 0)))]
             self.slots |= dict.fromkeys(slots, series)
             if series.kind is SlotKind.TEXT:
-                self.analyzers |= dict.fromkeys(slots, get_analyzer(series.analyzer_name))
+                self.analyzers[name] = get_analyzer(series.analyzer_name)
         self.schema = _build_schema(self.slots)
 
 
@@ -49,6 +51,7 @@ def _build_schema(slots: Mapping[str, Series]) -> tantivy.Schema:
     builder = tantivy.SchemaBuilder()
     builder.add_text_field("_id", stored=True, fast=True, tokenizer_name="raw", index_option="basic")
     # `_fields` lists the paths at which a document has a value, and `_several` those at which it has more than one.
+    # `_several` also has the markers of nested objects (see nested.py).
     for name in ("_fields", "_several"):
         builder.add_text_field(name, tokenizer_name="raw", index_option="basic")
     # `_seq` is the sequence number of a document's last change, and `_born` that of its creation (see store.py).

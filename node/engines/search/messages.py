@@ -22,8 +22,9 @@ class ShardRequest(TypedDict, total=False):
     size: int
     highlight: JsonObject
     aggs: JsonObject
+    suggest: JsonObject
     sort: list[tuple[str, str]]
-    """The sort keys, as pairs of a path and `asc` or `desc`."""
+    """The sort keys, as pairs of a path and `asc` or `desc`. For computed keys, see computed_sort.py."""
     after: tuple[list[Json], int | None]
     """The sort values of the previous hit, and its `born` if that is known."""
     until: int
@@ -47,6 +48,7 @@ class ShardHit(TypedDict):
     sort: NotRequired[list[Json]]
     born: NotRequired[int]
     highlight: NotRequired[dict[str, list[str]]]
+    inner_hits: NotRequired[JsonObject]
 
 
 class ShardResult(TypedDict):
@@ -55,4 +57,5 @@ class ShardResult(TypedDict):
     total: int
     hits: list[ShardHit]
     aggs: NotRequired[JsonObject]
+    suggest: NotRequired[dict[str, list[JsonObject]]]
     at: NotRequired[int]

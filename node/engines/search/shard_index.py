@@ -7,6 +7,9 @@ All methods block and run in a worker thread, except those whose names end in `_
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.definitions import nested_paths
+from tenfold.node.engines.search.document_builder import DocumentBuilder
+from tenfold.node.engines.search.nested import ancestor_marker
 import math
 import os
 import re
@@ -90,8 +93,7 @@ class ShardIndex(Layout):
             # Otherwise a thread of tantivy reloads it, and may replace our view by an older one.
             reader.config_reader("manual")
         self._index = self._readers[0]
-        analyzers_by_series = {self.slots[slot].name: analyzer for slot, analyzer in self.analyzers.items()}
-        for series_name, analyzer in analyzers_by_series.items():
+        for series_name, analyzer in self.analyzers.items():
             self._index.register_tokenizer(series_name, analyzer.native)
         self.searcher = self._index.searcher()
         highest = self.searcher.aggregate(Query.all_query(), {"seq": {"max": {"field": "_seq"}}})
@@ -108,8 +110,10 @@ class ShardIndex(Layout):
         self.fields = parse_fields(definition)
         # A negative interval means that the index is refreshed only on request.
         self.refresh_s: float = definition["refresh_s"] if definition["refresh_s"] >= 0 else math.inf
-        self._fields_by_source = group_by_key((field.source_path, field) for field in self.fields.values())
-        return not self.damaged and all(field.slot in self.slots for field in self.fields.values())
+        self.nested_paths = nested_paths(definition["properties"])
+        self._builder = DocumentBuilder(self.fields, self.nested_paths)
+        used_slots = {slot for field in self.fields.values() for slot in (field.slot, field.terms_slot) if slot}
+        return not self.damaged and used_slots <= self.slots.keys()
 
     def add(self, rows: Sequence[DocumentRow]) -> None:
         """Apply changes, skipping those that were added before. They become searchable with the next commit."""
@@ -122,8 +126,11 @@ class ShardIndex(Layout):
             self.added_seq = row.seq
             if row.created_seq != row.seq:  # the ID had an earlier row
                 self._writer.delete_documents_by_term("_id", row.id)
+                if self.nested_paths:
+                    self._writer.delete_documents_by_term("_several", ancestor_marker(row.id))
             if row.source is not None:
-                self._writer.add_document(self._build_document(row, row.source))
+                for document in self._builder.build(row, row.source):
+                    self._writer.add_document(document)
 
     def try_add_inline(self, rows: Sequence[DocumentRow]) -> bool:
         """Add rows on the event loop if that is certain to be fast, and return whether they were added.
@@ -132,54 +139,13 @@ class ShardIndex(Layout):
         """
         total_bytes = sum(len(row.source or b"") for row in rows)
         may_block = rows[-1].seq - self.committed_seq >= QUEUED_DOCUMENTS_MAX
-        if self._writer is None or total_bytes > INLINE_ADD_BYTES_MAX or may_block:
+        if self._writer is None or total_bytes > INLINE_ADD_BYTES_MAX or may_block or not self._builder.is_fast:
             return False
         try:
             self.add(rows)
         except BaseException as error:
             raise Panic(repr(error)) from None
         return True
-
-    def _build_document(self, row: DocumentRow, source: bytes) -> tantivy.Document:
-        """Convert a row to a tantivy document. Values that are invalid for their field are not indexed."""
-        document = tantivy.Document()
-        document.add_text("_id", row.id)
-        document.add_unsigned("_seq", row.seq)
-        document.add_unsigned("_born", row.created_seq)
-        document.add_unsigned("_version", row.version)
-        document.add_bytes("_source", source)
-        values_by_path: dict[str, list[Json]] = {}
-        for path, value in walk_leaves(msgspec.json.decode(source)):
-            for field in self._fields_by_source.get(path, ()):
-                if (indexed := try_indexed_value(field, value)) is not None:
-                    values_by_path.setdefault(field.path, []).append(indexed)
-        for path, values in values_by_path.items():
-            self._add_values(document, self.fields[path], values)
-        return document
-
-    def _add_values(self, document: tantivy.Document, field: Field, values: list[Json]) -> None:
-        """Put the values of one field into its slot, and record the field in `_fields` and `_several`."""
-        document.add_text("_fields", field.path)
-        kind = field.kind
-        if kind is SlotKind.TEXT:
-            analyzer = self.analyzers[field.slot]
-            for number, text in enumerate(values):
-                gap = analyzer.value_gap if number else ""
-                document.add_text(field.slot, gap + analyzer.prepare(text))
-            return
-        if len(values) > 1:
-            document.add_text("_several", field.path)
-            if kind is SlotKind.KEYWORD:  # Lucene keeps each keyword of a document once, but every number
-                values = list(dict.fromkeys(values))
-            elif len(set(values)) < len(values):
-                document.add_text("_several", field.path + REPEATED_SUFFIX)
-        for value in values:
-            if kind is SlotKind.KEYWORD:
-                document.add_text(field.slot, value)
-            elif kind is SlotKind.INTEGER:
-                document.add_integer(field.slot, value)
-            else:
-                document.add_float(field.slot, value)
 
     def commit(self, seq: int) -> None:
         """Make the added rows durable and searchable. The caller has passed this index all its rows up to `seq`.

@@ -6,6 +6,8 @@ process. So the size is bounded here, whatever the coordinating node has checked
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.query.scanner import Scanner
+from tenfold.node.engines.search.suggester import parse_suggestions, suggest
 from typing import cast
 
 import msgspec
@@ -34,9 +36,11 @@ class ShardSearch:
         self._searcher = searcher
         self._request = request
         self._fields = FieldQueries(layout, searcher, request.get("names", ()))
-        self._translator = Translator(self._fields)
+        self._scanner = Scanner(self._fields, layout.nested_paths)
+        self._translator = Translator(self._fields, self._scanner)
         query = request.get("query")
         self._query = Query.all_query() if query is None else self._translator.translate(query)
+        self._query = self._scanner.restrict_to_level(self._query)
         if "until" in request:
             self._query = self._fields.created_between(self._query, first=1, last=request["until"])
 
@@ -51,7 +55,7 @@ class ShardSearch:
         if not size:
             hits = []
         elif keys:
-            hits = Sorter(self._searcher, self._fields, self._query).top_hits(keys, self._request.get("after"), size)
+            hits = Sorter(self._fields, self._scanner, self._query).top_hits(keys, self._request.get("after"), size)
         else:
             hits = [
                 RankedHit(score, sort_values=[], created_seq=0, address=address) for score, address in by_score.hits
@@ -60,6 +64,9 @@ class ShardSearch:
         if self._request.get("aggs"):
             aggregator = Aggregator(self._searcher, self._translator, self._query)
             result["aggs"] = aggregator.run(parse_aggregations(self._request["aggs"]))
+        if "suggest" in self._request:
+            suggestions = parse_suggestions(self._request["suggest"])
+            result["suggest"] = {suggestion.name: suggest(self._fields, suggestion) for suggestion in suggestions}
         return result
 
     def _fetch(self, hits: list[RankedHit]) -> list[ShardHit]:
@@ -77,6 +84,9 @@ class ShardSearch:
             source = b"{}" if self._request.get("ids_only") else stored_source(document)
             if highlighter and (fragments := highlighter.highlight(msgspec.json.decode(source))):
                 entry["highlight"] = fragments
+            if inner_hits := self._translator.joins.inner_hits:
+                entry["inner_hits"] = {name: inner.describe(self._searcher, entry["_id"]) for name, inner in inner_hits.items()}
+                total_bytes += len(msgspec.json.encode(entry["inner_hits"]))
             entry["_source"] = msgspec.json.decode(source, type=msgspec.Raw)  # fails if the stored bytes are damaged
             fetched.append(entry)
             total_bytes += len(source)

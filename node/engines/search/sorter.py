@@ -9,6 +9,9 @@ created. It is unique within a shard, so a search that continues after a hit mis
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.computed_sort import ComputedKey
+from tenfold.node.engines.search.query.scanner import Match, Scanner
+from tenfold.node.engines.search.stored import indexed_values
 from collections.abc import Sequence
 from typing import NamedTuple, cast
 
@@ -47,14 +50,19 @@ class RankedHit(NamedTuple):
 class Sorter:
     """Sorts the matches of one query."""
 
-    def __init__(self, searcher: Searcher, fields: FieldQueries, query: Query) -> None:
-        self._searcher = searcher
+    def __init__(self, fields: FieldQueries, scanner: Scanner, query: Query) -> None:
+        self._searcher = fields.searcher
+        self._scanner = scanner
         self._fields = fields
         self._query = query
 
     def top_hits(self, keys: SortKeys, after: After | None, size: int) -> list[RankedHit]:
         """Return the first `size` hits that follow `after` in the order of `keys`."""
-        first_path, _ = keys[0]
+        first_path, first_order = keys[0]
+        if any(ComputedKey.decode(path) for path, _ in keys):
+            return _order_hits(self._rank_all(keys), keys, after)[:size]
+        if first_path == "_doc" and first_order == "desc":
+            return self._newest(after, size)
         if first_path == "_doc":
             _, last_created_seq = after or ([], None)
             by_creation = self._find_candidates(self._query, [], ([], last_created_seq or 0), size)
@@ -74,6 +82,40 @@ class Sorter:
         if cutoff_score is not None and (len(hits) < size or hits[size - 1].sort_values[0] <= cutoff_score):
             raise _too_many_scores()
         return hits[:size]
+
+    def _newest(self, after: After | None, size: int) -> list[RankedHit]:
+        """Return hits in descending order of creation."""
+        query = self._query
+        if after:
+            (last_value, *_), tie_breaker = after
+            # The tie-breaker is lower on a shard whose hit with the same value is still to come.
+            includes_last = tie_breaker is not None and tie_breaker < last_value
+            query = self._fields.created_between(query, 0, last_value if includes_last else last_value - 1)
+        newest = self._top_by_slot(query, "_born", "desc", size)
+        return [RankedHit(None, [created_seq], created_seq, address) for created_seq, address in newest]
+
+    def _rank_all(self, keys: SortKeys) -> list[RankedHit]:
+        """Return every match with the values of all keys, unsorted."""
+        matches = self._scanner.scan(self._query, "sort by distance, mode or missing")
+        columns = [self._column(path, order, matches) for path, order in keys]
+        has_scores = any(path == "_score" for path, _ in keys)
+        created_seqs = cast("list[int]", self._searcher.fast_field_values("_born", [match.address for match in matches]))
+        return [
+            RankedHit(match.score if has_scores else None, list(values), created_seq, match.address)
+            for match, values, created_seq in zip(matches, zip(*columns, strict=True), created_seqs, strict=True)
+        ]
+
+    def _column(self, path: str, order: str, matches: list[Match]) -> list[Json]:
+        """Return each match's value of one sort key, which may be computed."""
+        if path == "_score":
+            return [match.score for match in matches]
+        if path in ("_id", "_index", "_doc"):
+            return self._sort_values(path, order, [match.address for match in matches])
+        key = ComputedKey.decode(path) or ComputedKey(path, "min" if order == "asc" else "max")
+        field = self._sort_field(key.path)
+        if field is None:
+            return [key.missing] * len(matches)
+        return [key.evaluate(field, values) for values in self._scanner.values(field, self._query, matches)]
 
     def _split_multi_valued(self, keys: SortKeys) -> tuple[list[DocAddress], Query]:
         """Return the matches that have several values in a sort field, and a query for the other matches."""
@@ -178,11 +220,7 @@ class Sorter:
         if not field.is_string and not multi_valued:
             return list(self._searcher.fast_field_values(field.slot, addresses))
         pick = min if order == "asc" else max
-        column = []
-        for address in addresses:
-            values = [try_indexed_value(field, value) for value in source_values(self._searcher.doc(address), field)]
-            column.append(pick((value for value in values if value is not None), default=None))
-        return column
+        return [pick(indexed_values(self._searcher.doc(address), field), default=None) for address in addresses]
 
     def _scores(self, addresses: list[DocAddress]) -> list[float]:
         """Return the scores of these documents, which requires scoring all matches."""

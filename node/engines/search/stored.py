@@ -9,7 +9,7 @@ from tantivy import Document, SearchResult
 
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json
-from tenfold.node.engines.search.values import walk_leaves
+from tenfold.node.engines.search.values import try_indexed_value, walk_leaves
 
 
 def match_count(result: SearchResult) -> int:
@@ -30,4 +30,12 @@ def stored_source(document: Document) -> bytes:
 def source_values(document: Document, field: Field) -> list[Json]:
     """Return the values that a document's source has for a field."""
     source = msgspec.json.decode(stored_source(document))
-    return [value for path, value in walk_leaves(source) if path == field.source_path]
+    whole = [field.source_path] if field.is_structured else []
+    return [value for path, value in walk_leaves(source, whole=whole) if path == field.source_path]
+
+
+def indexed_values(document: Document, field: Field) -> list[Json]:
+    """Return the values that the slot of a field has for a document, computed again from its source."""
+    converted = (try_indexed_value(field, value) for value in source_values(document, field))
+    values = [value for value in converted if value is not None]
+    return [part for parts in values for part in parts] if field.is_structured else values

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+from tenfold.node.engines.search.completions import parse_completions
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
+from tenfold.node.engines.search.geo import parse_points
 import re
 from collections.abc import Iterable
 from decimal import Decimal
@@ -58,7 +62,10 @@ def as_boolean(value: Json) -> int:
 
 
 def to_indexed_value(field: Field, value: Json) -> Json:
-    """Return what the field's slot stores for a document's value, or None if the value is not indexed."""
+    """Return what the field's slot stores for a document's value, or None if the value is not indexed.
+
+    For a structured field, that is a list of values.
+    """
     kind = field.type
     if field.is_text:
         return as_text(value)
@@ -66,6 +73,8 @@ def to_indexed_value(field: Field, value: Json) -> Json:
         text = as_text(value)
         if field.ignore_above is not None and len(text) > field.ignore_above:
             return None
+        if field.normalizer:
+            text = index_analyzer(field).normalize(text)
         may_be_too_long = len(text) * UTF8_BYTES_PER_CHARACTER_MAX > KEYWORD_BYTES_MAX  # saves encoding most values
         if may_be_too_long and len(text.encode()) > KEYWORD_BYTES_MAX:
             raise ValueError(f"a keyword has {len(text.encode())} bytes, at most {KEYWORD_BYTES_MAX}")
@@ -74,6 +83,10 @@ def to_indexed_value(field: Field, value: Json) -> Json:
         return field.date_format.parse(as_text(value))
     if kind == "boolean":
         return 0 if value == "" else as_boolean(value)
+    if kind == "geo_point":
+        return [point.encode() for point in parse_points(value)] or None
+    if kind == "completion":
+        return [completion.encode() for completion in parse_completions(index_analyzer(field), value)] or None
     if value == "":
         return None
     number = as_number(field, value)
@@ -91,20 +104,24 @@ def try_indexed_value(field: Field, value: Json) -> Json:
         return None
 
 
-def walk_leaves(value: Json, path: str = "", depth: int = 0, *, empty: bool = False) -> Iterable[tuple[str, Json]]:
+def walk_leaves(value: Json, path: str = "", depth: int = 0, *, empty: bool = False, whole: Container[str] = ()) -> Iterable[tuple[str, Json]]:
     """Yield the path and the value of every scalar of a document. With `empty`, also of nulls and empty objects.
+
+    The value at a path in `whole` is yielded as it is, even if it is an object or an array.
 
     `path` and `depth` are for the recursion. `path` has a leading dot, which is removed from the results.
     """
     if depth > DEPTH_MAX:
         raise ValueError(f"objects and arrays are nested deeper than {DEPTH_MAX}")
-    if isinstance(value, dict):
+    if depth and whole and path[1:] in whole:
+        yield path[1:], value
+    elif isinstance(value, dict):
         if empty and depth and not value:
             yield path[1:], value
         for name, member in value.items():
-            yield from walk_leaves(member, f"{path}.{name}", depth + 1, empty=empty)
+            yield from walk_leaves(member, f"{path}.{name}", depth + 1, empty=empty, whole=whole)
     elif isinstance(value, list):
         for element in value:
-            yield from walk_leaves(element, path, depth + 1, empty=empty)
+            yield from walk_leaves(element, path, depth + 1, empty=empty, whole=whole)
     elif value is not None or empty:
         yield path[1:], value

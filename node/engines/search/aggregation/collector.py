@@ -8,6 +8,9 @@ run on that. Both ways give the same shape of answer, which nodes of different r
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.aggregation.specs import SCOPES
+from tenfold.node.engines.search.nested import ROOT, is_within
+from tenfold.node.engines.search.validation import parse_text
 from collections.abc import Callable, Sequence
 
 from tantivy import Query, Searcher
@@ -47,8 +50,10 @@ class Aggregator:
         self._searcher = searcher
         self._translator = translator
         self._fields = translator.fields
+        self._scanner = translator.scanner
         self._query = query
         self._bucket_query_count = 0
+        self._leaves_matches = False  # whether an aggregation runs on documents that the query does not match
         self._filters: dict[int, dict[str, Query]] = {}  # by the id of their aggregation
         self._has_match_by_marker: dict[str, bool] = {}  # the cache of `_any_match_is_multi_valued`
 
@@ -60,6 +65,11 @@ class Aggregator:
     def _prepare(self, aggregations: Sequence[Aggregation]) -> None:
         """Validate the whole tree, including the parts that no document will reach."""
         for aggregation in aggregations:
+            if aggregation.kind in SCOPES:
+                self._leaves_matches = True
+                with self._scanner.at_level(self._level_of(aggregation)):
+                    self._prepare(aggregation.children)
+                continue
             if aggregation.kind in ("filter", "filters"):
                 queries = self._translator.translate_without_highlighting([*aggregation.filters.values()])
                 self._filters[id(aggregation)] = dict(zip(aggregation.filters, queries, strict=True))
@@ -69,7 +79,32 @@ class Aggregator:
             self._prepare(aggregation.children)
 
     def _field(self, aggregation: Aggregation) -> Field:
-        return self._fields.field(aggregation.path) or UNMAPPED
+        return (self._fields.field(aggregation.path) or UNMAPPED).aggregated
+
+    def _level_of(self, aggregation: Aggregation) -> str:
+        """Return the level (see nested.py) on which the sub-aggregations of one of the `SCOPES` run."""
+        level = parse_text("path", aggregation.options.get("path", ROOT))
+        if aggregation.kind == "nested":
+            self._translator.joins.check_descends(level)
+        elif aggregation.kind == "reverse_nested":
+            is_level = level == ROOT or level in self._scanner.nested_paths
+            if self._scanner.level == ROOT or not is_level or not is_within(self._scanner.level, level):
+                raise request_error(f"[reverse_nested] [{aggregation.name}] must be inside a [nested] aggregation below its [path]")
+        return level
+
+    def _collect_scope(self, query: Query, aggregation: Aggregation) -> JsonObject:
+        """Compute the only bucket of one of the `SCOPES`."""
+        level = self._level_of(aggregation)
+        if aggregation.kind == "global":
+            in_scope = self._scanner.restrict_to_level(Query.all_query())
+        elif level != ROOT and level not in self._scanner.nested_paths:
+            in_scope = Query.empty_query()
+        elif aggregation.kind == "nested":
+            in_scope = self._translator.joins.descendants(query, level)
+        else:
+            in_scope = self._translator.joins.ancestors(query, level)
+        with self._scanner.at_level(level):
+            return self._collect_bucket(in_scope, Query.all_query(), aggregation)
 
     def _check_field(self, aggregation: Aggregation) -> None:
         """Reject an aggregation that the type of its field does not support."""
@@ -77,6 +112,8 @@ class Aggregator:
         kind = aggregation.kind
         if field.is_text:
             raise request_error(f"Fielddata is disabled on [{aggregation.path}]: use a keyword field")
+        if field.is_structured:
+            raise request_error(f"[{aggregation.path}] is a {field.type} field, which does not support [{kind}]")
         if field.type == "keyword" and kind not in ("value_count", "cardinality", "terms"):
             raise request_error(f"[{aggregation.path}] is a keyword field, which does not support [{kind}]")
         if field.type == "date" and kind == "range":
@@ -91,14 +128,15 @@ class Aggregator:
         A field's path marks several values in that field. With `REPEATED_SUFFIX` it marks the same value twice.
         """
         if marker not in self._has_match_by_marker:
-            marked_matches = all_of(self._query, self._fields.stored_in("_several", [marker]))
+            scope = Query.all_query() if self._leaves_matches else self._query
+            marked_matches = all_of(scope, self._fields.stored_in("_several", [marker]))
             self._has_match_by_marker[marker] = self._count(marked_matches) > 0
         return self._has_match_by_marker[marker]
 
     def _suits_tantivy(self, aggregation: Aggregation) -> bool:
         """Return whether tantivy counts this aggregation and its children as Elasticsearch does."""
         kind = aggregation.kind
-        if kind in ("filter", "filters"):
+        if kind in ("filter", "filters", *SCOPES):
             return False
         field = self._field(aggregation)
         if field.slot == "_index":
@@ -172,6 +210,8 @@ class Aggregator:
     def _collect_by_queries(self, query: Query, aggregation: Aggregation) -> JsonObject:
         """Compute a bucket aggregation with one query per bucket, in the shape of tantivy's result."""
         name = aggregation.name
+        if aggregation.kind in SCOPES:
+            return {name: self._collect_scope(query, aggregation)}
         if aggregation.kind in ("filter", "filters"):
             filters = self._filters[id(aggregation)]
             return {

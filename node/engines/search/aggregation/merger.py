@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.aggregation.specs import SCOPES
 import math
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
@@ -54,7 +55,7 @@ class Merger:
         return merged
 
     def _field(self, aggregation: Aggregation) -> Field:
-        return self._fields.get(aggregation.path, UNMAPPED)
+        return self._fields.get(aggregation.path, UNMAPPED).aggregated
 
     def _response_name(self, aggregation: Aggregation) -> str:
         """Return the name of an aggregation in the response."""
@@ -73,6 +74,8 @@ class Merger:
         if kind == "percentiles":
             return _merge_percentiles(aggregation, parts, self._field(aggregation))
         results = [part[aggregation.name] for part in parts if aggregation.name in part]
+        if kind in SCOPES:
+            return self._merge_bucket(aggregation, results)
         if kind in ("filter", "filters"):
             buckets = {
                 key: self._merge_bucket(aggregation, [result[key] for result in results]) for key in aggregation.filters
@@ -109,7 +112,7 @@ class Merger:
                 | range_bucket.bounds
                 | self._merge_bucket(aggregation, matching_buckets)
             )
-        return {"buckets": buckets}
+        return {"buckets": {bucket.pop("key"): bucket for bucket in buckets} if aggregation.is_keyed else buckets}
 
     def _merge_histogram(self, aggregation: Aggregation, results: Parts) -> JsonObject:
         """Merge a histogram, filling the gaps with empty buckets if `min_doc_count` is 0."""

@@ -5,6 +5,7 @@ The shards (collector.py) and the node that merges their results (merger.py) bot
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.validation import parse_boolean
 import math
 import re
 from collections.abc import Mapping
@@ -41,11 +42,17 @@ OPTIONS = MappingProxyType(
         "terms": "field size order min_doc_count",
         "histogram": "field interval offset min_doc_count",
         "date_histogram": "field calendar_interval fixed_interval min_doc_count format",
-        "range": "field ranges",
+        "range": "field ranges keyed",
+        "nested": "path",
+        "reverse_nested": "path",
+        "global": "",
         "filters": "filters",
     }
 )
-"""The options of each type of aggregation, separated by spaces. The first one is required."""
+"""The options of each type of aggregation, separated by spaces. The first one is required, except in
+`reverse_nested`."""
+SCOPES = "nested", "reverse_nested", "global"
+"""The aggregations with one bucket, whose sub-aggregations run on other documents than the matches."""
 DAY_MS = 86_400_000
 MONDAY_MS = 4 * DAY_MS  # 1 January 1970 was a Thursday
 UNIT_MS = MappingProxyType({"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": DAY_MS})
@@ -130,6 +137,11 @@ class Aggregation:
     def path(self) -> str:
         """The path of the aggregated field."""
         return parse_text("field", self.options["field"])
+
+    @property
+    def is_keyed(self) -> bool:
+        """Whether the buckets of `range` are returned as an object instead of an array."""
+        return parse_boolean("keyed", self.options.get("keyed", False))
 
     @property
     def size(self) -> int:
@@ -243,7 +255,10 @@ def _parse_aggregation(name: str, definition: Json, depth: int) -> Aggregation:
     kind = kinds[0]
     options = definition[kind]
     if kind != "filter":
-        check_keys(kind, options, OPTIONS[kind], required=OPTIONS[kind].split()[0])
+        required = "" if kind == "reverse_nested" else OPTIONS[kind].partition(" ")[0]
+        check_keys(kind, options, OPTIONS[kind], required)
+    if kind == "global" and depth > 1:
+        raise request_error(f"the [global] aggregation [{name}] cannot be a sub-aggregation")
     children = parse_aggregations(nested[0] if nested else {}, depth + 1)
     if children and kind in METRICS:
         raise request_error(f"the [{kind}] aggregation [{name}] cannot have sub-aggregations")

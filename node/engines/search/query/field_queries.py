@@ -6,6 +6,10 @@ panics on some arguments, such as a phrase of one word, so those never reach it.
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.query.match_options import MatchOptions, edit_distance
+from tenfold.node.engines.search.custom_analysis.catalog import get_catalog, index_analyzer, search_analyzer
+from tenfold.node.engines.search.query import token_graph
+from tenfold.node.engines.search.query.patterns import escape_literal
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +21,7 @@ from types import MappingProxyType
 
 from tantivy import FieldType, Occur, Query, Searcher
 
-from tenfold.node.engines.search.analysis import Analyzer, Token, get_analyzer
+from tenfold.node.engines.search.analysis import Analyzer, BuiltInAnalyzer, Token
 from tenfold.node.engines.search.dates import DateFormat
 from tenfold.node.engines.search.errors import parsing_error, query_error, request_error
 from tenfold.node.engines.search.fields import METADATA_FIELDS, Field
@@ -49,32 +53,6 @@ FREE_COST_PER_PATTERN = 2
 SHINGLES = MappingProxyType({"_2gram": 2, "_3gram": 3, "_index_prefix": 1})
 """The subfields of a search_as_you_type field, with the number of adjacent words that each one matches."""
 UNSEARCHABLE = "_source", "_version", "_seq_no"
-FUZZINESS = re.compile(r"([012])(?:\.0)?|AUTO(?::(\d{1,3}),(\d{1,3}))?")
-
-
-@dataclass(frozen=True, slots=True)
-class MatchOptions:
-    """The options of a full-text query. `minimum` maps the number of optional terms to how many must match."""
-
-    require_all: bool = False
-    minimum: Callable[[int], int] | None = None
-    fuzziness: str | None = None
-    transpositions: bool = True
-    slop: int = 0
-    analyzer: Analyzer | None = None
-    zone: tzinfo = UTC
-
-
-def edit_distance(fuzziness: str, word: str) -> int:
-    """Return how many edits `fuzziness` allows for a word. AUTO allows one from 3 characters, and two from 6."""
-    match = FUZZINESS.fullmatch(fuzziness.upper())
-    if match is None:
-        raise parsing_error(f"[fuzziness] is [{fuzziness}], must be 0, 1, 2 or AUTO")
-    distance, one_edit_length, two_edits_length = match.groups()
-    if distance:
-        return int(distance)
-    thresholds = int(one_edit_length or 3), int(two_edits_length or 6)
-    return sum(1 for length in thresholds if len(word) >= length)
 
 
 def check_text_length(text: str) -> str:
@@ -96,9 +74,9 @@ class FieldQueries:
         self.mapped = layout.fields
         self.names = names
         self.markers: dict[str, list[Marker]] = {}
-        self._schema = layout.schema
-        self._analyzers = layout.analyzers
-        self._searcher = searcher
+        self.schema = layout.schema
+        self._analysis = layout.analysis
+        self.searcher = searcher
         self._now_ms = time_ns() // 1_000_000
         self._clause_count = 0
         self._pattern_cost = 0
@@ -133,7 +111,11 @@ class FieldQueries:
         return [(field, boost) for path, boost in boosts.items() if (field := self.field(path))]
 
     def analyzer(self, field: Field) -> Analyzer:
-        return self._analyzers[field.slot] if field.is_text else get_analyzer("keyword")
+        return search_analyzer(field)
+
+    def named_analyzer(self, name: Json) -> Analyzer:
+        """Return a built-in analyzer or one of the index's. Raises ElasticsearchError if there is none."""
+        return get_catalog(self._analysis).analyzer(name)
 
     def count_clauses(self, clauses: int) -> None:
         """Add to the number of clauses in the search, and reject it if there are too many."""
@@ -161,13 +143,13 @@ class FieldQueries:
         """Match the documents that have exactly this value."""
         if field.slot == "_index":
             return match_all_if(any(matches_wildcard(value, name) for name in self.names))
-        return Query.term_query(self._schema, field.slot, value, "freq" if field.is_text else "basic")
+        return Query.term_query(self.schema, field.slot, value, "freq" if field.is_text else "basic")
 
     def stored_in(self, slot: str, values: Sequence[Json]) -> Query:
         """Match the documents that have any of the values in a slot."""
         if len(values) > TERMS_MAX:
             raise request_error(f"the query has {len(values)} terms, at most {TERMS_MAX}", "too_many_clauses")
-        return constant(Query.term_set_query(self._schema, slot, values)) if values else Query.empty_query()
+        return constant(Query.term_set_query(self.schema, slot, values)) if values else Query.empty_query()
 
     def stored_between(
         self, field: Field, low: Json, high: Json, include_low: bool = True, include_high: bool = True
@@ -183,12 +165,12 @@ class FieldQueries:
         if field.slot == "_index":
             return match_all_if(bool(self.names) and is_within(self.names[0]))  # aliases do not count
         # Tantivy's Python binding has no range query on strings.
-        words = self._searcher.terms_with_prefix(field.slot, "")
+        words = self.searcher.terms_with_prefix(field.slot, "")
         return self.stored_in(field.slot, [word for word, _ in words if is_within(word)])
 
     def created_between(self, query: Query, first: int, last: int | None = None) -> Query:
         """Restrict a query to the documents created between two sequence numbers, inclusive. Scores are unchanged."""
-        created = Query.range_query(self._schema, "_born", FieldType.Unsigned, first, last)
+        created = Query.range_query(self.schema, "_born", FieldType.Unsigned, first, last)
         return all_of(query, constant(created, score=0.0))
 
     def _float_range(
@@ -199,7 +181,7 @@ class FieldQueries:
         high = None if high is None else float(high)
         include_low = include_low or low is None
         include_high = include_high or high is None
-        return constant(Query.range_query(self._schema, slot, FieldType.Float, low, high, include_low, include_high))
+        return constant(Query.range_query(self.schema, slot, FieldType.Float, low, high, include_low, include_high))
 
     def _integer_range(
         self, slot: str, low: float | None, high: float | None, include_low: bool, include_high: bool
@@ -213,7 +195,7 @@ class FieldQueries:
             last = min(last, math.floor(high) if include_high else math.ceil(high) - 1)
         if first > last:
             return Query.empty_query()
-        return constant(Query.range_query(self._schema, slot, FieldType.Integer, first, last))
+        return constant(Query.range_query(self.schema, slot, FieldType.Integer, first, last))
 
     # Queries on the values in a request.
 
@@ -230,12 +212,12 @@ class FieldQueries:
     def term(self, field: Field, value: Json, zone: tzinfo = UTC) -> Query:
         """Match one value without analyzing it. A date matches all the time it names, such as a whole day."""
         if field.is_string:
-            text = as_text(value)
+            text = self.convert(field, value)
             self._add_marker(field, term_marker(lambda word: word == text))
             query = self.stored_equal(field, text)
             return constant(query) if field.slot in METADATA_FIELDS else query
-        low = self._convert(field, value, zone)
-        high = self._convert(field, value, zone, round_up=True)
+        low = self.convert(field, value, zone)
+        high = self.convert(field, value, zone, round_up=True)
         if low != high:
             return self.stored_between(field, low, high)
         if not field.is_float and low != int(low):
@@ -249,8 +231,8 @@ class FieldQueries:
         exact_values = []
         date_ranges = []
         for value in values:
-            low = self._convert(field, value)
-            if field.type == "date" and (high := self._convert(field, value, round_up=True)) != low:
+            low = self.convert(field, value)
+            if field.type == "date" and (high := self.convert(field, value, round_up=True)) != low:
                 date_ranges.append(self.stored_between(field, low, high))
             elif field.is_string:
                 exact_values.append(low)
@@ -272,19 +254,21 @@ class FieldQueries:
         low = bounds.get("gte" if include_low else "gt")
         high = bounds.get("lte" if include_high else "lt")
         if low is not None:
-            low = self._convert(field, low, zone, dates, round_up=not include_low)
+            low = self.convert(field, low, zone, dates, round_up=not include_low)
         if high is not None:
-            high = self._convert(field, high, zone, dates, round_up=include_high)
+            high = self.convert(field, high, zone, dates, round_up=include_high)
         if field.is_string and (low, high) != (None, None):
             self._add_marker(field, term_marker(_string_range_test(low, high, include_low, include_high)))
         return self.stored_between(field, low, high, include_low, include_high)
 
-    def _convert(
+    def convert(
         self, field: Field, value: Json, zone: tzinfo = UTC, dates: DateFormat | None = None, *, round_up: bool = False
     ) -> Json:
         """Convert a value of a request to what the field stores. Dates may use date math."""
+        if field.is_structured:
+            raise ValueError(f"[{field.path}] is a {field.type}, which this query does not support")
         if field.is_string:
-            return as_text(value)
+            return index_analyzer(field).normalize(as_text(value)) if field.normalizer else as_text(value)
         if field.type == "date":
             return (dates or field.date_format).evaluate(as_text(value), self._now_ms, zone, round_up=round_up)
         return as_boolean(value) if field.type == "boolean" else as_number(field, value)
@@ -303,7 +287,7 @@ class FieldQueries:
             name_tokens = [Token(name, position=0, start=0, end=0) for name in self.names]
             return match_all_if(bool(marker(name_tokens)))
         self._add_marker(field, marker)
-        return constant(Query.regex_query(self._schema, field.slot, regex))
+        return constant(Query.regex_query(self.schema, field.slot, regex))
 
     def term_ignoring_case(self, field: Field, value: Json) -> Query:
         return self.pattern(field, exact_pattern(as_text(value)), ignore_case=True)
@@ -319,7 +303,7 @@ class FieldQueries:
             reason = f"the query's fuzzy words have over {FUZZY_LENGTH_MAX} characters, counted once for each field"
             raise request_error(reason, "too_many_clauses")
         self._add_marker(field, fuzzy_marker(word, distance, transpositions))
-        similar = constant(Query.fuzzy_term_query(self._schema, field.slot, word, distance, transpositions))
+        similar = constant(Query.fuzzy_term_query(self.schema, field.slot, word, distance, transpositions))
         return Query.boolean_query([(Occur.Must, similar), (Occur.Should, self.term(field, word))])
 
     # Queries on analyzed text. They return None if the analyzer leaves no term, for instance of a stop word.
@@ -332,8 +316,15 @@ class FieldQueries:
             return [self.term(field, text, options.zone)]
         analyzer = options.analyzer or self.analyzer(field)
         is_empty_keyword = not text and not field.is_text  # a valid term, although the analyzer would drop it
-        words = [text] if is_empty_keyword else analyzer.terms(check_text_length(text))
         size = field.shingle_size
+        if isinstance(analyzer, BuiltInAnalyzer) or is_empty_keyword or size > 1:
+            words = [text] if is_empty_keyword else analyzer.terms(check_text_length(text))
+        else:
+            segments = token_graph.split_into_segments(analyzer.tokens(check_text_length(text)))
+            return [
+                self._best_path(field, segment.paths, replace(options, slop=0), prefix and segment is segments[-1])
+                for segment in segments
+            ]
         # A shingle is `size` adjacent words with their positions. For most fields it is a single word.
         shingles = [list(enumerate(words[start : start + size])) for start in range(len(words) - size + 1)]
         self.count_clauses(len(shingles) if len(shingles) > 1 else 0)
@@ -362,8 +353,48 @@ class FieldQueries:
         tokens = (options.analyzer or self.analyzer(field)).tokens(check_text_length(text))
         if not tokens:
             return None
-        words = [(token.position - tokens[0].position, token.text) for token in tokens]
-        return self._word_sequence(field, words, options.slop, prefix)
+        if token_graph.is_linear(tokens) and options.max_expansions is None:
+            words = [(token.position - tokens[0].position, token.text) for token in tokens]
+            return self._word_sequence(field, words, options.slop, prefix)
+        segments = token_graph.split_into_segments(tokens)
+        self.count_clauses(token_graph.count_paths(segments) - 1)
+        paths = list(token_graph.whole_paths(segments))
+        if prefix and options.max_expansions is not None:
+            paths = [self._expand_last_word(field, path, options.max_expansions) for path in paths]
+            prefix = False
+        return self._best_path(field, paths, options, prefix)
+
+    def _expand_last_word(self, field: Field, path: token_graph.Path, limit: int) -> token_graph.Path:
+        """Replace the last word of a phrase by the first `limit` terms of the index that begin with it."""
+        position, prefixes = path[-1]
+        terms = {term for prefix in prefixes for term, _ in self.searcher.terms_with_prefix(field.slot, prefix)}
+        return [*path[:-1], (position, sorted(terms)[:limit] or prefixes)]
+
+    def _best_path(self, field: Field, paths: list[token_graph.Path], options: MatchOptions, prefix: bool) -> Query:
+        """Match any of several alternative words or phrases, and score a document by the best one."""
+        queries = []
+        for path in paths:
+            self.count_clauses(sum(len(terms) for _, terms in path))
+            _, first_terms = path[0]
+            if len(path) == 1 and options.fuzziness is not None:
+                queries += [self.fuzzy(field, term, options.fuzziness, options.transpositions) for term in first_terms]
+            elif len(path) == 1:
+                queries += [self._word_sequence(field, [(0, term)], 0, prefix) for term in first_terms]
+            elif all(len(terms) == 1 for _, terms in path):
+                words = [(position, terms[0]) for position, terms in path]
+                queries.append(self._word_sequence(field, words, options.slop, prefix))
+            else:
+                queries.append(self._phrase_with_choices(field, path, options.slop, prefix))
+        return queries[0] if len(queries) == 1 else Query.disjunction_max_query(queries, 0.0)
+
+    def _phrase_with_choices(self, field: Field, path: token_graph.Path, slop: int, prefix: bool) -> Query:
+        """Match a phrase in which a position may have any of several terms."""
+        regexes = [(position, f"(?:{'|'.join(map(escape_literal, terms))})") for position, terms in path]
+        if prefix:
+            position, regex = regexes.pop()
+            regexes.append((position, regex + ".*"))
+        self._add_marker(field, regex_marker(f"(?:{'|'.join(regex for _, regex in regexes)})"))
+        return Query.regex_phrase_query(self.schema, field.slot, [*regexes], slop)
 
     def _word_sequence(self, field: Field, words: list[tuple[int, str]], slop: int, prefix: bool) -> Query:
         """Match words at the given relative positions. With `prefix`, the last one is a prefix."""
@@ -376,10 +407,10 @@ class FieldQueries:
             has_repeated_word = len({word for _, word in words}) < len(words)
             if slop and (len(words) > 2 or has_repeated_word):
                 return self._sloppy_phrase(field, words, slop, has_repeated_word)
-            return Query.phrase_query(self._schema, field.slot, [*words], slop)
+            return Query.phrase_query(self.schema, field.slot, [*words], slop)
         if slop:
             raise request_error("a phrase prefix query does not support [slop]")
-        return Query.phrase_prefix_query(self._schema, field.slot, [*words])
+        return Query.phrase_prefix_query(self.schema, field.slot, [*words])
 
     def _sloppy_phrase(self, field: Field, words: list[tuple[int, str]], slop: int, has_repeated_word: bool) -> Query:
         """Match a phrase with slop as Lucene does.
@@ -389,10 +420,10 @@ class FieldQueries:
         """
         # `certain` finds only true matches. `pairs` finds all of them and more: each word is near the first one.
         certain = (
-            Query.empty_query() if has_repeated_word else Query.phrase_query(self._schema, field.slot, [*words], slop)
+            Query.empty_query() if has_repeated_word else Query.phrase_query(self.schema, field.slot, [*words], slop)
         )
-        pairs = all_of(*(Query.phrase_query(self._schema, field.slot, [words[0], word], slop) for word in words[1:]))
-        undecided = self._searcher.search(without(pairs, certain), RECHECKED_DOCUMENTS_MAX)
+        pairs = all_of(*(Query.phrase_query(self.schema, field.slot, [words[0], word], slop) for word in words[1:]))
+        undecided = self.searcher.search(without(pairs, certain), RECHECKED_DOCUMENTS_MAX)
         if match_count(undecided) > RECHECKED_DOCUMENTS_MAX:
             raise request_error(
                 f"over {RECHECKED_DOCUMENTS_MAX} documents have the words of the phrase near each other: "
@@ -401,9 +432,9 @@ class FieldQueries:
         find_phrase = phrase_marker(words, slop, prefix=False)
         confirmed_ids = []
         for _, address in undecided.hits:
-            document = self._searcher.doc(address)
+            document = self.searcher.doc(address)
             texts = [as_text(value) for value in source_values(document, field)]
-            if find_phrase(self.analyzer(field).tokens_of_values(texts)):
+            if find_phrase(index_analyzer(field).tokens_of_values(texts)):
                 confirmed_ids.append(stored_id(document))
         scored = Query.boost_query(pairs, 1 / len(words))
         return any_of(certain, all_of(scored, constant(self.stored_in("_id", confirmed_ids), score=0.0)))

@@ -15,7 +15,8 @@ from tenfold.node.engines.search.errors import ElasticsearchError, query_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.query.boolean import boosted
-from tenfold.node.engines.search.query.field_queries import FieldQueries, MatchOptions, edit_distance
+from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.match_options import MatchOptions, edit_distance
 from tenfold.node.engines.search.validation import (
     as_list,
     parse_boolean,
@@ -52,7 +53,7 @@ def minimum_should_match(specification: Json, optional: int) -> int:
 
 
 def parse_match_options(
-    options: Mapping[str, Json], operator_key: str = "operator", slop_key: str = "slop"
+    fields: FieldQueries, options: Mapping[str, Json], operator_key: str = "operator", slop_key: str = "slop"
 ) -> MatchOptions:
     """Validate and convert the options, whether or not the index has the field."""
     minimum = options.get("minimum_should_match")
@@ -62,15 +63,15 @@ def parse_match_options(
         minimum_should_match(minimum, 0)  # raises if it is invalid
     if fuzziness is not None:
         edit_distance(str(fuzziness), "")  # raises if it is invalid
-    if analyzer_name is not None and analyzer_name not in ANALYZERS:
-        raise query_error(f"analyzer [{analyzer_name}] not found")
+    max_expansions = options.get("max_expansions")
     return MatchOptions(
         require_all=operator_key in options and parse_choice(operator_key, options[operator_key], "and or") == "and",
         minimum=None if minimum is None else partial(minimum_should_match, minimum),
         fuzziness=None if fuzziness is None else str(fuzziness),
         transpositions=parse_boolean("fuzzy_transpositions", options.get("fuzzy_transpositions", True)),
         slop=min(parse_integer(slop_key, options.get(slop_key, 0)), SLOP_MAX),
-        analyzer=None if analyzer_name is None else get_analyzer(analyzer_name),
+        analyzer=None if analyzer_name is None else fields.named_analyzer(analyzer_name),
+        max_expansions=None if max_expansions is None else parse_integer("max_expansions", max_expansions, 1),
         zone=time_zone(str(options["time_zone"])) if "time_zone" in options else UTC,
     )
 
@@ -107,6 +108,8 @@ def best_field_query(
     has_unmatchable_field = not fields
     for field, boost in fields:
         try:
+            if field.is_text and not field.is_searchable:
+                raise ValueError(f"Cannot search on field [{field.path}] since it is not indexed")
             query = build(field)
         except ElasticsearchError:
             raise

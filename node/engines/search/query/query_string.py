@@ -10,7 +10,7 @@ from types import MappingProxyType
 
 from tantivy import Occur, Query
 
-from tenfold.node.engines.search.errors import query_error
+from tenfold.node.engines.search.errors import parsing_error, query_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.query import lucene_syntax as syntax
@@ -53,6 +53,8 @@ class QueryString:
     def __init__(self, queries: FieldQueries, options: Mapping[str, Json]) -> None:
         if options.get("fields") and "default_field" in options:
             raise query_error("[query_string] cannot use [fields] together with [default_field]")
+        if not isinstance(options.get("fields", []), list):
+            raise parsing_error("[fields] of [query_string] must be an array")
         self._queries = queries
         self._text = check_text_length(parse_text("query", options["query"]))
         self._patterns = parse_field_patterns(options.get("fields") or options.get("default_field"))
@@ -62,7 +64,7 @@ class QueryString:
         self._allow_leading_wildcard = parse_boolean(
             "allow_leading_wildcard", options.get("allow_leading_wildcard", True)
         )
-        match = parse_match_options(options, "default_operator", "phrase_slop")
+        match = parse_match_options(queries, options, "default_operator", "phrase_slop")
         self._minimum = match.minimum
         self._fuzziness = match.fuzziness or "AUTO"
         self._match_options = replace(

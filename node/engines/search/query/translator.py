@@ -6,6 +6,12 @@ is rejected by name, never silently ignored.
 
 from __future__ import annotations
 
+from tenfold.node.engines.search.query import function_score, geo_queries
+from tenfold.node.engines.search.query.joins import Joins
+from tenfold.node.engines.search.query.scanner import Scanner
+from tenfold.node.engines.search.query.multi_match import build_cross_fields, check_applicable
+from tenfold.node.engines.search.query.boolean import all_of, any_of, without
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from collections.abc import Callable, Mapping
 from datetime import UTC
 from functools import partial
@@ -49,8 +55,10 @@ FieldBuilder = Callable[[Field], Query | None]
 class Translator:
     """Translates the queries of one search of one index."""
 
-    def __init__(self, fields: FieldQueries) -> None:
+    def __init__(self, fields: FieldQueries, scanner: Scanner) -> None:
         self.fields = fields
+        self.scanner = scanner
+        self.joins = Joins(fields, scanner)
         self._depth = 0
 
     def translate(self, body: Json) -> Query:
@@ -66,6 +74,9 @@ class Translator:
                 query_type = OTHER_QUERIES[name]
                 options = _check_options(name, content, query_type)
                 query = query_type.build(self, options)
+            elif name in GEO_QUERIES:
+                options = parse_object(name, content)
+                query = GEO_QUERIES[name](self.fields, self.scanner, options)
             else:
                 path, options = _parse_field_query(name, content)
                 query = self._translate_field_query(name, path, options)
@@ -87,6 +98,11 @@ class Translator:
         """Like `translate_all`, for queries whose words are not highlighted."""
         with self.fields.without_highlighting():
             return self.translate_all(bodies)
+
+    def translate_filter(self, body: Json) -> Query:
+        """Translate one query whose words are not highlighted."""
+        (query,) = self.translate_without_highlighting([body])
+        return query
 
     def _translate_field_query(self, name: str, path: str, options: Options) -> Query:
         """Translate a query on one field. Its options are validated even if the field is not mapped."""
@@ -181,13 +197,13 @@ def _apply_zero_terms_query(query: Query | None, options: Options) -> Query:
 def _prepare_match(fields: FieldQueries, options: Options, *, last_term_is_prefix: bool = False) -> FieldBuilder:
     """Prepare a `match` or `match_bool_prefix` query, which matches the terms of a text in any order."""
     text = parse_text("query", options["query"])
-    return partial(fields.match, text=text, options=parse_match_options(options), prefix=last_term_is_prefix)
+    return partial(fields.match, text=text, options=parse_match_options(fields, options), prefix=last_term_is_prefix)
 
 
 def _prepare_phrase(fields: FieldQueries, options: Options, *, last_term_is_prefix: bool = False) -> FieldBuilder:
     """Prepare a `match_phrase` or `match_phrase_prefix` query, which matches the terms of a text in order."""
     text = parse_text("query", options["query"])
-    return partial(fields.phrase, text=text, options=parse_match_options(options), prefix=last_term_is_prefix)
+    return partial(fields.phrase, text=text, options=parse_match_options(fields, options), prefix=last_term_is_prefix)
 
 
 def _ignores_case(options: Options) -> bool:
@@ -231,12 +247,20 @@ def _prepare_range(fields: FieldQueries, options: Options) -> FieldBuilder:
     return partial(fields.range, bounds=bounds, zone=zone, dates=dates)
 
 
-def _prepare_pattern(fields: FieldQueries, options: Options, pattern: Pattern) -> FieldBuilder:
-    return partial(fields.pattern, pattern=pattern, ignore_case=_ignores_case(options))
+def _prepare_pattern(fields: FieldQueries, options: Options, text: str, compile_pattern: Callable[[str], Pattern]) -> FieldBuilder:
+    """Prepare a prefix or a wildcard, to which the normalizer of a keyword field applies."""
+    pattern = compile_pattern(text)
+    ignore_case = _ignores_case(options)
+
+    def build(field: Field) -> Query:
+        normalized = compile_pattern(index_analyzer(field).normalize(text)) if field.normalizer else pattern
+        return fields.pattern(field, normalized, ignore_case=ignore_case)
+
+    return build
 
 
 def _prepare_prefix(fields: FieldQueries, options: Options) -> FieldBuilder:
-    return _prepare_pattern(fields, options, prefix_pattern(parse_text("value", options["value"])))
+    return _prepare_pattern(fields, options, parse_text("value", options["value"]), prefix_pattern)
 
 
 def _prepare_wildcard(fields: FieldQueries, options: Options) -> FieldBuilder:
@@ -244,19 +268,20 @@ def _prepare_wildcard(fields: FieldQueries, options: Options) -> FieldBuilder:
     if "value" in options and "wildcard" in options:
         raise parsing_error("[wildcard] query takes either [value] or [wildcard]")
     text = parse_text("value", options.get("value", options.get("wildcard")))
-    return _prepare_pattern(fields, options, wildcard_pattern(text))
+    return _prepare_pattern(fields, options, text, wildcard_pattern)
 
 
 def _prepare_regexp(fields: FieldQueries, options: Options) -> FieldBuilder:
     """Prepare a `regexp` query. `flags` turns all of Lucene's optional operators on or off."""
     operators = parse_choice("flags", options.get("flags", "all"), "all none") == "all"
-    return _prepare_pattern(fields, options, regexp_pattern(parse_text("value", options["value"]), operators=operators))
+    pattern = regexp_pattern(parse_text("value", options["value"]), operators=operators)
+    return partial(fields.pattern, pattern=pattern, ignore_case=_ignores_case(options))
 
 
 def _prepare_fuzzy(fields: FieldQueries, options: Options) -> FieldBuilder:
     """Prepare a `fuzzy` query, which matches terms within an edit distance of a word."""
     word = parse_text("value", options["value"])
-    fuzziness = parse_match_options(options).fuzziness or "AUTO"
+    fuzziness = parse_match_options(fields, options).fuzziness or "AUTO"
     transpositions = parse_boolean("transpositions", options.get("transpositions", True))
     return partial(fields.fuzzy, word=word, fuzziness=fuzziness, transpositions=transpositions)
 
@@ -277,18 +302,15 @@ def _build_bool(translator: Translator, options: Options) -> Query:
 
 
 def _build_multi_match(translator: Translator, options: Options) -> Query:
-    """Build a `multi_match` query: the same query on several fields, scored by the best or by all of them.
-
-    As in Elasticsearch, options that do not apply to the chosen `type`, such as `operator` for a phrase, are accepted
-    and have no effect. Only `fuzziness` is rejected.
-    """
+    """Build a `multi_match` query: the same query on several fields, scored by the best or by all of them."""
     kind = options.get("type", "best_fields")
     if not isinstance(kind, str) or kind not in MULTI_MATCH_TYPES:
         raise parsing_error(f"[multi_match] does not support type [{kind}]")
-    if "fuzziness" in options and not kind.endswith("_fields"):
-        raise parsing_error(f"[multi_match] does not support [fuzziness] with type [{kind}]")
+    check_applicable(kind, options)
     fields = translator.fields
     patterns = parse_field_patterns(options.get("fields"))
+    if kind == "cross_fields":
+        return _apply_zero_terms_query(build_cross_fields(fields, patterns, options), options)
     build = FIELD_QUERIES[MULTI_MATCH_TYPES[kind]].prepare(fields, options)
     tie_breaker = parse_tie_breaker(options, 1.0 if kind in ("most_fields", "bool_prefix") else 0.0)
     return _apply_zero_terms_query(
@@ -302,6 +324,24 @@ def _build_dis_max(translator: Translator, options: Options) -> Query:
     if not queries:
         raise parsing_error("[dis_max] requires at least one of [queries]")
     return Query.disjunction_max_query(queries, parse_tie_breaker(options))
+
+
+def _build_boosting(translator: Translator, options: Options) -> Query:
+    """Build a `boosting` query, which lowers the scores of those matches that also match `negative`."""
+    positive = translator.translate(options["positive"])
+    negative = translator.translate_filter(options["negative"])
+    factor = parse_float("negative_boost", options["negative_boost"], 0)
+    return any_of(without(positive, negative), boosted(all_of(positive, constant(negative, score=0.0)), factor))
+
+
+def _build_function_score(translator: Translator, options: Options) -> Query:
+    query = translator.translate(options.get("query", {"match_all": {}}))
+    scorer = function_score.FunctionScore(translator.fields, translator.scanner, translator.translate_filter)
+    return scorer.build(query, options)
+
+
+def _build_nested(translator: Translator, options: Options) -> Query:
+    return translator.joins.nested_query(options, translator.translate)
 
 
 def _build_exists(translator: Translator, options: Options) -> Query:
@@ -345,6 +385,7 @@ MULTI_MATCH_TYPES = MappingProxyType(
     {
         "best_fields": "match",
         "most_fields": "match",
+        "cross_fields": "match",
         "phrase": "match_phrase",
         "phrase_prefix": "match_phrase_prefix",
         "bool_prefix": "match_bool_prefix",
@@ -360,7 +401,7 @@ FIELD_QUERIES: Mapping[str, FieldQueryType] = MappingProxyType(
         "match_phrase_prefix": FieldQueryType(
             partial(_prepare_phrase, last_term_is_prefix=True),
             required=("query",),
-            optional=("analyzer", "zero_terms_query"),
+            optional=("analyzer", "zero_terms_query", "max_expansions"),
         ),
         "match_bool_prefix": FieldQueryType(
             partial(_prepare_match, last_term_is_prefix=True),
@@ -376,10 +417,12 @@ FIELD_QUERIES: Mapping[str, FieldQueryType] = MappingProxyType(
         "fuzzy": FieldQueryType(_prepare_fuzzy, required=("value",), optional=("fuzziness", "transpositions")),
     }
 )
+GEO_QUERIES = MappingProxyType({"geo_distance": geo_queries.geo_distance, "geo_bounding_box": geo_queries.geo_bounding_box})
+"""These have the path of their field beside their options, and validate those themselves."""
 OTHER_QUERIES: Mapping[str, QueryType] = MappingProxyType(
     {
         "multi_match": QueryType(
-            _build_multi_match, required=("query",), optional=(*MATCH_OPTIONS, "fields", "type", "tie_breaker", "slop")
+            _build_multi_match, required=("query",), optional=(*MATCH_OPTIONS, "fields", "type", "tie_breaker", "slop", "max_expansions")
         ),
         "bool": QueryType(_build_bool, optional=("must", "should", "must_not", "filter", "minimum_should_match")),
         "exists": QueryType(_build_exists, required=("field",)),
@@ -387,6 +430,11 @@ OTHER_QUERIES: Mapping[str, QueryType] = MappingProxyType(
         "query_string": QueryType(_build_query_string, required=("query",), optional=query_string.OPTIONS),
         "constant_score": QueryType(_build_constant_score, required=("filter",)),
         "dis_max": QueryType(_build_dis_max, required=("queries",), optional=("tie_breaker",)),
+        "boosting": QueryType(_build_boosting, required=("positive", "negative", "negative_boost")),
+        "function_score": QueryType(_build_function_score, optional=function_score.OPTIONS),
+        "nested": QueryType(
+            _build_nested, required=("path", "query"), optional=("score_mode", "ignore_unmapped", "inner_hits")
+        ),
         "match_all": QueryType(_build_match_all),
         "match_none": QueryType(_build_match_none),
     }

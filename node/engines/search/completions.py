@@ -1,0 +1,63 @@
+"""The values of `completion` fields, and their form in the index.
+
+Each input becomes one keyword that starts with its analyzed form. So the sorted terms of the slot serve as a prefix
+tree, and a term has all that is needed to rank it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from tenfold.node.engines.search.analysis import Analyzer
+from tenfold.node.engines.search.messages import Json
+
+WORD_SEPARATOR = "\x1f"
+INPUT_LENGTH_MAX = 50
+"""Longer inputs are cut, as by Elasticsearch's default `max_input_length`."""
+WEIGHT_MAX = (1 << 31) - 1
+
+
+class Completion(NamedTuple):
+    """One input of a document. `key` is its analyzed form, with which a prefix is compared."""
+
+    key: str
+    weight: int
+    text: str
+
+    def encode(self) -> str:
+        return f"{self.key}\0{self.weight}\0{self.text}"
+
+    @classmethod
+    def decode(cls, term: str) -> Completion:
+        key, weight, text = term.rsplit("\0", 2)
+        return cls(key, int(weight), text)
+
+
+def completion_key(analyzer: Analyzer, text: str) -> str:
+    """Return the analyzed form of an input or a prefix. Of several terms at one position, the first one counts."""
+    words: dict[int, str] = {}
+    for token in analyzer.tokens(text):
+        words.setdefault(token.position, token.text)
+    return WORD_SEPARATOR.join(words.values())
+
+
+def parse_completions(analyzer: Analyzer, value: Json) -> list[Completion]:
+    """Read a text, an object with `input` and `weight`, or an array of those. Raises ValueError."""
+    completions = []
+    for entry in value if isinstance(value, list) else [value]:
+        if entry is None:
+            continue
+        options = entry if isinstance(entry, dict) else {"input": entry}
+        if unknown := options.keys() - {"input", "weight"}:
+            raise ValueError(f"a completion takes [input] and [weight], not [{min(unknown)}]")
+        weight = str(options.get("weight", 1))
+        if not weight.isdecimal() or len(weight) > 10 or int(weight) > WEIGHT_MAX:
+            raise ValueError(f"[weight] is [{weight:.100}], must be a whole number from 0 to {WEIGHT_MAX}")
+        inputs = options.get("input", [])
+        for text in inputs if isinstance(inputs, list) else [inputs]:
+            if not isinstance(text, str) or "\0" in text or WORD_SEPARATOR in text:
+                raise ValueError("the [input] of a completion must be text without the characters U+0000 and U+001F")
+            shortened = text[:INPUT_LENGTH_MAX]
+            if key := completion_key(analyzer, shortened):
+                completions.append(Completion(key, int(weight), shortened))
+    return completions

@@ -1,0 +1,49 @@
+"""Sort keys that no slot stores: a distance, a function of several values, or a value with a default.
+
+Such a key travels to the shards in place of a path, as JSON after a NUL character.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from statistics import fmean, median
+from types import MappingProxyType
+
+import msgspec
+
+from tenfold.node.engines.search.fields import Field
+from tenfold.node.engines.search.geo import Point
+from tenfold.node.engines.search.messages import Json
+
+MODES: Mapping[str, Callable[[Sequence[Json]], Json]] = MappingProxyType(
+    {"min": min, "max": max, "sum": sum, "avg": fmean, "median": median}
+)
+
+
+class ComputedKey(msgspec.Struct, frozen=True):
+    """Reduces the values of a field by `mode`. With `origins`, the values are its points' distances from those."""
+
+    path: str
+    mode: str
+    missing: Json = None
+    origins: tuple[Point, ...] = ()
+    unit_m: float = 1.0
+
+    def encode(self) -> str:
+        return "\0" + msgspec.json.encode(self).decode()
+
+    @classmethod
+    def decode(cls, path: str) -> ComputedKey | None:
+        """Return the key that a sort path stands for, or None for an ordinary path."""
+        return msgspec.json.decode(path[1:], type=cls) if path.startswith("\0") else None
+
+    def evaluate(self, field: Field, values: Sequence[Json]) -> Json:
+        """Return the sort value of a document that has these indexed values."""
+        if not values:
+            return self.missing
+        if self.origins:
+            points = map(Point.decode, values)
+            return MODES[self.mode]([origin.distance_m(point) / self.unit_m for point in points for origin in self.origins])
+        value = MODES[self.mode](values)
+        is_fraction = isinstance(value, float) and not field.is_float
+        return int((value + 0.5) // 1) if is_fraction else value  # rounded as by Java

@@ -1,0 +1,1 @@
+"""The analyzers and normalizers that an index defines in its `analysis` settings. Start at `catalog`."""

@@ -1,0 +1,216 @@
+"""Builds the analyzers and normalizers of an index's `analysis` settings, and finds those of a field.
+
+A built-in analyzer runs inside tantivy. A custom one runs here, and tantivy gets its finished tokens.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import lru_cache, partial
+
+import msgspec
+
+from tenfold.node.engines.search.analysis import (
+    ANALYZERS,
+    STEMMED_ONLY,
+    STEMMED_WITH_STOP_WORDS,
+    Analyzer,
+    Token,
+    get_analyzer,
+)
+from tenfold.node.engines.search.custom_analysis.char_filters import CharFilter, FilteredText, build_char_filter
+from tenfold.node.engines.search.custom_analysis.token_filters import TokenFilter, build_token_filter
+from tenfold.node.engines.search.custom_analysis.tokenizers import build_tokenizer
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.fields import Field
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.validation import as_list, check_keys, parse_boolean, parse_object, parse_text
+
+SECTIONS = "analyzer normalizer tokenizer filter char_filter"
+STEPS_MAX = 32
+"""The filters of each kind in one analyzer."""
+TOKENS_MAX = 1_000_000
+TOKEN_CHARACTERS_MAX = 16_000_000
+"""These two limit what one step of an analyzer produces for one value."""
+
+
+class CustomAnalyzer(Analyzer):
+    """Character filters, a tokenizer and token filters, which `recipe` names and `analysis` may define.
+
+    The constructor raises ElasticsearchError if one of them is invalid. Analyzing raises ValueError for a text that
+    gives too many tokens.
+    """
+
+    def __init__(self, recipe: JsonObject, analysis: JsonObject) -> None:
+        self._analysis = analysis
+        self._char_filters: list[CharFilter] = [
+            build_char_filter(*self._look_up("char_filter", step)) for step in _steps(recipe, "char_filter")
+        ]
+        self._tokenizer_kind, tokenizer_options = self._look_up("tokenizer", recipe["tokenizer"])
+        self._tokenize = build_tokenizer(self._tokenizer_kind, tokenizer_options)
+        self._filters: list[TokenFilter] = []
+        for step in _steps(recipe, "filter"):
+            analyze_so_far = partial(self._run, filters=tuple(self._filters))
+            self._filters.append(build_token_filter(*self._look_up("filter", step), analyze_so_far))
+
+    def _look_up(self, section: str, step: Json) -> tuple[str, JsonObject]:
+        """Return the type and the options of a step: a definition, the name of one, or the name of a type."""
+        if not isinstance(step, dict):
+            name = parse_text(section, step)
+            step = self._analysis.get(section, {}).get(name, {"type": name})
+        if "type" not in parse_object(section, step):
+            raise request_error(f"every [{section}] requires a [type]")
+        return parse_text("type", step["type"]), step
+
+    @property
+    def is_per_character(self) -> bool:
+        """Whether every filter is allowed in a normalizer."""
+        return all(step.is_per_character for step in self._char_filters) and all(
+            step.normalize for step in self._filters
+        )
+
+    def tokens(self, text: str) -> list[Token]:
+        return self._run(text, self._filters)
+
+    def terms(self, text: str) -> list[str]:
+        return [token.text for token in self.tokens(text)]
+
+    def token_type(self, token: Token) -> str:
+        return get_analyzer("standard").token_type(token) if self._tokenizer_kind == "standard" else "word"
+
+    def normalize(self, text: str) -> str:
+        for char_filter in self._char_filters:
+            if char_filter.is_per_character:
+                text = char_filter.apply(FilteredText.unchanged(text)).text
+        if self._tokenizer_kind == "lowercase":
+            text = text.lower()
+        for step in self._filters:
+            text = step.normalize(text) if step.normalize else text
+        return text
+
+    def _run(self, text: str, filters: Sequence[TokenFilter]) -> list[Token]:
+        """Return the tokens after these filters, in the order of their positions."""
+        filtered = FilteredText.unchanged(text)
+        for char_filter in self._char_filters:
+            filtered = char_filter.apply(filtered)
+        tokens = _collect(self._tokenize(filtered.text))
+        if self._char_filters:
+            tokens = [
+                token._replace(start=filtered.starts[token.start], end=filtered.ends[token.end - 1]) for token in tokens
+            ]
+        for step in filters:
+            tokens = _collect(step.apply(tokens))
+        return tokens
+
+
+def _collect(stream: Iterable[Token]) -> list[Token]:
+    """Return the tokens of one step in the order of their positions. Raises ValueError if there are too many."""
+    tokens = []
+    characters = 0
+    for token in stream:
+        tokens.append(token)
+        characters += len(token.text)
+        if len(tokens) > TOKENS_MAX or characters > TOKEN_CHARACTERS_MAX:
+            raise ValueError(f"the analyzer produces over {TOKENS_MAX} tokens or {TOKEN_CHARACTERS_MAX} characters")
+    return sorted(tokens, key=lambda token: token.position)
+
+
+def _steps(recipe: JsonObject, section: str) -> list[Json]:
+    """Return the character filters or the token filters of a recipe."""
+    steps = recipe.get(section, [])
+    steps = [name.strip() for name in steps.split(",")] if isinstance(steps, str) else as_list(steps)
+    if len(steps) > STEPS_MAX:
+        raise request_error(f"[{section}] has {len(steps)} entries, at most {STEPS_MAX}")
+    return steps
+
+
+def _recipe(name: str, options: Json) -> JsonObject:
+    """Return the steps of an analyzer that is either custom, or a built-in one with options."""
+    kind = parse_text("type", parse_object(name, options).get("type", "custom"))
+    if kind == "custom":
+        return check_keys(f"analyzer {name}", options, "type tokenizer filter char_filter", required="tokenizer")
+    if kind in ("keyword", "whitespace", "simple"):
+        check_keys(f"analyzer {name}", options, "type")
+        return {"tokenizer": "lowercase" if kind == "simple" else kind}
+    extra_keys = {"pattern": "pattern lowercase", "snowball": "language"}.get(kind, "")
+    check_keys(f"analyzer {name}", options, f"type stopwords {extra_keys}")
+    language = parse_text("language", options.get("language", "english")).lower() if kind == "snowball" else kind
+    default_stop_words = f"_{language}_" if language in STEMMED_WITH_STOP_WORDS else "_none_"
+    stop = {"type": "stop", "stopwords": options.get("stopwords", "_english_" if kind == "stop" else default_stop_words)}
+    lowercase = [{"type": "lowercase"}] if parse_boolean("lowercase", options.get("lowercase", True)) else []
+    if kind == "pattern":
+        tokenizer = {"type": "pattern", "pattern": options.get("pattern", r"\W+")}
+        return {"tokenizer": tokenizer, "filter": [*lowercase, stop]}
+    if kind in ("standard", "stop"):
+        return {"tokenizer": {"type": "letter" if kind == "stop" else kind}, "filter": [*lowercase, stop]}
+    if language not in STEMMED_WITH_STOP_WORDS + STEMMED_ONLY:
+        raise request_error(f"the analyzer [{name}] has the type [{language}], which is not supported")
+    stemmer = {"type": "stemmer", "language": language}
+    return {"tokenizer": {"type": "standard"}, "filter": [*lowercase, stop, stemmer]}
+
+
+class AnalysisCatalog:
+    """The analyzers and normalizers of an index. The constructor raises ElasticsearchError if one is invalid."""
+
+    def __init__(self, analysis: Json) -> None:
+        for section, definitions in check_keys("analysis", analysis, SECTIONS).items():
+            parse_object(section, definitions)
+        for section in "tokenizer", "filter", "char_filter":  # validate those that no analyzer uses too
+            for name in analysis.get(section, ()):
+                step = name if section == "tokenizer" else [name]
+                CustomAnalyzer({"tokenizer": {"type": "keyword"}, section: step}, _lenient(analysis, section, name))
+        self.analyzers = {
+            name: CustomAnalyzer(_recipe(name, options), analysis)
+            for name, options in analysis.get("analyzer", {}).items()
+        }
+        self.normalizers: dict[str, CustomAnalyzer] = {}
+        for name, options in ({"lowercase": {"filter": ["lowercase"]}} | analysis.get("normalizer", {})).items():
+            recipe = check_keys(f"normalizer {name}", options, "type filter char_filter")
+            normalizer = CustomAnalyzer(recipe | {"tokenizer": {"type": "keyword"}}, analysis)
+            if not normalizer.is_per_character or recipe.get("type", "custom") != "custom":
+                raise request_error(f"the normalizer [{name}] must be custom, with filters of single characters only")
+            self.normalizers[name] = normalizer
+
+    def analyzer(self, name: Json) -> Analyzer:
+        """Return a custom or a built-in analyzer. Raises ElasticsearchError if there is none of this name."""
+        name = parse_text("analyzer", name)
+        if name in self.analyzers:
+            return self.analyzers[name]
+        if name not in (*ANALYZERS, "default"):
+            names = ", ".join(sorted({*ANALYZERS, *self.analyzers}))
+            raise request_error(f"analyzer [{name}] does not exist; the analyzers are: {names}")
+        return get_analyzer("standard" if name == "default" else name)
+
+    def normalizer(self, name: Json) -> Analyzer:
+        """Return a normalizer. Raises ElasticsearchError if there is none of this name."""
+        if parse_text("normalizer", name) not in self.normalizers:
+            raise request_error(f"normalizer [{name}] does not exist; there are: {', '.join(self.normalizers)}")
+        return self.normalizers[name]
+
+
+def _lenient(analysis: JsonObject, section: str, name: str) -> JsonObject:
+    """Return settings with only one step. A synonym's words are checked later, with the analyzer that uses them."""
+    options = parse_object(name, analysis[section][name])
+    return {section: {name: options | {"lenient": True} if "synonyms" in options else options}}
+
+
+@lru_cache(maxsize=128)
+def get_catalog(encoded_analysis: bytes) -> AnalysisCatalog:
+    """Return the shared catalog for the `analysis` settings of an index, which `fields.encode_analysis` returns."""
+    return AnalysisCatalog(msgspec.json.decode(encoded_analysis or b"{}"))
+
+
+def index_analyzer(field: Field) -> Analyzer:
+    """Return the analyzer for the values of a text, completion or keyword field."""
+    if field.normalizer:
+        return get_catalog(field.analysis).normalizer(field.normalizer)
+    if field.analyzer:
+        return get_catalog(field.analysis).analyzer(field.analyzer)
+    return get_analyzer(field.built_in_analyzer)
+
+
+def search_analyzer(field: Field) -> Analyzer:
+    """Return the analyzer for the text of a query on a field."""
+    if field.search_analyzer:
+        return get_catalog(field.analysis).analyzer(field.search_analyzer)
+    return index_analyzer(field)

@@ -1,0 +1,99 @@
+"""Character filters, which rewrite a text before it is split into tokens."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.messages import Json
+from tenfold.node.engines.search.validation import as_list, check_keys, parse_text
+
+MARKUP = re.compile(
+    r"<!--.*?(?:-->|\Z)|<(script|style)\b[^<>]*+>.*?(?:</\1\s*+>|\Z)|</?(?P<tag>[a-z!?][\w-]*+)[^<>]*+>|&#?\w{1,32};",
+    re.DOTALL | re.IGNORECASE,
+)
+INLINE_TAGS = re.compile(
+    "a|abbr|acronym|b|bdo|big|cite|code|dfn|em|font|i|img|input|kbd|label|q|s|samp|select|small|span|strike|strong|sub"
+    "|sup|textarea|tt|u|var",
+    re.IGNORECASE,
+)
+"""These tags may stand inside a word. Every other tag separates words."""
+ESCAPE = re.compile(r"\\(?:u(?![dD][89a-fA-F])([0-9a-fA-F]{4})|(.))")
+CONTROL_CHARACTERS = str.maketrans("ntrbf", "\n\t\r\b\f")
+TEXT_LENGTH_MAX = 1 << 22
+"""The characters that a filter may produce."""
+
+
+class FilteredText(NamedTuple):
+    """A text, with the offsets in the original text at which each of its characters starts and ends."""
+
+    text: str
+    starts: Sequence[int]
+    ends: Sequence[int]
+
+    @classmethod
+    def unchanged(cls, text: str) -> FilteredText:
+        return cls(text, range(len(text)), range(1, len(text) + 1))
+
+
+class CharFilter(NamedTuple):
+    """Replaces every match of a regex. `is_per_character` filters also apply to patterns and in normalizers."""
+
+    regex: re.Pattern[str]
+    replace: Callable[[re.Match[str]], str]
+    is_per_character: bool
+
+    def apply(self, source: FilteredText) -> FilteredText:
+        """Return the rewritten text. Raises ValueError if it grows too long."""
+        pieces = []
+        starts: list[int] = []
+        ends: list[int] = []
+        copied_to = 0
+        for match in self.regex.finditer(source.text):
+            replacement = self.replace(match)
+            unchanged = slice(copied_to, match.start())
+            pieces += [source.text[unchanged], replacement]
+            starts += [*source.starts[unchanged], *[source.starts[match.start()]] * len(replacement)]
+            ends += [*source.ends[unchanged], *[source.ends[match.end() - 1]] * len(replacement)]
+            copied_to = match.end()
+            if len(starts) > TEXT_LENGTH_MAX:
+                raise ValueError(f"a character filter produces over {TEXT_LENGTH_MAX} characters")
+        if not pieces:
+            return source
+        text = "".join(pieces) + source.text[copied_to:]
+        return FilteredText(text, [*starts, *source.starts[copied_to:]], [*ends, *source.ends[copied_to:]])
+
+
+def build_char_filter(kind: str, options: Json) -> CharFilter:
+    """Return a filter of this type. Raises ElasticsearchError if the type or an option is not supported."""
+    if kind == "html_strip":
+        check_keys(kind, options, "type")
+        return CharFilter(MARKUP, _replace_markup, is_per_character=False)
+    if kind != "mapping":
+        raise request_error(f"the char_filter [{kind}] is not supported; the types are: html_strip, mapping")
+    check_keys(kind, options, "type mappings", required="mappings")
+    replacements = {}
+    for rule in as_list(options["mappings"]):
+        original, arrow, replacement = parse_text("mappings", rule).rpartition("=>")
+        if not arrow or not original.strip():
+            raise request_error(f"the rule [{rule}] of [mappings] must be like [a => b]")
+        replacements[_unescape(original.strip())] = _unescape(replacement.strip())
+    if not replacements:
+        raise request_error("[mappings] of a char_filter must not be empty")
+    longest_first = sorted(replacements, key=len, reverse=True)
+    regex = re.compile("|".join(map(re.escape, longest_first)))
+    return CharFilter(regex, lambda match: replacements[match[0]], is_per_character=True)
+
+
+def _replace_markup(match: re.Match[str]) -> str:
+    if match[0].startswith("&"):
+        return html.unescape(match[0]).replace("\xa0", " ")
+    is_inline = match[0].startswith("<!") or INLINE_TAGS.fullmatch(match["tag"] or "")
+    return "" if is_inline else "\n"
+
+
+def _unescape(text: str) -> str:
+    return ESCAPE.sub(lambda match: chr(int(match[1], 16)) if match[1] else match[2].translate(CONTROL_CHARACTERS), text)

@@ -1,0 +1,102 @@
+"""The `synonym` and `synonym_graph` token filters, with rules in Solr's format.
+
+An index cannot store a graph, so the alternatives are laid over each other: the n-th word of each one gets the same
+position, as after Lucene's FlattenGraphFilter. Where one has several words, `Token.branch` records which alternative a
+token belongs to, and a query takes them apart again (see query/token_graph.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Sequence
+
+from tenfold.node.engines.search.analysis import Branch, Token
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.messages import JsonObject
+from tenfold.node.engines.search.validation import as_list, parse_boolean, parse_text
+
+RULES_MAX = 10_000
+PHRASES_PER_RULE_MAX = 100
+PHRASE_WORDS_MAX = 20
+Phrase = tuple[str, ...]
+
+
+class Synonyms:
+    """A synonym filter. `analyze` is the part of the analyzer before it, which the rules pass through too."""
+
+    def __init__(self, options: JsonObject, analyze: Callable[[str], Sequence[Token]]) -> None:
+        self._analyze = analyze
+        self._is_lenient = parse_boolean("lenient", options.get("lenient", False))
+        self._expands = parse_boolean("expand", options.get("expand", True))
+        self._replacements: dict[Phrase, dict[Phrase, None]] = {}  # the inner dict is an ordered set
+        if "synonyms" not in options:
+            raise request_error("a synonym filter requires [synonyms]")
+        rules = [line for entry in as_list(options["synonyms"]) for line in parse_text("synonyms", entry).splitlines()]
+        if len(rules) > RULES_MAX:
+            raise request_error(f"[synonyms] has {len(rules)} rules, at most {RULES_MAX}")
+        for rule in rules:
+            if rule.strip() and not rule.startswith("#"):
+                self._add_rule(rule)
+        self._words_max = max(map(len, self._replacements), default=0)
+
+    def _add_rule(self, rule: str) -> None:
+        """Add `a, b => c`, which replaces words, or `a, b, c`, which makes them equivalent."""
+        sides = [self._parse_phrases(side) for side in rule.split("=>")]
+        if len(sides) > 2:
+            raise request_error(f"the synonym rule [{rule[:100]}] has more than one [=>]")
+        originals, replacements = sides[0], sides[-1]
+        if len(sides) == 1 and not self._expands:
+            replacements = originals[:1]
+        for original in originals if replacements else ():
+            self._replacements.setdefault(original, {}).update(dict.fromkeys(replacements))
+
+    def _parse_phrases(self, side: str) -> list[Phrase]:
+        """Analyze the comma-separated phrases on one side of a rule."""
+        texts = [re.sub(r"\\(.)", r"\1", text).strip() for text in re.findall(r"(?:\\.|[^,])+", side)]
+        if len(texts) > PHRASES_PER_RULE_MAX:
+            raise request_error(f"a rule of [synonyms] has {len(texts)} phrases, at most {PHRASES_PER_RULE_MAX}")
+        phrases = []
+        for text in texts:
+            tokens = self._analyze(text)
+            is_sequence = all(token.position == number for number, token in enumerate(tokens))
+            if is_sequence and 0 < len(tokens) <= PHRASE_WORDS_MAX:
+                phrases.append(tuple(token.text for token in tokens))
+            elif not self._is_lenient:
+                raise request_error(
+                    f"the synonym [{text[:100]}] must be 1 to {PHRASE_WORDS_MAX} consecutive words after the filters "
+                    "before it: move the synonym filter forward, or set [lenient]"
+                )
+        return phrases
+
+    def apply(self, tokens: Sequence[Token]) -> Iterator[Token]:
+        """Replace the longest phrase that begins at each token by its alternatives."""
+        shift = 0  # how far earlier replacements have moved the positions
+        number = 0
+        while number < len(tokens):
+            first = tokens[number]
+            position = first.position + shift
+            phrase = self._longest_phrase(tokens[number : number + self._words_max])
+            if not phrase:
+                yield first._replace(position=position)
+                number += 1
+                continue
+            originals = tokens[number : number + len(phrase)]
+            alternatives = self._replacements[phrase]
+            width = max(map(len, alternatives))
+            for choice, words in enumerate(alternatives):
+                branch = Branch(position, position + width, choice) if width > 1 else None
+                for offset, word in enumerate(words):
+                    start, end = first.start, originals[-1].end
+                    if words == phrase:
+                        start, end = originals[offset].start, originals[offset].end
+                    yield Token(word, position + offset, start, end, branch)
+            shift += width - len(phrase)
+            number += len(phrase)
+
+    def _longest_phrase(self, tokens: Sequence[Token]) -> Phrase:
+        """Return the longest run of adjacent tokens at the start that has a rule. It is empty if there is none."""
+        for length in range(len(tokens), 0, -1):
+            phrase = tuple(token.text for token in tokens[:length])
+            if phrase in self._replacements and tokens[length - 1].position == tokens[0].position + length - 1:
+                return phrase
+        return ()

@@ -1,0 +1,196 @@
+"""Token filters, which change, add or remove tokens. They follow Lucene's, and reuse tantivy's where it has one."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
+from typing import NamedTuple
+
+from tantivy import Filter, TextAnalyzerBuilder, Tokenizer
+
+from tenfold.node.engines.search.analysis import STEMMED_ONLY, STEMMED_WITH_STOP_WORDS, Token
+from tenfold.node.engines.search.custom_analysis.synonyms import Synonyms
+from tenfold.node.engines.search.custom_analysis.tokenizers import GramSizes
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.validation import (
+    as_list,
+    check_keys,
+    parse_boolean,
+    parse_choice,
+    parse_integer,
+    parse_text,
+)
+
+SHINGLE_SIZE_MAX = 8
+POSSESSIVE = re.compile(r"['’][sS]\Z")
+Apply = Callable[[Sequence[Token]], Iterable[Token]]
+
+
+class TokenFilter(NamedTuple):
+    """A step of an analyzer. `normalize` is set if the filter also applies to patterns and in normalizers."""
+
+    apply: Apply
+    normalize: Callable[[str], str] | None = None
+
+
+def build_token_filter(kind: str, options: Json, analyze: Callable[[str], Sequence[Token]]) -> TokenFilter:
+    """Return a filter of this type. `analyze` is the part of the analyzer before it.
+
+    Raises ElasticsearchError if the type or an option is not supported.
+    """
+    if kind in ("synonym", "synonym_graph"):
+        return TokenFilter(Synonyms(check_keys(kind, options, "type synonyms expand lenient"), analyze).apply)
+    if kind not in FILTER_TYPES:
+        kinds = sorted([*FILTER_TYPES, "synonym", "synonym_graph"])
+        raise request_error(f"the token filter [{kind}] is not supported; the types are: {', '.join(kinds)}")
+    build, option_names = FILTER_TYPES[kind]
+    return build(check_keys(kind, options, f"type {option_names}"))
+
+
+def _native(native_filter: Filter) -> Callable[[str], str]:
+    """Return a function that passes one word through a filter of tantivy. A removed word becomes empty."""
+    analyzer = TextAnalyzerBuilder(Tokenizer.raw()).filter(native_filter).build()
+    return lambda word: "".join(analyzer.analyze(word))
+
+
+def _rewriting(change: Callable[[str], str], *, normalizes: bool = False) -> TokenFilter:
+    """Return a filter that changes the text of every token, and removes those that become empty."""
+
+    def apply(tokens: Sequence[Token]) -> Iterator[Token]:
+        for token in tokens:
+            if text := change(token.text):
+                yield Token(text, token.position, token.start, token.end, token.branch)
+
+    return TokenFilter(apply, change if normalizes else None)
+
+
+def _flag(options: JsonObject, name: str, default: bool = False) -> bool:
+    return parse_boolean(name, options.get(name, default))
+
+
+def _ascii_folding(options: JsonObject) -> TokenFilter:
+    """Replace letters such as é and ß by their nearest ASCII letters."""
+    fold = _native(Filter.ascii_fold())
+    if not _flag(options, "preserve_original"):
+        return _rewriting(fold, normalizes=True)
+
+    def apply(tokens: Sequence[Token]) -> Iterator[Token]:
+        for token in tokens:
+            yield from (token._replace(text=text) for text in dict.fromkeys((fold(token.text), token.text)))
+
+    return TokenFilter(apply, fold)
+
+
+def _stop(options: JsonObject) -> TokenFilter:
+    """Remove the listed words. An entry such as `_english_` stands for the stop words of a language."""
+    fold = str.lower if _flag(options, "ignore_case") else str
+    entries = options.get("stopwords", "_english_")
+    if isinstance(entries, str):
+        entries = [entry.strip() for entry in entries.split(",")]
+    words = set()
+    languages = []
+    for entry in {parse_text("stopwords", entry) for entry in as_list(entries)} - {"_none_"}:
+        if re.fullmatch(r"_[a-z]+_", entry):
+            language = parse_choice("stopwords", entry.strip("_"), " ".join(STEMMED_WITH_STOP_WORDS))
+            languages.append(_native(Filter.stopword(language)))
+        else:
+            words.add(fold(entry))
+
+    def is_kept(word: str) -> bool:
+        return word not in words and all(without_stop_words(word) for without_stop_words in languages)
+
+    return TokenFilter(lambda tokens: (token for token in tokens if is_kept(fold(token.text))))
+
+
+def _stemmer(options: JsonObject) -> TokenFilter:
+    """Reduce words to their Snowball stems."""
+    choices = " ".join((*STEMMED_WITH_STOP_WORDS, *STEMMED_ONLY, "porter", "porter2", "possessive_english"))
+    language = parse_choice("language", options.get("language", options.get("name", "english")), choices)
+    if language == "possessive_english":
+        return _rewriting(partial(POSSESSIVE.sub, ""))
+    return _rewriting(_native(Filter.stemmer("english" if language.startswith("porter") else language)))
+
+
+def _grams(kind: str, options: JsonObject) -> TokenFilter:
+    """Replace each word by its n-grams, which keep its position and offsets."""
+    sizes = GramSizes.parse(kind, options)
+    preserves_original = _flag(options, "preserve_original")
+
+    def apply(tokens: Sequence[Token]) -> Iterator[Token]:
+        for token in tokens:
+            for start, end in sizes.spans(len(token.text)):
+                yield Token(token.text[start:end], token.position, token.start, token.end, token.branch)
+            if preserves_original and not sizes.shortest <= len(token.text) <= sizes.longest:
+                yield token
+
+    return TokenFilter(apply)
+
+
+def _shingle(options: JsonObject) -> TokenFilter:
+    """Add runs of adjacent words as single tokens. A removed stop word appears in them as the filler."""
+    shortest = parse_integer("min_shingle_size", options.get("min_shingle_size", 2), 2)
+    longest = parse_integer("max_shingle_size", options.get("max_shingle_size", 2), shortest)
+    if longest > SHINGLE_SIZE_MAX:
+        raise request_error(f"[max_shingle_size] is {longest}, at most {SHINGLE_SIZE_MAX}")
+    separator = parse_text("token_separator", options.get("token_separator", " "))
+    filler = parse_text("filler_token", options.get("filler_token", "_"))
+    keeps_words = _flag(options, "output_unigrams", default=True)
+
+    def apply(tokens: Sequence[Token]) -> Iterator[Token]:
+        by_position = {token.position: token for token in tokens}
+        word_count = max(by_position, default=-1) + 1
+        for position in range(word_count):
+            if keeps_words and position in by_position:
+                yield by_position[position]
+            for end in range(position + shortest, min(position + longest, word_count) + 1):
+                run = [by_position.get(place) for place in range(position, end)]
+                if words := [token for token in run if token]:
+                    text = separator.join(token.text if token else filler for token in run)
+                    yield Token(text, position, words[0].start, words[-1].end)
+
+    return TokenFilter(apply)
+
+
+def _length(options: JsonObject) -> TokenFilter:
+    """Remove the words that are too short or too long."""
+    shortest = parse_integer("min", options.get("min", 0))
+    longest = parse_integer("max", options.get("max", 1 << 31), shortest)
+    return TokenFilter(lambda tokens: (token for token in tokens if shortest <= len(token.text) <= longest))
+
+
+def _truncate(options: JsonObject) -> TokenFilter:
+    length = parse_integer("length", options.get("length", 10), 1)
+    return _rewriting(lambda word: word[:length])
+
+
+def _first_occurrences(tokens: Sequence[Token]) -> Iterable[Token]:
+    first: dict[str, Token] = {}
+    for token in tokens:
+        first.setdefault(token.text, token)
+    return first.values()
+
+
+FILTER_TYPES: Mapping[str, tuple[Callable[[JsonObject], TokenFilter], str]] = MappingProxyType(
+    {
+        "asciifolding": (_ascii_folding, "preserve_original"),
+        "edge_ngram": (partial(_grams, "edge_ngram"), "min_gram max_gram preserve_original"),
+        "flatten_graph": (lambda _: TokenFilter(iter), ""),  # synonyms are always flattened
+        "length": (_length, "min max"),
+        "lowercase": (lambda _: _rewriting(str.lower, normalizes=True), ""),
+        "ngram": (partial(_grams, "ngram"), "min_gram max_gram preserve_original"),
+        "porter_stem": (_stemmer, ""),
+        "reverse": (lambda _: _rewriting(lambda word: word[::-1]), ""),
+        "shingle": (_shingle, "min_shingle_size max_shingle_size output_unigrams token_separator filler_token"),
+        "snowball": (_stemmer, "language"),
+        "stemmer": (_stemmer, "language name"),
+        "stop": (_stop, "stopwords ignore_case"),
+        "trim": (lambda _: _rewriting(str.strip, normalizes=True), ""),
+        "truncate": (_truncate, "length"),
+        "unique": (lambda _: TokenFilter(_first_occurrences), ""),
+        "uppercase": (lambda _: _rewriting(str.upper, normalizes=True), ""),
+    }
+)
+"""For each type of filter, the function that builds it and the names of its options."""

@@ -1,0 +1,107 @@
+"""Converts a stored row to tantivy's documents. Values that are invalid for their field are not indexed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+
+import msgspec
+import tantivy
+
+from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search.analysis import get_analyzer
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
+from tenfold.node.engines.search.fields import REPEATED_SUFFIX, Field, SlotKind, structured_paths
+from tenfold.node.engines.search.messages import Json
+from tenfold.node.engines.search.nested import Lineage, nested_objects
+from tenfold.node.engines.search.store import DocumentRow
+from tenfold.node.engines.search.values import try_indexed_value, walk_leaves
+
+
+class DocumentBuilder:
+    """Builds the documents of an index with these fields. layout.py describes the internal ones."""
+
+    def __init__(self, fields: Mapping[str, Field], nested_paths: Collection[str]) -> None:
+        self._fields = fields
+        self._nested_paths = nested_paths
+        self._fields_by_source = group_by_key((field.source_path, field) for field in fields.values())
+        self._whole_paths = {*structured_paths(fields), *nested_paths}
+        self.is_fast = not nested_paths and not any(field.analyzer or field.terms_slot for field in fields.values())
+        """Whether the work is small for a small document. Analyzing in Python and hidden documents multiply it."""
+
+    def build(self, row: DocumentRow, source: bytes) -> Iterator[tantivy.Document]:
+        """Yield the row's document, and a hidden one for each of its nested objects (see nested.py)."""
+        return self._build_level(row, Lineage(row.id), msgspec.json.decode(source), source)
+
+    def _build_level(
+        self, row: DocumentRow, lineage: Lineage, content: Json, source: bytes
+    ) -> Iterator[tantivy.Document]:
+        """Yield the documents for the root or for one nested object, and for the objects inside it."""
+        document = tantivy.Document()
+        document.add_text("_id", lineage.indexed_id)
+        document.add_unsigned("_seq", row.seq)
+        document.add_unsigned("_born", row.created_seq)
+        document.add_unsigned("_version", row.version)
+        document.add_bytes("_source", source)
+        prefix = ""
+        if lineage.steps:
+            level, _ = lineage.steps[-1]
+            prefix = f".{level}"
+            for marker in lineage.markers():
+                document.add_text("_several", marker)
+        values_by_path: dict[str, list[Json]] = {}
+        children: list[tuple[str, Json]] = []
+        for path, value in walk_leaves(content, prefix, whole=self._whole_paths):
+            if path in self._nested_paths:
+                children += [(path, child) for child in nested_objects(value)]
+            for field in self._fields_by_source.get(path, ()):
+                if (indexed := try_indexed_value(field, value)) is not None:
+                    values_by_path.setdefault(field.path, []).extend(indexed if field.is_structured else (indexed,))
+        for path, values in values_by_path.items():
+            _add_values(document, self._fields[path], values)
+        yield document
+        offsets: Counter[str] = Counter()
+        for path, child in children:
+            child_lineage = Lineage(row.id, (*lineage.steps, (path, offsets[path])))
+            offsets[path] += 1
+            yield from self._build_level(row, child_lineage, child, msgspec.json.encode({path: child}))
+
+
+def _add_values(document: tantivy.Document, field: Field, values: list[Json]) -> None:
+    """Put the values of one field into its slot, and record the field in `_fields` and `_several`."""
+    document.add_text("_fields", field.path)
+    kind = field.kind
+    if kind is SlotKind.TEXT:
+        with suppress(ValueError):  # too many tokens
+            _add_texts(document, field, values)
+        return
+    if len(values) > 1:
+        document.add_text("_several", field.path)
+        if kind is SlotKind.KEYWORD:  # Lucene keeps each keyword of a document once, but every number
+            values = list(dict.fromkeys(values))
+        elif len(set(values)) < len(values):
+            document.add_text("_several", field.path + REPEATED_SUFFIX)
+    for value in values:
+        if kind is SlotKind.KEYWORD:
+            document.add_text(field.slot, value)
+        elif kind is SlotKind.INTEGER:
+            document.add_integer(field.slot, value)
+        else:
+            document.add_float(field.slot, value)
+
+
+def _add_texts(document: tantivy.Document, field: Field, texts: list[str]) -> None:
+    """Add the values of a text field. A custom analyzer runs here, and a built-in one in tantivy's writer."""
+    if field.analyzer:
+        tokens = index_analyzer(field).tokens_of_values(texts)
+        finished = [tantivy.Token(token.text, token.position, 0, 0) for token in tokens]  # offsets are not indexed
+        document.add_pre_tokenized_text(field.slot, tantivy.PreTokenizedString("", finished))
+    else:
+        analyzer = get_analyzer(field.built_in_analyzer)
+        for number, text in enumerate(texts):
+            gap = analyzer.value_gap if number else ""
+            document.add_text(field.slot, gap + analyzer.prepare(text))
+    if field.terms_slot:
+        for term in {term for text in texts for term in index_analyzer(field).terms(text)}:
+            document.add_text(field.terms_slot, term)

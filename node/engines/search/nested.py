@@ -1,0 +1,73 @@
+"""How the objects of `nested` fields are indexed: each as a hidden document of its own, beside its root document.
+
+A *level* is the path of a nested field, or "" for root documents. The `_id` of a hidden document encodes its `Lineage`.
+Its internal field `_several` has markers for its level and for each of its ancestors, by which queries join the levels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.node.engines.search.messages import Json
+
+ROOT = ""
+HIDDEN_MARKER = "\0nested"
+"""Marks every document that is not a root document."""
+OBJECTS_MAX = 10_000
+"""The nested objects in one document."""
+
+
+class Lineage(NamedTuple):
+    """Identifies a document. `steps` lead from the root to a nested object: each is a level and an array offset."""
+
+    root_id: str
+    steps: tuple[tuple[str, int], ...] = ()
+
+    @classmethod
+    def parse(cls, indexed_id: str, level: str) -> Lineage:
+        """Read the `_id` of a document that is at this level."""
+        return cls(indexed_id) if level == ROOT else msgspec.json.decode(indexed_id[1:], type=cls)
+
+    @property
+    def indexed_id(self) -> str:
+        return "\0" + msgspec.json.encode(self).decode() if self.steps else self.root_id
+
+    def ancestor(self, level: str) -> Lineage:
+        """Return the document at a level that contains this one."""
+        return Lineage(self.root_id, tuple(step for step in self.steps if is_within(level, step[0])))
+
+    def markers(self) -> list[str]:
+        """Return the markers of a hidden document."""
+        ancestors = [Lineage(self.root_id, self.steps[:length]) for length in range(len(self.steps))]
+        level, _ = self.steps[-1]
+        return [HIDDEN_MARKER, level_marker(level), *(ancestor_marker(entry.indexed_id) for entry in ancestors)]
+
+
+def level_marker(level: str) -> str:
+    return f"\0level {level}"
+
+
+def ancestor_marker(indexed_id: str) -> str:
+    return f"\0in {indexed_id}"
+
+
+def is_within(path: str, level: str) -> bool:
+    """Return whether a path is a level itself or lies inside it."""
+    return level == ROOT or path == level or path.startswith(level + ".")
+
+
+def level_of(path: str, nested_paths: Collection[str]) -> str:
+    """Return the innermost level that contains a path."""
+    return max((level for level in nested_paths if is_within(path, level)), key=len, default=ROOT)
+
+
+def nested_objects(value: Json) -> Iterator[Json]:
+    """Yield the objects in the value of a nested field: one object, or arrays of them."""
+    if isinstance(value, dict):
+        yield value
+    elif isinstance(value, list):
+        for element in value:
+            yield from nested_objects(element)

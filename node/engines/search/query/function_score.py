@@ -1,0 +1,224 @@
+"""The `function_score` query, which changes the scores of another query by the values of the matching documents."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import operator
+import random
+from collections.abc import Callable, Mapping, Sequence
+from statistics import fmean
+from types import MappingProxyType
+from typing import NamedTuple
+
+from tantivy import Query
+
+from tenfold.node.engines.search.errors import parsing_error, query_error
+from tenfold.node.engines.search.fields import Field
+from tenfold.node.engines.search.geo import Point, parse_distance_m, parse_point
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.query.boolean import all_of, boosted
+from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.geo_queries import only_field
+from tenfold.node.engines.search.query.scanner import Match, Scanner
+from tenfold.node.engines.search.validation import (
+    as_list,
+    check_keys,
+    parse_choice,
+    parse_duration_s,
+    parse_float,
+    parse_text,
+)
+
+DECAYS: Mapping[str, Callable[[float, float], float]] = MappingProxyType(
+    {
+        "gauss": lambda scales, decay: math.pow(decay, scales * scales),
+        "exp": lambda scales, decay: math.pow(decay, scales),
+        "linear": lambda scales, decay: max(0.0, 1 - scales * (1 - decay)),
+    }
+)
+"""Each curve takes a distance in multiples of `scale`, and the score `decay` that it has at a distance of one."""
+FUNCTIONS = "field_value_factor", "random_score", *DECAYS
+OPTIONS = "query", "functions", "score_mode", "boost_mode", "max_boost", "min_score", "weight", *FUNCTIONS
+MODIFIERS: Mapping[str, Callable[[float], float]] = MappingProxyType(
+    {
+        "none": float,
+        "log": math.log10,
+        "log1p": lambda value: math.log10(value + 1),
+        "log2p": lambda value: math.log10(value + 2),
+        "ln": math.log,
+        "ln1p": math.log1p,
+        "ln2p": lambda value: math.log(value + 2),
+        "square": lambda value: value * value,
+        "sqrt": math.sqrt,
+        "reciprocal": lambda value: 1 / value,
+    }
+)
+BOOST_MODES: Mapping[str, Callable[[float, float], float]] = MappingProxyType(
+    {
+        "multiply": operator.mul,
+        "replace": lambda query_score, factor: factor,
+        "sum": operator.add,
+        "avg": lambda query_score, factor: (query_score + factor) / 2,
+        "max": max,
+        "min": min,
+    }
+)
+VALUE_MODES: Mapping[str, Callable[[Sequence[float]], float]] = MappingProxyType(
+    {"min": min, "max": max, "avg": fmean, "sum": math.fsum}
+)
+SCORE_MODES: Mapping[str, Callable[[Sequence[float]], float]] = MappingProxyType(
+    {**VALUE_MODES, "multiply": math.prod, "first": operator.itemgetter(0)}
+)
+
+
+class Factor(NamedTuple):
+    """What one function gives one document. `score` already includes `weight`."""
+
+    score: float
+    weight: float
+
+
+class FunctionScore:
+    """One `function_score` query. `translate_filter` translates the `filter` of a function."""
+
+    def __init__(self, fields: FieldQueries, scanner: Scanner, translate_filter: Callable[[Json], Query]) -> None:
+        self._fields = fields
+        self._scanner = scanner
+        self._translate_filter = translate_filter
+
+    def build(self, query: Query, options: Mapping[str, Json]) -> Query:
+        """Return a query with the matches of `query` and their new scores, before its `boost` is applied."""
+        score_mode = parse_choice("score_mode", options.get("score_mode", "multiply"), " ".join(SCORE_MODES))
+        boost_mode = parse_choice("boost_mode", options.get("boost_mode", "multiply"), " ".join(BOOST_MODES))
+        factor_max = parse_float("max_boost", options["max_boost"], 0) if "max_boost" in options else math.inf
+        min_score = parse_float("min_score", options.get("min_score", 0))
+        boost = parse_float("boost", options.get("boost", 1), 0) or 1.0
+        query = boosted(query, boost)  # Lucene applies the boost to the inner query
+        matches = self._scanner.scan(query, "function_score")
+        factors: dict[str, list[Factor]] = {match.id: [] for match in matches}
+        functions = _listed_functions(options)
+        self._fields.count_clauses(len(functions))
+        for function in functions:
+            for document_id, factor in self._apply(function, query, matches):
+                factors[document_id].append(factor)
+        scores = {}
+        for match in matches:
+            combined = min(_combine(factors[match.id], score_mode), factor_max)
+            score = BOOST_MODES[boost_mode](match.score, combined) if functions else match.score
+            if not 0 <= score < min_score:  # a negative score is reported as an error
+                scores[match.id] = score / boost
+        return self._scanner.with_scores(scores)
+
+    def _apply(self, function: Json, query: Query, matches: list[Match]) -> list[tuple[str, Factor]]:
+        """Return the factor of each match that passes the function's filter, with its ID."""
+        check_keys("functions", function, " ".join(("filter", "weight", *FUNCTIONS)))
+        kinds = [kind for kind in FUNCTIONS if kind in function]
+        if len(kinds) > 1 or not (kinds or "weight" in function):
+            raise parsing_error(f"an entry of [functions] takes a [weight], one function or both, and has {kinds}")
+        weight = parse_float("weight", function.get("weight", 1), 0)
+        if "filter" in function:
+            query = all_of(query, self._translate_filter(function["filter"]))
+            matches = self._scanner.scan(query, "function_score")
+        if not kinds:
+            scores = [1.0] * len(matches)
+        elif kinds == ["random_score"]:
+            scores = self._random_scores(function["random_score"], query, matches)
+        elif kinds == ["field_value_factor"]:
+            scores = self._field_value_factors(function["field_value_factor"], query, matches)
+        else:
+            scores = self._decayed_scores(kinds[0], function[kinds[0]], query, matches)
+        return [(match.id, Factor(score * weight, weight)) for match, score in zip(matches, scores, strict=True)]
+
+    def _field(self, path: str) -> Field:
+        field = self._fields.field(path)
+        if field is None or field.is_string or field.type == "completion":
+            raise query_error(f"[function_score] needs a number, a date or a point, and [{path}] is not mapped as one")
+        return field
+
+    def _random_scores(self, options: Json, query: Query, matches: list[Match]) -> list[float]:
+        """Return scores from 0 up to 1. With a `seed`, they depend only on it and on the value of `field`."""
+        check_keys("random_score", options, "seed field")
+        seed = parse_text("seed", options.get("seed", random.random()))
+        path = parse_text("field", options.get("field", "_id"))
+        values: Sequence[Json] = [match.id for match in matches]
+        if path == "_seq_no":
+            values = self._fields.searcher.fast_field_values("_seq", [match.address for match in matches])
+        elif path != "_id":
+            if path not in self._fields.mapped:
+                raise query_error(f"the field [{path}] of [random_score] is not mapped")
+            values = self._scanner.values(self._fields.mapped[path], query, matches)
+        digests = (hashlib.blake2b(f"{seed} {value}".encode(), digest_size=3).digest() for value in values)
+        return [int.from_bytes(digest) / (1 << 24) for digest in digests]
+
+    def _field_value_factors(self, options: Json, query: Query, matches: list[Match]) -> list[float]:
+        """Return a function of each document's smallest value in a field."""
+        check_keys("field_value_factor", options, "field factor modifier missing", required="field")
+        path = parse_text("field", options["field"])
+        factor = parse_float("factor", options.get("factor", 1))
+        modifier = parse_choice("modifier", options.get("modifier", "none"), " ".join(MODIFIERS))
+        fallback = [parse_float("missing", options["missing"])] if "missing" in options else []
+        columns: list[list[Json]] = [[] for _ in matches]
+        if path in self._fields.mapped or not fallback:
+            columns = self._scanner.values(self._field(path), query, matches)
+        scores = []
+        for values in columns:
+            if not (values or fallback):
+                raise query_error(f"a document has no value in [{path}]: set [missing] in [field_value_factor]")
+            value = min(values or fallback) * factor
+            try:
+                score = MODIFIERS[modifier](value)
+            except (ValueError, ZeroDivisionError):
+                score = math.nan
+            if not score >= 0:
+                raise query_error(f"[field_value_factor] of [{path}] has no score from 0 for {modifier}({value})")
+            scores.append(score)
+        return scores
+
+    def _decayed_scores(self, kind: str, options: Json, query: Query, matches: list[Match]) -> list[float]:
+        """Return scores that fall with the distance of a value from an origin. A document without one gets 1."""
+        path, curve = only_field(kind, options, "multi_value_mode")
+        check_keys(kind, curve, "origin scale offset decay", required="scale")
+        mode = parse_choice("multi_value_mode", options.get("multi_value_mode", "min"), " ".join(VALUE_MODES))
+        field = self._field(path)
+        measure, parse_length = self._metric(field, curve)
+        scale = parse_length(curve["scale"])
+        offset = parse_length(curve.get("offset", 0))
+        decay = parse_float("decay", curve.get("decay", 0.5))
+        if scale <= 0 or offset < 0 or not 0 < decay < 1:
+            raise parsing_error(f"[{kind}] needs a [scale] above 0, an [offset] from 0 and a [decay] between 0 and 1")
+        scores = []
+        for values in self._scanner.values(field, query, matches):
+            distances = [max(0.0, measure(value) - offset) for value in values]
+            scores.append(DECAYS[kind](VALUE_MODES[mode](distances or [0.0]) / scale, decay))
+        return scores
+
+    def _metric(self, field: Field, curve: JsonObject) -> tuple[Callable[[Json], float], Callable[[Json], float]]:
+        """Return the function that measures a value's distance from the origin, and the one that reads a distance."""
+        if field.type == "date":
+            origin_ms = self._fields.convert(field, curve.get("origin", "now"))
+            return lambda value: abs(value - origin_ms), lambda text: 1000 * parse_duration_s("scale or offset", text)
+        if "origin" not in curve:
+            raise parsing_error(f"a decay function on [{field.path}] requires [origin]")
+        if field.type == "geo_point":
+            center = parse_point(curve["origin"])
+            return lambda value: center.distance_m(Point.decode(value)), parse_distance_m
+        origin = parse_float("origin", curve["origin"])
+        return lambda value: abs(value - origin), lambda number: parse_float("scale or offset", number)
+
+
+def _listed_functions(options: Mapping[str, Json]) -> list[Json]:
+    """Return the entries of `functions`, or the single function that stands beside the query."""
+    single = {key: options[key] for key in ("weight", *FUNCTIONS) if key in options}
+    if single and "functions" in options:
+        raise parsing_error(f"[function_score] takes either [functions] or [{next(iter(single))}]")
+    return [single] if single else as_list(options.get("functions", []))
+
+
+def _combine(factors: Sequence[Factor], score_mode: str) -> float:
+    """Combine the factors of a document. Without any that has a weight, the result is 1."""
+    total_weight = sum(factor.weight for factor in factors)
+    if not factors or (score_mode in ("sum", "avg") and not total_weight):
+        return 1.0
+    scores = [factor.score for factor in factors]
+    return math.fsum(scores) / total_weight if score_mode == "avg" else SCORE_MODES[score_mode](scores)

@@ -1,0 +1,100 @@
+"""The `geo_distance` and `geo_bounding_box` queries.
+
+The index finds the points in a band of latitudes, and each of those is then tested.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from tantivy import Query
+
+from tenfold.node.engines.search.errors import parsing_error, query_error
+from tenfold.node.engines.search.geo import EARTH_RADIUS_M, Point, parse_distance_m, parse_point
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.scanner import Scanner
+from tenfold.node.engines.search.validation import check_keys, parse_boolean, parse_choice, parse_object
+
+
+def geo_distance(fields: FieldQueries, scanner: Scanner, options: JsonObject) -> Query:
+    """Match the documents that have a point within a distance of another one."""
+    path, location = only_field("geo_distance", options, "distance distance_type ignore_unmapped boost")
+    parse_choice("distance_type", options.get("distance_type", "arc"), "arc plane")  # plane permits less precision
+    if "distance" not in options:
+        raise parsing_error("[geo_distance] requires [distance]")
+    center = parse_point(location)
+    radius_m = parse_distance_m(options["distance"])
+    if not radius_m:
+        raise ValueError("[distance] must be above 0")
+    radius_degrees = math.degrees(radius_m / EARTH_RADIUS_M)
+    band = max(-90.0, center.lat - radius_degrees), min(90.0, center.lat + radius_degrees)
+    return _points_in_band(fields, scanner, options, path, band, lambda point: center.distance_m(point) <= radius_m)
+
+
+def geo_bounding_box(fields: FieldQueries, scanner: Scanner, options: JsonObject) -> Query:
+    """Match the documents that have a point in a box. If its left edge is east of its right one, it spans 180°."""
+    path, box = only_field("geo_bounding_box", options, "ignore_unmapped boost")
+    top_left, bottom_right = (Point.decode(corner.encode()) for corner in _parse_corners(box))  # rounded like points
+    if top_left.lat < bottom_right.lat:
+        raise ValueError("the top of the box is below its bottom")
+
+    def is_inside(point: Point) -> bool:
+        is_right_of_left = point.lon >= top_left.lon
+        is_left_of_right = point.lon <= bottom_right.lon
+        if not bottom_right.lat <= point.lat <= top_left.lat:
+            return False
+        if top_left.lon > bottom_right.lon:
+            return is_right_of_left or is_left_of_right
+        return is_right_of_left and is_left_of_right
+
+    return _points_in_band(fields, scanner, options, path, (bottom_right.lat, top_left.lat), is_inside)
+
+
+def only_field(name: str, options: Json, option_names: str) -> tuple[str, Json]:
+    """Return the one member that is not among the space-separated options. Its key is the path of a field."""
+    paths = [key for key in parse_object(name, options) if key not in option_names.split()]
+    if len(paths) != 1:
+        listed = ", ".join(f"[{path}]" for path in paths) or "none"
+        raise parsing_error(f"[{name}] takes one field besides the options {option_names.split()}, and has {listed}")
+    return paths[0], options[paths[0]]
+
+
+def _parse_corners(box: Json) -> tuple[Point, Point]:
+    """Return the top left and the bottom right corner of a box that is given by two corners or by four edges."""
+    keys = check_keys("geo_bounding_box", box, "top_left bottom_right top_right bottom_left top left bottom right").keys()
+    if keys == {"top_left", "bottom_right"}:
+        return parse_point(box["top_left"]), parse_point(box["bottom_right"])
+    if keys == {"top_right", "bottom_left"}:
+        top, right = parse_point(box["top_right"])
+        bottom, left = parse_point(box["bottom_left"])
+        return Point(top, left), Point(bottom, right)
+    if keys == {"top", "left", "bottom", "right"}:
+        return parse_point([box["left"], box["top"]]), parse_point([box["right"], box["bottom"]])
+    raise parsing_error("[geo_bounding_box] requires two opposite corners, or [top], [left], [bottom] and [right]")
+
+
+def _points_in_band(
+    fields: FieldQueries,
+    scanner: Scanner,
+    options: JsonObject,
+    path: str,
+    latitudes: tuple[float, float],
+    test: Callable[[Point], bool],
+) -> Query:
+    """Match the documents with a point that passes a test. No point outside the two `latitudes` may pass it."""
+    field = fields.field(path)
+    if field is None and parse_boolean("ignore_unmapped", options.get("ignore_unmapped", False)):
+        return Query.empty_query()
+    if field is None or field.type != "geo_point":
+        raise query_error(f"failed to find geo field [{path}]")
+    south, north = latitudes
+    in_band = fields.stored_between(field, Point(south, -180).encode(), Point(north, 180).encode())
+    candidates = scanner.scan(in_band, f"geo query on {path}")
+    points = scanner.values(field, in_band, candidates)
+    return scanner.with_ids(
+        candidate.id
+        for candidate, numbers in zip(candidates, points, strict=True)
+        if any(test(Point.decode(number)) for number in numbers)
+    )

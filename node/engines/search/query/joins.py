@@ -1,0 +1,117 @@
+"""Joins between root documents and their nested objects (see nested.py): the `nested` query and its inner hits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+import msgspec
+from tantivy import Query, Searcher
+
+from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search.errors import query_error, request_error
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.nested import ROOT, Lineage, ancestor_marker, is_within
+from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.function_score import VALUE_MODES
+from tenfold.node.engines.search.query.scanner import Match, Scanner
+from tenfold.node.engines.search.stored import stored_source
+from tenfold.node.engines.search.validation import check_keys, parse_boolean, parse_choice, parse_integer, parse_text
+
+INNER_HITS_MAX = 100
+
+
+class InnerHits(NamedTuple):
+    """The objects that a `nested` query has matched, by the ID of their root document, and the part to return."""
+
+    level: str
+    matches: Mapping[str, list[Match]]
+    page: slice
+    with_source: bool
+
+    def describe(self, searcher: Searcher, root_id: str) -> JsonObject:
+        """Return the inner hits of one document, which still lack the name of their index."""
+        matches = [(match, Lineage.parse(match.id, self.level)) for match in self.matches.get(root_id, ())]
+        matches.sort(key=lambda entry: (-entry[0].score, entry[1]))
+        hits = []
+        for match, lineage in matches[self.page]:
+            hit = {"_id": root_id, "_nested": _identity(lineage), "_score": match.score}
+            if self.with_source:
+                hit["_source"] = msgspec.json.decode(stored_source(searcher.doc(match.address)))[self.level]
+            hits.append(hit)
+        max_score = max((match.score for match, _ in matches), default=None)
+        return {"hits": {"total": {"value": len(matches), "relation": "eq"}, "max_score": max_score, "hits": hits}}
+
+
+class Joins:
+    """The joins of one search. `inner_hits` collects what its `nested` queries ask to have returned, by name."""
+
+    def __init__(self, fields: FieldQueries, scanner: Scanner) -> None:
+        self.inner_hits: dict[str, InnerHits] = {}
+        self._fields = fields
+        self._scanner = scanner
+
+    def nested_query(self, options: Mapping[str, Json], translate: Callable[[Json], Query]) -> Query:
+        """Match the documents that contain a nested object which matches a query."""
+        scanner = self._scanner
+        level = parse_text("path", options["path"])
+        score_mode = parse_choice("score_mode", options.get("score_mode", "avg"), " ".join((*VALUE_MODES, "none")))
+        if level not in scanner.nested_paths:
+            if parse_boolean("ignore_unmapped", options.get("ignore_unmapped", False)):
+                return Query.empty_query()
+            raise query_error(f"[nested] failed to find nested object under path [{level}]")
+        self.check_descends(level)
+        with scanner.at_level(level):
+            matches = scanner.scan(translate(options["query"]), "nested")
+        by_parent = group_by_key((self._ancestor_id(match, level, scanner.level), match) for match in matches)
+        if options.get("inner_hits") is not None:
+            self._keep_inner_hits(options["inner_hits"], level, by_parent)
+        combine = VALUE_MODES.get(score_mode, lambda scores: 0.0)
+        return scanner.with_scores(
+            {parent: combine([match.score for match in children]) for parent, children in by_parent.items()}
+        )
+
+    def check_descends(self, level: str) -> None:
+        """Raise ElasticsearchError unless a level lies inside the current one."""
+        if level == self._scanner.level or not is_within(level, self._scanner.level):
+            raise query_error(f"the [path] [{level}] is not inside the enclosing nested path [{self._scanner.level}]")
+
+    def descendants(self, query: Query, level: str) -> Query:
+        """Match the objects at an inner level that belong to the matches of a query at the current level."""
+        markers = [ancestor_marker(match.id) for match in self._scanner.scan(query, "nested")]
+        with self._scanner.at_level(level):
+            return self._scanner.restrict_to_level(self._fields.stored_in("_several", markers))
+
+    def ancestors(self, query: Query, level: str) -> Query:
+        """Match the documents at an outer level that contain the matches of a query at the current level."""
+        matches = self._scanner.scan(query, "reverse_nested")
+        return self._scanner.with_ids({self._ancestor_id(match, self._scanner.level, level) for match in matches})
+
+    def _ancestor_id(self, match: Match, level: str, outer_level: str) -> str:
+        return Lineage.parse(match.id, level).ancestor(outer_level).indexed_id
+
+    def _keep_inner_hits(self, options: Json, level: str, matches: Mapping[str, list[Match]]) -> None:
+        """Validate the options of `inner_hits`, and remember the matches for when the hits are fetched."""
+        check_keys("inner_hits", options, "name from size _source")
+        name = parse_text("name", options.get("name", level))
+        start = parse_integer("from", options.get("from", 0))
+        end = start + parse_integer("size", options.get("size", 3))
+        if end > INNER_HITS_MAX:
+            raise request_error(f"[from] + [size] of [inner_hits] is {end}, at most {INNER_HITS_MAX}")
+        if self._scanner.level != ROOT:
+            raise request_error("[inner_hits] is supported only in an outermost [nested] query")
+        if name in self.inner_hits:
+            raise request_error(f"[inner_hits] already contains an entry for key [{name}]")
+        with_source = parse_boolean("_source of inner_hits", options.get("_source", True))
+        self.inner_hits[name] = InnerHits(level, matches, slice(start, end), with_source)
+
+
+def _identity(lineage: Lineage) -> JsonObject:
+    """Return the `_nested` member of an inner hit: the field and the offset at each level, from the outermost."""
+    identity: JsonObject = {}
+    innermost = identity
+    prefix = ""
+    for level, offset in lineage.steps:
+        innermost = innermost.setdefault("_nested", {"field": level.removeprefix(prefix), "offset": offset})
+        prefix = level + "."
+    return dict(identity["_nested"])

@@ -1,0 +1,117 @@
+"""Runs the queries that tantivy lacks: lists the matches of a simpler query, and turns a result back into a query.
+
+The work grows with the number of listed documents, so that number is limited.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from tantivy import DocAddress, Query
+
+from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search.errors import query_error, request_error
+from tenfold.node.engines.search.fields import Field
+from tenfold.node.engines.search.messages import Json
+from tenfold.node.engines.search.nested import HIDDEN_MARKER, ROOT, level_marker
+from tenfold.node.engines.search.query.boolean import all_of, any_of, constant, without
+from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.stored import indexed_values, match_count
+
+SCAN_DOCUMENTS_MAX = 50_000
+SEARCH_DOCUMENTS_MAX = 500_000
+"""The documents in all scans of one search."""
+SCORE_MAX = 3.4e38
+"""Tantivy's scores have 32 bits."""
+
+
+class Match(NamedTuple):
+    """A document that a scan has found. For a nested object, `id` is its `Lineage.indexed_id`."""
+
+    id: str
+    score: float
+    address: DocAddress
+
+
+class Scanner:
+    """Scans for one search. `level` is the level (see nested.py) of the documents that a query is being built for."""
+
+    def __init__(self, fields: FieldQueries, nested_paths: Collection[str]) -> None:
+        self.nested_paths = nested_paths
+        self.level = ROOT
+        self._fields = fields
+        self._searcher = fields.searcher
+        self._scanned_count = 0
+
+    @contextmanager
+    def at_level(self, level: str) -> Iterator[None]:
+        """Set `level` inside the block."""
+        outer_level = self.level
+        self.level = level
+        try:
+            yield
+        finally:
+            self.level = outer_level
+
+    def restrict_to_level(self, query: Query) -> Query:
+        """Leave out the documents of other levels. Scores are unchanged."""
+        if not self.nested_paths:
+            return query
+        marker = HIDDEN_MARKER if self.level == ROOT else level_marker(self.level)
+        marked = constant(Query.term_query(self._fields.schema, "_several", marker, "basic"), score=0.0)
+        return without(query, marked) if self.level == ROOT else all_of(query, marked)
+
+    def scan(self, query: Query, purpose: str) -> list[Match]:
+        """Return all matches at the current level. `purpose` names the feature in the error if there are too many."""
+        query = self.restrict_to_level(query)
+        count = match_count(self._searcher.search(query, 1))
+        self._scanned_count += count
+        if count > SCAN_DOCUMENTS_MAX or self._scanned_count > SEARCH_DOCUMENTS_MAX:
+            raise request_error(
+                f"[{purpose}] has to examine {count} documents of one shard, at most {SCAN_DOCUMENTS_MAX} at once and "
+                f"{SEARCH_DOCUMENTS_MAX} in a search: narrow its query, or use more shards"
+            )
+        if not count:
+            return []
+        by_id = self._searcher.search(query, count, count=False, order_by_field="_id").hits
+        scores = {_key(address): score for score, address in self._searcher.search(query, count, count=False).hits}
+        return [Match(document_id, scores[_key(address)], address) for document_id, address in by_id]
+
+    def values(self, field: Field, query: Query, matches: Sequence[Match]) -> list[list[Json]]:
+        """Return the indexed values that each match of `query` has in a field."""
+        addresses = [match.address for match in matches]
+        if field.is_string:
+            return [indexed_values(self._searcher.doc(address), field) for address in addresses]
+        # Tantivy's column gives only a document's first value.
+        has_several = all_of(query, self._fields.stored_in("_several", [field.path]))
+        multi_valued = {match.id for match in self.scan(has_several, field.path)}
+        columns = []
+        for match, first in zip(matches, self._searcher.fast_field_values(field.slot, addresses), strict=True):
+            if match.id in multi_valued:
+                columns.append(indexed_values(self._searcher.doc(match.address), field))
+            else:
+                columns.append([] if first is None else [first])
+        return columns
+
+    def with_ids(self, ids: Iterable[str]) -> Query:
+        """Match these documents with a score of 1."""
+        return self._fields.stored_in("_id", list(ids))
+
+    def with_scores(self, scores: Mapping[str, float]) -> Query:
+        """Match documents by their IDs, each with its own score."""
+        clauses = []
+        for score, ids in group_by_key((score, document_id) for document_id, score in scores.items()).items():
+            if not 0 <= score <= SCORE_MAX:
+                raise query_error(f"a computed score is [{score}], must be a finite number from 0")
+            # A set of terms takes a bit for every document of a segment, which pays only for many of them.
+            if len(ids) > 100:
+                clauses.append(constant(self.with_ids(ids), score))
+            else:
+                clauses += [constant(Query.term_query(self._fields.schema, "_id", key, "basic"), score) for key in ids]
+        return any_of(*clauses) if clauses else Query.empty_query()
+
+
+def _key(address: DocAddress) -> tuple[int, int]:
+    return address.segment_ord, address.doc

@@ -1,0 +1,57 @@
+"""Takes apart the tokens of a query in which several share a position, as synonyms and n-grams do."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from itertools import product
+from typing import NamedTuple
+
+from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search.analysis import Token
+
+Path = list[tuple[int, list[str]]]
+"""A sequence of words: for each one, its position and the terms that may stand there."""
+
+
+class Segment(NamedTuple):
+    """The alternatives for the positions from `start` up to `end`. Their own positions count from 0."""
+
+    start: int
+    end: int
+    paths: list[Path]
+
+
+def is_linear(tokens: Sequence[Token]) -> bool:
+    """Return whether no two tokens share a position, and none belongs to a synonym of several words."""
+    return len({token.position for token in tokens if token.branch is None}) == len(tokens)
+
+
+def split_into_segments(tokens: Sequence[Token]) -> list[Segment]:
+    """Return the parts of a text that a query can require separately: words, and phrases with their synonyms."""
+    by_start = group_by_key((token.branch.start if token.branch else token.position, token) for token in tokens)
+    segments = []
+    for start, members in by_start.items():
+        paths = []
+        for branch_tokens in group_by_key((token.branch, token) for token in members).values():
+            by_position = group_by_key((token.position - start, token.text) for token in branch_tokens)
+            paths.append([(position, list(dict.fromkeys(terms))) for position, terms in by_position.items()])
+        end = max(token.branch.end if token.branch else start + 1 for token in members)
+        segments.append(Segment(start, end, paths))
+    return segments
+
+
+def count_paths(segments: Sequence[Segment]) -> int:
+    return math.prod(len(segment.paths) for segment in segments)
+
+
+def whole_paths(segments: Sequence[Segment]) -> Iterator[Path]:
+    """Yield every way through the segments. Gaps that stop words have left between them are kept."""
+    for choices in product(*(segment.paths for segment in segments)):
+        whole: Path = []
+        shift = -segments[0].start
+        for segment, path in zip(segments, choices, strict=True):
+            whole += [(segment.start + shift + position, terms) for position, terms in path]
+            last_position, _ = path[-1]
+            shift -= segment.end - (segment.start + last_position + 1)  # a short alternative draws the rest closer
+        yield whole

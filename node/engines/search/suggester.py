@@ -1,0 +1,146 @@
+"""The completion suggester: parses the `suggest` of a search, answers it on a shard, and merges the shards' options."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+
+import msgspec
+
+from tenfold.node.engines.search.completions import INPUT_LENGTH_MAX, Completion, completion_key
+from tenfold.node.engines.search.custom_analysis.catalog import search_analyzer
+from tenfold.node.engines.search.errors import parsing_error, request_error
+from tenfold.node.engines.search.highlights import within_distance
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.query.field_queries import FieldQueries, check_text_length
+from tenfold.node.engines.search.query.match_options import edit_distance
+from tenfold.node.engines.search.stored import stored_id, stored_source
+from tenfold.node.engines.search.validation import check_keys, parse_boolean, parse_integer, parse_object, parse_text
+
+SUGGESTIONS_MAX = 20
+OPTIONS_MAX = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class Fuzzy:
+    """How far a completion may differ from the prefix. Its first `prefix_length` characters must be equal."""
+
+    fuzziness: str
+    transpositions: bool
+    min_length: int
+    prefix_length: int
+
+
+@dataclass(frozen=True, slots=True)
+class Suggestion:
+    """One named entry of `suggest`."""
+
+    name: str
+    prefix: str
+    path: str
+    size: int
+    skips_duplicates: bool
+    fuzzy: Fuzzy | None
+
+    def best(self, options: Iterable[JsonObject]) -> list[JsonObject]:
+        """Return the first `size` of options that are in order, without repeated texts if those are skipped."""
+        return list(islice(_distinct_texts(options) if self.skips_duplicates else options, self.size))
+
+    def merge(self, options: Iterable[JsonObject]) -> list[JsonObject]:
+        """Return this suggestion's member of the response from the options of all shards."""
+        ranked = sorted(options, key=lambda option: (-option["_score"], option["text"]))
+        return [{"text": self.prefix, "offset": 0, "length": len(self.prefix), "options": self.best(ranked)}]
+
+
+def parse_suggestions(request: Json) -> list[Suggestion]:
+    """Parse the `suggest` of a search. Raises ElasticsearchError."""
+    entries = dict(parse_object("suggest", request))
+    shared_text = entries.pop("text", None)
+    if len(entries) > SUGGESTIONS_MAX:
+        raise request_error(f"[suggest] has {len(entries)} entries, at most {SUGGESTIONS_MAX}")
+    suggestions = []
+    for name, entry in entries.items():
+        check_keys("suggest", entry, "prefix text completion", required="completion")
+        options = check_keys("completion", entry["completion"], "field size skip_duplicates fuzzy", required="field")
+        prefix = entry.get("prefix", entry.get("text", shared_text))
+        if prefix is None:
+            raise parsing_error(f"the suggestion [{name}] requires [prefix] or [text]")
+        size = parse_integer("size", options.get("size", 5), 1)
+        if size > OPTIONS_MAX:
+            raise request_error(f"[size] of the suggestion [{name}] is {size}, at most {OPTIONS_MAX}")
+        suggestion = Suggestion(
+            name,
+            check_text_length(parse_text("prefix", prefix)),
+            parse_text("field", options["field"]),
+            size,
+            parse_boolean("skip_duplicates", options.get("skip_duplicates", False)),
+            _parse_fuzzy(options.get("fuzzy", False)),
+        )
+        suggestions.append(suggestion)
+    return suggestions
+
+
+def _parse_fuzzy(value: Json) -> Fuzzy | None:
+    if value is False:
+        return None
+    options = check_keys("fuzzy", {} if value is True else value, "fuzziness transpositions min_length prefix_length")
+    fuzziness = parse_text("fuzziness", options.get("fuzziness", 1))
+    edit_distance(fuzziness, "")  # raises if it is invalid
+    return Fuzzy(
+        fuzziness,
+        parse_boolean("transpositions", options.get("transpositions", True)),
+        parse_integer("min_length", options.get("min_length", 3)),
+        parse_integer("prefix_length", options.get("prefix_length", 1)),
+    )
+
+
+def suggest(fields: FieldQueries, suggestion: Suggestion) -> list[JsonObject]:
+    """Return a shard's best options for a suggestion, at most one for each document."""
+    field = fields.field(suggestion.path)
+    if field is None or field.type != "completion":
+        raise request_error(f"Field [{suggestion.path}] is not a completion suggest field")
+    key = completion_key(search_analyzer(field), suggestion.prefix)
+    fuzzy = suggestion.fuzzy if suggestion.fuzzy and len(key) >= suggestion.fuzzy.min_length else None
+    exact_part = key[: fuzzy.prefix_length] if fuzzy else key
+    terms = fields.searcher.terms_with_prefix(field.slot, exact_part) if key else []
+    completions = [Completion.decode(term) for term, _ in terms]
+    scored = [(completion.weight, completion) for completion in completions]
+    if fuzzy:
+        scored = list(_fuzzy_scores(completions, key, fuzzy))
+    scored.sort(key=lambda entry: (-entry[0], entry[1].key))
+
+    def options() -> Iterator[JsonObject]:
+        seen_ids = set()
+        for score, completion in scored:  # a term may remain from a deleted document, and then has no hits
+            query = fields.stored_equal(field, completion.encode())
+            for _, address in fields.searcher.search(query, 2 * suggestion.size, count=False).hits:
+                document = fields.searcher.doc(address)
+                if (document_id := stored_id(document)) not in seen_ids:
+                    seen_ids.add(document_id)
+                    source = msgspec.json.decode(stored_source(document))
+                    yield {"text": completion.text, "_id": document_id, "_score": float(score), "_source": source}
+
+    return suggestion.best(options())
+
+
+def _fuzzy_scores(completions: list[Completion], key: str, fuzzy: Fuzzy) -> Iterator[tuple[int, Completion]]:
+    """Yield the completions that begin almost like `key`. A longer exact beginning multiplies the weight."""
+    if len(key) > 4 * INPUT_LENGTH_MAX:
+        return
+    distance = edit_distance(fuzzy.fuzziness, key)
+    lengths = range(max(0, len(key) - distance), len(key) + distance + 1)
+    for completion in completions:
+        if any(within_distance(key, completion.key[:length], distance, fuzzy.transpositions) for length in lengths):
+            common_length = 0
+            while common_length < lengths.start and completion.key.startswith(key[: common_length + 1]):
+                common_length += 1
+            yield completion.weight * common_length, completion
+
+
+def _distinct_texts(options: Iterable[JsonObject]) -> Iterator[JsonObject]:
+    seen_texts = set()
+    for option in options:
+        if option["text"] not in seen_texts:
+            seen_texts.add(option["text"])
+            yield option
