@@ -12,7 +12,14 @@ EDGE_NODES = b"{edge}/node/"
 EDGE_PORTS = b"{edge}/port/"
 CACHE_SETTINGS = b"{cache}/"
 SEARCH_ATTACHMENTS = b"{search}/"
-SYSTEM_PREFIXES = (EDGE, CACHE_SETTINGS, SEARCH_ATTACHMENTS, b"{search-cursors}/", b"{postgres}/")
+SYSTEM_PREFIXES = (
+    EDGE,
+    CACHE_SETTINGS,
+    SEARCH_ATTACHMENTS,
+    b"{search-cursors}/",
+    b"{search-templates}/",
+    b"{postgres}/",
+)
 
 
 def require_key(credential: Credential, right: Right, key: bytes) -> None:

@@ -115,10 +115,13 @@ ELASTICSEARCH = _operations(
     reads="get exists get_source exists_source mget search count msearch scroll",
     other_writes="""indices.create indices.delete indices.put_mapping indices.put_settings indices.put_alias
         indices.delete_alias indices.update_aliases indices.refresh open_point_in_time close_point_in_time
-        clear_scroll""",
+        clear_scroll indices.put_index_template indices.delete_index_template indices.put_template
+        indices.delete_template cluster.put_component_template cluster.delete_component_template""",
     other_reads="""info ping cluster.health cat.nodes cat.indices cat.shards indices.get indices.exists
         indices.get_mapping indices.get_field_mapping indices.get_settings indices.get_alias indices.exists_alias
-        indices.get_data_stream indices.analyze""",
+        indices.get_data_stream indices.analyze indices.stats indices.resolve_index cluster.state
+        indices.get_index_template indices.exists_index_template indices.get_template indices.exists_template
+        cluster.get_component_template cluster.exists_component_template""",
 )
 
 EDGE = _operations(writes="POST PUT PATCH DELETE", reads="GET HEAD", other_reads="OPTIONS")

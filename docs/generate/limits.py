@@ -235,6 +235,11 @@ def _search() -> Rows:
             "The words of a search that allow two edits have at most {} characters in all.",
             _count("tenfold.node.engines.search.query.field_queries.FUZZY_LENGTH_MAX"),
         ),
+        (
+            "A geo query, a `nested` join or `function_score` examines at most {} documents of a shard.",
+            _count("tenfold.node.engines.search.query.scanner.SCAN_DOCUMENTS_MAX"),
+        ),
+        ("A document has at most {} nested objects.", _count("tenfold.node.engines.search.nested.OBJECTS_MAX")),
         ("`_mget` reads at most {} documents.", _count("tenfold.node.protocols.elasticsearch.reads.DOCUMENTS_MAX")),
         ("`_msearch` runs at most {} searches.", _count("tenfold.node.protocols.elasticsearch.searches.SEARCHES_MAX")),
         ("A query is nested at most {} levels deep.", _count("tenfold.node.engines.search.query.translator.DEPTH_MAX")),

@@ -43,7 +43,9 @@ class ComputedKey(msgspec.Struct, frozen=True):
             return self.missing
         if self.origins:
             points = map(Point.decode, values)
-            return MODES[self.mode]([origin.distance_m(point) / self.unit_m for point in points for origin in self.origins])
+            return MODES[self.mode](
+                [origin.distance_m(point) / self.unit_m for point in points for origin in self.origins]
+            )
         value = MODES[self.mode](values)
         is_fraction = isinstance(value, float) and not field.is_float
         return int((value + 0.5) // 1) if is_fraction else value  # rounded as by Java

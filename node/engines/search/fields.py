@@ -10,13 +10,14 @@ All custom analyzers share the series `tcustom`, because tantivy gets their fini
 
 from __future__ import annotations
 
-import msgspec
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
 from string import digits
 from types import MappingProxyType
 from typing import NamedTuple
+
+import msgspec
 
 from tenfold.node.engines.search import dates
 from tenfold.node.engines.search.messages import JsonObject

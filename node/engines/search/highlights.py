@@ -5,7 +5,6 @@ While a query is translated, each of its parts leaves a marker: a function that 
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -15,7 +14,8 @@ from typing import NamedTuple
 from tantivy import TextAnalyzerBuilder, Tokenizer
 
 from tenfold.cluster.grouping import group_by_key
-from tenfold.node.engines.search.analysis import Analyzer, Token, get_analyzer
+from tenfold.node.engines.search.analysis import Analyzer, Token
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from tenfold.node.engines.search.errors import parsing_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.layout import Layout

@@ -33,6 +33,8 @@ class ShardRequest(TypedDict, total=False):
     """The name of the index and its aliases, for a search that refers to `_index`."""
     plain: bool
     """Leaves out the versions of the hits."""
+    stats: bool
+    """Asks for the `bytes` and `segments` of the index."""
     ids_only: bool
     """Leaves out the sources of the hits."""
 
@@ -58,4 +60,6 @@ class ShardResult(TypedDict):
     hits: list[ShardHit]
     aggs: NotRequired[JsonObject]
     suggest: NotRequired[dict[str, list[JsonObject]]]
+    bytes: NotRequired[int]
+    segments: NotRequired[int]
     at: NotRequired[int]

@@ -7,9 +7,6 @@ All methods block and run in a worker thread, except those whose names end in `_
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.definitions import nested_paths
-from tenfold.node.engines.search.document_builder import DocumentBuilder
-from tenfold.node.engines.search.nested import ancestor_marker
 import math
 import os
 import re
@@ -25,15 +22,16 @@ import tantivy
 from tantivy import Query
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.search.checksums import is_intact
+from tenfold.node.engines.search.definitions import nested_paths
+from tenfold.node.engines.search.document_builder import DocumentBuilder
 from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error
-from tenfold.node.engines.search.fields import REPEATED_SUFFIX, Field, SlotKind, parse_fields
+from tenfold.node.engines.search.fields import parse_fields
 from tenfold.node.engines.search.layout import Layout
-from tenfold.node.engines.search.messages import Json, JsonObject, ShardRequest, ShardResult
+from tenfold.node.engines.search.messages import JsonObject, ShardRequest, ShardResult
+from tenfold.node.engines.search.nested import ancestor_marker
 from tenfold.node.engines.search.shard_search import ShardSearch
 from tenfold.node.engines.search.store import DocumentRow
-from tenfold.node.engines.search.values import try_indexed_value, walk_leaves
 from tenfold.node.storage.threads import Panic
 
 HEAP_BYTES = 15_000_000
@@ -190,6 +188,12 @@ class ShardIndex(Layout):
         """Search the committed documents. Raises ElasticsearchError for an invalid request."""
         result = ShardSearch(self, self.searcher, request).run()
         result["at"] = self.committed_seq
+        if request.get("stats"):
+            result["segments"] = self.searcher.num_segments
+            result["bytes"] = 0
+            for file in self.path.iterdir():
+                with suppress(FileNotFoundError):  # a merge has replaced it
+                    result["bytes"] += file.stat().st_size
         return result
 
     def try_answer_inline(self, body: bytes) -> bytes | None:

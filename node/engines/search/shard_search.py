@@ -6,12 +6,10 @@ process. So the size is bounded here, whatever the coordinating node has checked
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.query.scanner import Scanner
-from tenfold.node.engines.search.suggester import parse_suggestions, suggest
 from typing import cast
 
 import msgspec
-from tantivy import DocAddress, Query, Searcher
+from tantivy import DocAddress, Searcher
 
 from tenfold.node.engines.search.aggregation.collector import Aggregator
 from tenfold.node.engines.search.aggregation.specs import parse_aggregations
@@ -19,11 +17,14 @@ from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.highlights import Highlighter
 from tenfold.node.engines.search.layout import Layout
 from tenfold.node.engines.search.messages import ShardHit, ShardRequest, ShardResult
+from tenfold.node.engines.search.query.boolean import match_all
 from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.scanner import Scanner
 from tenfold.node.engines.search.query.translator import Translator
 from tenfold.node.engines.search.sorter import WINDOW, RankedHit, Sorter
 from tenfold.node.engines.search.store import ANSWER_BYTES_MAX
 from tenfold.node.engines.search.stored import match_count, stored_id, stored_source
+from tenfold.node.engines.search.suggester import parse_suggestions, suggest
 
 SORT_KEYS_MAX = 10
 
@@ -39,7 +40,7 @@ class ShardSearch:
         self._scanner = Scanner(self._fields, layout.nested_paths)
         self._translator = Translator(self._fields, self._scanner)
         query = request.get("query")
-        self._query = Query.all_query() if query is None else self._translator.translate(query)
+        self._query = match_all() if query is None else self._translator.translate(query)
         self._query = self._scanner.restrict_to_level(self._query)
         if "until" in request:
             self._query = self._fields.created_between(self._query, first=1, last=request["until"])
@@ -85,7 +86,9 @@ class ShardSearch:
             if highlighter and (fragments := highlighter.highlight(msgspec.json.decode(source))):
                 entry["highlight"] = fragments
             if inner_hits := self._translator.joins.inner_hits:
-                entry["inner_hits"] = {name: inner.describe(self._searcher, entry["_id"]) for name, inner in inner_hits.items()}
+                entry["inner_hits"] = {
+                    name: inner.describe(self._searcher, entry["_id"]) for name, inner in inner_hits.items()
+                }
                 total_bytes += len(msgspec.json.encode(entry["inner_hits"]))
             entry["_source"] = msgspec.json.decode(source, type=msgspec.Raw)  # fails if the stored bytes are damaged
             fetched.append(entry)

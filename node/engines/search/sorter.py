@@ -9,21 +9,19 @@ created. It is unique within a shard, so a search that continues after a hit mis
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.computed_sort import ComputedKey
-from tenfold.node.engines.search.query.scanner import Match, Scanner
-from tenfold.node.engines.search.stored import indexed_values
 from collections.abc import Sequence
 from typing import NamedTuple, cast
 
-from tantivy import DocAddress, Order, Query, Searcher
+from tantivy import DocAddress, Order, Query
 
+from tenfold.node.engines.search.computed_sort import ComputedKey
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.query.boolean import all_of, without
 from tenfold.node.engines.search.query.field_queries import FieldQueries
-from tenfold.node.engines.search.stored import match_count, source_values, stored_id
-from tenfold.node.engines.search.values import try_indexed_value
+from tenfold.node.engines.search.query.scanner import Match, Scanner
+from tenfold.node.engines.search.stored import indexed_values, match_count, stored_id
 
 WINDOW = 10_000
 """The most hits that one search can rank, like Elasticsearch's `index.max_result_window`."""
@@ -99,7 +97,9 @@ class Sorter:
         matches = self._scanner.scan(self._query, "sort by distance, mode or missing")
         columns = [self._column(path, order, matches) for path, order in keys]
         has_scores = any(path == "_score" for path, _ in keys)
-        created_seqs = cast("list[int]", self._searcher.fast_field_values("_born", [match.address for match in matches]))
+        created_seqs = cast(
+            "list[int]", self._searcher.fast_field_values("_born", [match.address for match in matches])
+        )
         return [
             RankedHit(match.score if has_scores else None, list(values), created_seq, match.address)
             for match, values, created_seq in zip(matches, zip(*columns, strict=True), created_seqs, strict=True)

@@ -135,7 +135,7 @@ def _fuzzy_scores(completions: list[Completion], key: str, fuzzy: Fuzzy) -> Iter
             common_length = 0
             while common_length < lengths.start and completion.key.startswith(key[: common_length + 1]):
                 common_length += 1
-            yield completion.weight * common_length, completion
+            yield completion.weight * max(1, common_length), completion
 
 
 def _distinct_texts(options: Iterable[JsonObject]) -> Iterator[JsonObject]:

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
-from tenfold.node.engines.search.completions import parse_completions
-from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
-from tenfold.node.engines.search.geo import parse_points
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from decimal import Decimal
 from types import MappingProxyType
 
+from tenfold.node.engines.search.completions import parse_completions
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from tenfold.node.engines.search.fields import Field
+from tenfold.node.engines.search.geo import parse_points
 from tenfold.node.engines.search.messages import Json
 
 DEPTH_MAX = 20  # of nested objects and arrays
@@ -104,7 +103,9 @@ def try_indexed_value(field: Field, value: Json) -> Json:
         return None
 
 
-def walk_leaves(value: Json, path: str = "", depth: int = 0, *, empty: bool = False, whole: Container[str] = ()) -> Iterable[tuple[str, Json]]:
+def walk_leaves(
+    value: Json, path: str = "", depth: int = 0, *, empty: bool = False, whole: Container[str] = ()
+) -> Iterable[tuple[str, Json]]:
     """Yield the path and the value of every scalar of a document. With `empty`, also of nulls and empty objects.
 
     The value at a path in `whole` is yielded as it is, even if it is an object or an array.

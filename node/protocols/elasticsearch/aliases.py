@@ -7,7 +7,7 @@ from typing import NamedTuple
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import as_list, check_keys, matches_wildcard, parse_text, select_by_wildcard
-from tenfold.node.protocols.elasticsearch.dispatch import ACKNOWLEDGED, METADATA_TIMEOUT, Call, Route
+from tenfold.node.protocols.elasticsearch.dispatch import ACKNOWLEDGED, METADATA_TIMEOUT, Call, Route, with_timeout
 from tenfold.node.protocols.elasticsearch.errors import not_found_error, validation_error
 from tenfold.node.protocols.elasticsearch.indexes import (
     Definitions,
@@ -17,14 +17,18 @@ from tenfold.node.protocols.elasticsearch.indexes import (
     is_alias,
     resolve_expression,
 )
+from tenfold.node.protocols.elasticsearch.template_store import parse_alias_options
+
+ACTION_KEYS = {"add": "alias aliases is_write_index", "remove": "alias aliases", "remove_index": ""}
 
 
 class Action(NamedTuple):
     """One of the `actions` of a request, with its indexes resolved."""
 
-    is_removal: bool
+    kind: str  # add, remove or remove_index
     indexes: list[str]
     aliases: list[str]  # in a removal, these may be patterns
+    options: JsonObject
 
 
 class AliasChanges:
@@ -35,12 +39,12 @@ class AliasChanges:
         self.by_alias: dict[str, dict[str, JsonObject | None]] = {}
         """The argument of `Indexes.update_alias` for each alias: by index, its options, or None to remove it."""
 
-    def plan_add(self, alias: str, indexes: list[str]) -> None:
+    def plan_add(self, alias: str, indexes: list[str], options: JsonObject) -> None:
         """Add indexes to an alias, which is created if necessary."""
         check_alias_name(alias, self._catalog)
         changes = self.by_alias.setdefault(alias, {})
         for index in indexes:
-            changes[index] = {}  # no options, such as filters, are supported
+            changes[index] = options
 
     def plan_remove(self, pattern: str, indexes: list[str]) -> None:
         """Remove indexes from every alias that matches a pattern, including aliases that earlier actions add."""
@@ -66,8 +70,14 @@ class Aliases:
                 self._get_aliases,
                 parameters=METADATA_TIMEOUT,
             ),
-            Route("PUT POST DELETE", single_alias_paths, self._change_one, parameters=timeouts),
-            Route("POST", "/_aliases", self._change_many, parameters=timeouts, body_keys="actions"),
+            Route(
+                "PUT POST DELETE",
+                single_alias_paths,
+                with_timeout(self._change_one),
+                parameters=timeouts,
+                body_keys="is_write_index",
+            ),
+            Route("POST", "/_aliases", with_timeout(self._change_many), parameters=timeouts, body_keys="actions"),
         ]
 
     async def _get_aliases(self, call: Call) -> JsonObject:
@@ -94,7 +104,9 @@ class Aliases:
             return await self._apply_actions(
                 [{"remove": {"index": call.index_expression, "aliases": call.path["name"].split(",")}}]
             )
-        return await self._apply_actions([{"add": {"index": call.index_expression, "alias": call.path["name"]}}])
+        return await self._apply_actions(
+            [{"add": {"index": call.index_expression, "alias": call.path["name"]} | call.body}]
+        )
 
     async def _change_many(self, call: Call) -> Json:
         """Apply the `actions` in the body."""
@@ -105,36 +117,49 @@ class Aliases:
     async def _apply_actions(self, actions: list[Json]) -> Json:
         """Validate all actions and then apply them.
 
-        The actions on one alias are atomic, so when an alias moves, no search sees both indexes or neither.
+        The actions on one alias are atomic, so when an alias moves, no search sees both indexes or neither. An alias
+        that takes the name of a removed index is created after that is deleted, so the name is missing for a moment.
         """
         catalog = await self._indexes.read_catalog()
-        changes = AliasChanges(catalog)
-        removed_names: list[str] = []
-        for body in actions:
-            action = _parse_action(body, catalog)
+        parsed = [_parse_action(body, catalog) for body in actions]
+        doomed_names = {name for action in parsed if action.kind == "remove_index" for name in action.indexes}
+        doomed = [await self._indexes.get(name) for name in sorted(doomed_names)]
+        changes = AliasChanges({name: catalog[name] for name in catalog if name not in doomed_names})
+        for action in parsed:
             for alias in action.aliases:
-                if action.is_removal:
+                if action.kind == "remove":
                     changes.plan_remove(alias, action.indexes)
-                    removed_names.append(alias)
+                elif doomed_names.intersection(action.indexes):
+                    raise request_error(f"the alias [{alias}] cannot be added to an index that is being removed")
                 else:
-                    changes.plan_add(alias, action.indexes)
-        if not changes.by_alias:
-            raise request_error(f"aliases [{','.join(removed_names)}] missing", "aliases_not_found_exception", 404)
+                    changes.plan_add(alias, action.indexes, action.options)
+        if not changes.by_alias and not doomed:
+            names = ",".join(alias for action in parsed for alias in action.aliases)
+            raise request_error(f"aliases [{names}] missing", "aliases_not_found_exception", 404)
         for alias, member_changes in changes.by_alias.items():
-            await self._indexes.update_alias(alias, member_changes)
+            members = catalog.get(alias, {}).get("alias", {}) | member_changes | dict.fromkeys(doomed_names)
+            self._indexes.check_alias_members(alias, members)
+        for alias, member_changes in changes.by_alias.items():
+            if alias not in doomed_names:
+                await self._indexes.update_alias(alias, member_changes)
+        for index in doomed:
+            await self._indexes.delete(index, catalog)
+            if index.name in changes.by_alias:
+                await self._indexes.update_alias(index.name, changes.by_alias[index.name])
         return ACKNOWLEDGED
 
 
 def _parse_action(body: Json, catalog: Definitions) -> Action:
     """Parse an action such as `{"add": {"index": "logs-*", "alias": "logs"}}`."""
-    if len(check_keys("actions", body, "add remove")) != 1:
-        raise validation_error("an action is either [add] or [remove]")
+    if len(check_keys("actions", body, " ".join(ACTION_KEYS))) != 1:
+        raise validation_error("an action is one of [add], [remove] and [remove_index]")
     ((kind, options),) = body.items()
-    check_keys(kind, options, "index indices alias aliases")
+    check_keys(kind, options, f"index indices {ACTION_KEYS[kind]}")
     return Action(
-        is_removal=kind == "remove",
+        kind,
         indexes=_concrete_indexes(_parse_names(kind, options, "index", "indices"), catalog),
-        aliases=_parse_names(kind, options, "alias", "aliases"),
+        aliases=[] if kind == "remove_index" else _parse_names(kind, options, "alias", "aliases"),
+        options=parse_alias_options(options),
     )
 
 

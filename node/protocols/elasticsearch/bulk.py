@@ -10,7 +10,7 @@ import asyncio
 import re
 import zlib
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from time import perf_counter
 
 import msgspec
@@ -28,6 +28,7 @@ from tenfold.node.protocols.elasticsearch.documents import (
     YIELD_EVERY,
     Documents,
     Write,
+    WriteOptions,
     generate_ids,
     parse_operation,
 )
@@ -90,10 +91,10 @@ class Bulk:
 
     async def _run_group(self, call: Call, group: Group) -> JsonObject:
         """Perform the writes, and return the response that they would get as a request of their own."""
-        refresh = call.params.get("refresh", "false")
-        if refresh == "wait_for" and not group.is_last:
-            refresh = "true"  # instead of waiting for a scheduled refresh once per group
-        await self._documents.write(group.writes, refresh, allow_reserved_names=call.is_tenfold_client)
+        options = WriteOptions.of(call)
+        if options.refresh == "wait_for" and not group.is_last:
+            options = replace(options, refresh="true")  # instead of waiting for a scheduled refresh once per group
+        await self._documents.write(group.writes, options)
         responses = [write.response() for write in group.writes]
         items = [
             {kind: response | {"status": status}}

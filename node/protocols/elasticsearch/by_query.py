@@ -15,8 +15,8 @@ from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import as_list, check_keys, parse_choice, parse_integer, parse_text
 from tenfold.node.protocols.elasticsearch.coordinator import Coordinator, ScanState
-from tenfold.node.protocols.elasticsearch.dispatch import EXPRESSION_PARAMETERS, Call, Route
-from tenfold.node.protocols.elasticsearch.documents import KINDS, Documents, Write
+from tenfold.node.protocols.elasticsearch.dispatch import EXPRESSION_PARAMETERS, Call, Route, timeout_of
+from tenfold.node.protocols.elasticsearch.documents import KINDS, Documents, Write, WriteOptions
 from tenfold.node.protocols.elasticsearch.errors import unavailable_error, validation_error
 from tenfold.node.protocols.elasticsearch.filters import SourceFilter
 from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes
@@ -124,7 +124,9 @@ class ByQuery:
             writes = [_write_for_hit(hit, kind, target) for hit in response["hits"]["hits"]]
             if not writes:
                 break
-            await self._documents.write(writes, refresh, allow_reserved_names=True)
+            await self._documents.write(
+                writes, WriteOptions(refresh, allow_reserved_names=True, timeout_s=timeout_of(call))
+            )
             _count_batch(writes, counters, ignore_conflicts)
         return {"took": 0, "timed_out": False} | counters | UNTHROTTLED | {"failures": []}
 

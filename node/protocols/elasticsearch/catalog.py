@@ -4,25 +4,35 @@ from __future__ import annotations
 
 import asyncio
 
-from tenfold.node.engines.search.analysis import ANALYZERS, Analyzer, get_analyzer
+from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search.analysis import Analyzer
+from tenfold.node.engines.search.custom_analysis.catalog import CustomAnalyzer, get_catalog, index_analyzer
 from tenfold.node.engines.search.definitions import declared_fields
 from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.fields import encode_analysis
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.query.field_queries import TEXT_LENGTH_MAX
-from tenfold.node.engines.search.validation import as_list, check_keys, matches_wildcard, parse_object, parse_text
+from tenfold.node.engines.search.validation import as_list, matches_wildcard, parse_text
 from tenfold.node.protocols.elasticsearch.dispatch import (
     ACKNOWLEDGED,
     EXPRESSION_PARAMETERS,
     METADATA_TIMEOUT,
     Call,
     Route,
+    with_timeout,
 )
 from tenfold.node.protocols.elasticsearch.errors import not_found_error, validation_error
-from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes, alias_members, check_alias_name, is_alias
-from tenfold.node.protocols.elasticsearch.mappings import MAPPING_KEYS, check_additions, parse_mappings, parse_settings
+from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes, is_alias
+from tenfold.node.protocols.elasticsearch.mappings import (
+    MAPPING_KEYS,
+    check_additions,
+    check_analyzer_names,
+    parse_mappings,
+)
+from tenfold.node.protocols.elasticsearch.settings import DYNAMIC_SETTINGS, parse_settings
 
 TOKENS_MAX = 10_000
-DYNAMIC_SETTINGS = "refresh_interval number_of_replicas"
+ANALYZE_KEYS = "analyzer normalizer tokenizer filter char_filter field text"
 
 
 class Catalog:
@@ -35,10 +45,21 @@ class Catalog:
         create_parameters = f"wait_for_active_shards timeout {METADATA_TIMEOUT}"
         settings_keys = f"settings index {DYNAMIC_SETTINGS} index.refresh_interval index.number_of_replicas"
         self.routes = [
-            Route("PUT", "/{index}", self._create, parameters=create_parameters, body_keys="settings mappings aliases"),
+            Route(
+                "PUT",
+                "/{index}",
+                with_timeout(self._create),
+                parameters=create_parameters,
+                body_keys="settings mappings aliases",
+            ),
             Route("GET HEAD", "/{index}", self._get_index, parameters=read_parameters),
-            Route("DELETE", "/{index}", self._delete_index, parameters=write_parameters),
-            Route("GET", "/_mapping /{index}/_mapping", self._get_mapping, parameters=read_parameters),
+            Route("DELETE", "/{index}", with_timeout(self._delete_index), parameters=write_parameters),
+            Route(
+                "GET",
+                "/_mapping /{index}/_mapping /_mappings /{index}/_mappings",
+                self._get_mapping,
+                parameters=read_parameters,
+            ),
             Route(
                 "GET",
                 "/_mapping/field/{fields} /{index}/_mapping/field/{fields}",
@@ -46,7 +67,11 @@ class Catalog:
                 parameters=EXPRESSION_PARAMETERS,
             ),
             Route(
-                "PUT POST", "/{index}/_mapping", self._put_mapping, parameters=write_parameters, body_keys=MAPPING_KEYS
+                "PUT POST",
+                "/{index}/_mapping",
+                with_timeout(self._put_mapping),
+                parameters=write_parameters,
+                body_keys=MAPPING_KEYS,
             ),
             Route(
                 "GET",
@@ -57,28 +82,26 @@ class Catalog:
             Route(
                 "PUT",
                 "/_settings /{index}/_settings",
-                self._put_settings,
+                with_timeout(self._put_settings),
                 parameters=write_parameters,
                 body_keys=settings_keys,
             ),
             Route("GET POST", "/_refresh /{index}/_refresh", self._refresh, parameters=EXPRESSION_PARAMETERS),
-            Route("GET POST", "/_analyze /{index}/_analyze", self._analyze, body_keys="analyzer field text"),
+            Route("GET POST", "/_analyze /{index}/_analyze", self._analyze, body_keys=ANALYZE_KEYS),
+            Route("GET", "/_resolve/index/{index}", self._resolve),
+            Route(
+                "GET",
+                "/_cluster/state/metadata /_cluster/state/metadata/{index}",
+                self._get_metadata,
+                parameters=METADATA_TIMEOUT,
+            ),
         ]
 
     async def _create(self, call: Call) -> Json:
         """Create an index with its settings, mappings and aliases."""
-        aliases = parse_object("aliases", call.body.get("aliases") or {})
-        catalog = await self._indexes.read_catalog() if aliases else {}
-        for name, options in aliases.items():
-            check_alias_name(name, catalog | {call.index_expression: {}})
-            check_keys(f"alias {name}", options or {}, keys="")  # no option is supported
-        index, is_new = await self._indexes.create(
-            call.index_expression, call.body.get("settings") or {}, call.body.get("mappings") or {}
-        )
+        index, is_new = await self._indexes.create(call.index_expression, call.body)
         if not is_new:
             raise request_error(f"index [{index.name}] already exists", "resource_already_exists_exception")
-        for name in aliases:
-            await self._indexes.update_alias(name, {index.name: {}})
         return ACKNOWLEDGED | {"shards_acknowledged": True, "index": index.name}
 
     async def _get_index(self, call: Call) -> Json:
@@ -94,6 +117,34 @@ class Catalog:
             for index in indexes
         }
 
+    async def _get_metadata(self, call: Call) -> Json:
+        """Return the indexes as the cluster state shows them. `elasticsearch.dsl` reads whether one is open."""
+        descriptions = await self._get_index(call)
+        indexes = {
+            name: description | {"state": "open", "aliases": list(description["aliases"])}
+            for name, description in descriptions.items()
+        }
+        return {"cluster_name": "tenfold", "metadata": {"indices": indexes}}
+
+    async def _resolve(self, call: Call) -> Json:
+        """Return the indexes and the aliases whose own names match the path."""
+        patterns = call.index_expression.split(",")
+        aliases_by_index = await self._indexes.aliases_by_index()
+
+        def is_selected(name: str) -> bool:
+            return any(matches_wildcard(pattern, name) for pattern in patterns)
+
+        indexes = [
+            {"name": name, "attributes": ["open"]} | ({"aliases": list(aliases)} if aliases else {})
+            for name, aliases in aliases_by_index.items()
+            if is_selected(name)
+        ]
+        members = group_by_key((alias, name) for name, aliases in aliases_by_index.items() for alias in aliases)
+        selected_aliases = [
+            {"name": alias, "indices": members[alias]} for alias in sorted(members) if is_selected(alias)
+        ]
+        return {"indices": indexes, "aliases": selected_aliases, "data_streams": []}
+
     async def _delete_index(self, call: Call) -> Json:
         """Delete indexes by their exact names, and remove them from their aliases."""
         names = call.index_expression.split(",")
@@ -104,10 +155,7 @@ class Catalog:
             if is_alias(name, catalog):
                 raise request_error(f"[{name}] is an alias: name its indexes to delete them")
         for index in await self._indexes.for_call(call):
-            for name in catalog:
-                if index.name in alias_members(name, catalog):
-                    await self._indexes.update_alias(name, {index.name: None})
-            await self._indexes.drop(index)
+            await self._indexes.delete(index, catalog)
         return ACKNOWLEDGED
 
     async def _get_mapping(self, call: Call) -> Json:
@@ -133,7 +181,7 @@ class Catalog:
         raise not_found_error(call.index_expression or "_all")
 
     async def _put_mapping(self, call: Call) -> Json:
-        """Add fields, and change `dynamic` or `_meta`. Every index is checked before any is changed."""
+        """Add fields, and change the other members. Every index is checked before any is changed."""
         if not call.raw.strip():
             raise request_error("request body is required", "parse_exception")
         changes = parse_mappings(call.body)
@@ -143,8 +191,9 @@ class Catalog:
             index for index in indexes if any(index.definition.get(key) != value for key, value in changes.items())
         ]
         if indexes_to_configure:
-            self._indexes.require_upgraded("changing [dynamic] or [_meta]")
+            self._indexes.require_upgraded("changing [dynamic], [dynamic_templates] or [_meta]")
         for index in indexes:
+            check_analyzer_names(index.definition, changes | {"properties": properties})
             check_additions(index.definition, properties)
         for index in indexes:
             await self._indexes.extend_mapping(index, properties)
@@ -187,18 +236,30 @@ class Catalog:
         texts = [parse_text("text", text) for text in as_list(call.body["text"])]
         if sum(map(len, texts)) > TEXT_LENGTH_MAX:
             raise request_error(f"[text] has over {TEXT_LENGTH_MAX} characters")
-        name = call.body.get("analyzer")
-        if name is not None and name not in ANALYZERS:
-            raise request_error(f"analyzer [{name}] does not exist; the analyzers are: {', '.join(ANALYZERS)}")
-        fields = (await self._indexes.get(call.index_expression)).fields if call.index_expression else None
-        if name is None and "field" in call.body:
-            if fields is None:
-                raise request_error("[field] needs an index in the path")
-            field = fields.get(parse_text("field", call.body["field"]))
-            if field and not field.is_string:
-                raise request_error(f"[field] is a {field.type}, and only text and keyword fields are analyzed")
-            name = field.analyzer_name if field else None
-        return {"tokens": await asyncio.to_thread(_analyze_texts, get_analyzer(name or "standard"), texts)}
+        index = await self._indexes.get(call.index_expression) if call.index_expression else None
+        analyzer = await asyncio.to_thread(_select_analyzer, call.body, index)
+        return {"tokens": await asyncio.to_thread(_analyze_texts, analyzer, texts)}
+
+
+def _select_analyzer(body: JsonObject, index: Index | None) -> Analyzer:
+    """Return the analyzer that the body of `_analyze` names, describes by its steps, or takes from a field."""
+    definition = index.definition if index else {}
+    catalog = get_catalog(encode_analysis(definition))
+    recipe = {key: body[key] for key in ("tokenizer", "filter", "char_filter") if key in body}
+    if len(body.keys() & {"analyzer", "normalizer"}) + bool(recipe) > 1:
+        raise request_error("[analyzer], [normalizer] and steps such as [tokenizer] or [filter] exclude each other")
+    if recipe:
+        return CustomAnalyzer({"tokenizer": "keyword"} | recipe, definition.get("analysis", {}))
+    if "normalizer" in body:
+        return catalog.normalizer(body["normalizer"])
+    if body.get("analyzer") is not None or "field" not in body:
+        return catalog.analyzer(body.get("analyzer") or "default")
+    if index is None:
+        raise request_error("[field] needs an index in the path")
+    field = index.fields.get(parse_text("field", body["field"]))
+    if field and not field.is_string:
+        raise request_error(f"[field] is a {field.type}, and only text and keyword fields are analyzed")
+    return index_analyzer(field) if field else catalog.analyzer("default")
 
 
 def _analyze_texts(text_analyzer: Analyzer, texts: list[str]) -> list[JsonObject]:
@@ -207,7 +268,10 @@ def _analyze_texts(text_analyzer: Analyzer, texts: list[str]) -> list[JsonObject
     offset = 0
     position = 0
     for text in texts:
-        analyzed = text_analyzer.tokens(text)
+        try:
+            analyzed = text_analyzer.tokens(text)
+        except ValueError as error:
+            raise request_error(str(error)) from None
         if len(tokens) + len(analyzed) > TOKENS_MAX:
             raise request_error(f"the text has over {TOKENS_MAX} tokens")
         tokens += [

@@ -10,7 +10,7 @@ from functools import partial
 from types import MappingProxyType
 
 from tenfold.node.engines.search.errors import request_error
-from tenfold.node.engines.search.messages import Json
+from tenfold.node.engines.search.messages import Json, JsonObject, ShardResult
 from tenfold.node.protocols.elasticsearch.dispatch import METADATA_TIMEOUT, Call, Route
 from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes
 from tenfold.proto.gen.search_pb2 import SearchQuery
@@ -38,8 +38,9 @@ class Cluster:
             Route("GET HEAD", "/", self._info),
             Route("GET", "/_cluster/health /_cluster/health/{index}", self._health, parameters=health),
             Route("GET", "/_cat/nodes", self._cat_nodes, parameters=table),
-            Route("GET", "/_cat/indices /_cat/indices/{index}", self._cat_indexes, parameters=table),
+            Route("GET", "/_cat/indices /_cat/indices/{index}", self._cat_indexes, parameters=f"{table} health"),
             Route("GET", "/_cat/shards /_cat/shards/{index}", self._cat_shards, parameters=table),
+            Route("GET", "/_stats /{index}/_stats", self._stats),
             Route("GET", "/_data_stream /_data_stream/{name}", self._data_streams, parameters="expand_wildcards"),
         ]
 
@@ -83,6 +84,21 @@ class Cluster:
             await asyncio.sleep(HEALTH_POLL_S)
         return True
 
+    async def _stats(self, call: Call) -> Json:
+        """Report the documents, bytes and segments of the indexes. The figures are those of the leaders' copies."""
+        self._indexes.require_upgraded("_stats")
+        indexes = await self._indexes.select(call.index_expression)
+        results = await asyncio.gather(*(self._query_shards(index, b'{"size":0,"stats":true}') for index in indexes))
+        shard_count = sum(index.shard_count for index in indexes)
+        return {
+            "_shards": {"total": shard_count, "successful": shard_count, "failed": 0},
+            "_all": _sum_stats([result for index_results in results for result in index_results]),
+            "indices": {
+                index.name: {"uuid": str(index.number)} | _sum_stats(index_results)
+                for index, index_results in zip(indexes, results, strict=True)
+            },
+        }
+
     async def _cat_nodes(self, call: Call) -> Json:
         """List the nodes that are up. Each has the roles `d` (data) and `m` (master-eligible)."""
         return _format_table(call, "name node.role", [(name, "dm") for name in self._nodes()])
@@ -92,6 +108,7 @@ class Cluster:
         rows = [
             ("green", "open", index.name, index.shard_count, sum(counts))
             for index, counts in await self._count_documents(call)
+            if call.params.get("health", "green") == "green"
         ]
         return _format_table(call, "health status index pri docs.count", rows)
 
@@ -112,8 +129,22 @@ class Cluster:
 
     async def _shard_counts(self, index: Index) -> list[int]:
         """Return the number of searchable documents in each shard of an index."""
-        count = partial(self._indexes.query_shard, kind=SearchQuery.SEARCH, index=index.number, body=b'{"size":0}')
-        return [result["total"] if result else 0 for result in await asyncio.gather(*map(count, index.shards))]
+        return [result["total"] if result else 0 for result in await self._query_shards(index, b'{"size":0}')]
+
+    async def _query_shards(self, index: Index, body: bytes) -> list[ShardResult | None]:
+        search = partial(self._indexes.query_shard, kind=SearchQuery.SEARCH, index=index.number, body=body)
+        return list(await asyncio.gather(*map(search, index.shards)))
+
+
+def _sum_stats(results: Sequence[ShardResult | None]) -> JsonObject:
+    """Return the statistics of some shards. None stands for one without documents."""
+    present = [result for result in results if result]
+    stats = {
+        "docs": {"count": sum(result["total"] for result in present)},
+        "store": {"size_in_bytes": sum(result["bytes"] for result in present)},
+        "segments": {"count": sum(result["segments"] for result in present)},
+    }
+    return {"primaries": stats, "total": stats}
 
 
 def _format_table(call: Call, header: str, values: Sequence[Sequence[Json]]) -> list[Row] | str:

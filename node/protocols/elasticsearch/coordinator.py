@@ -118,6 +118,8 @@ class Coordinator:
             return await self._search_post_filtered(indexes, body, options, state)
         plan = plan_search(body, options, indexes)
         aggregations = parse_aggregations(plan.request["aggs"]) if "aggs" in plan.request else ()
+        if "suggest" in plan.request or any(key.is_recent for key in plan.keys):
+            self._indexes.require_upgraded("[suggest] or this kind of [sort]")
         targets = _select_targets(indexes, state)
         outcomes = await self._query_shards(targets, plan, state)
         timed_out = any(isinstance(outcome, TimedOut) for outcome in outcomes)
@@ -138,7 +140,9 @@ class Coordinator:
         total = plan.format_total(sum(result["total"] for result in results.values()))
         index_names = {target.position: target.index.name for target in targets}
         response["hits"] = total | plan.format_hits(hits, index_names)
-        if aggregations:
+        if "suggest" in plan.request:
+            response["suggest"] = plan.format_suggestions(results, index_names)
+        if aggregations and indexes:
             response["aggregations"] = await _merge_aggregations(aggregations, results.values(), indexes, options)
         return Page(response, next_state)
 

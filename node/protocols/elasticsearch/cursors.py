@@ -15,6 +15,7 @@ A scroll with `scroll=-1`, or one that a node of an older release began, has no 
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import secrets
 from collections.abc import Mapping
@@ -125,16 +126,18 @@ class Cursors:
         if parse_sort(body.get("sort") or "_score", indexes) == [BY_SCORE]:
             body = body | {"sort": ["_doc"]}
             if "key" in scan and self._indexes.all_nodes_upgraded():
-                scan = await self._store_ranking(indexes, body, scan)
+                scan = await self._store_ranking(indexes, body, scan, options.deadline)
         response, scan = await self._next_page(indexes, scan | {"body": body}, options)
         if response["_shards"]["failed"]:  # later pages would leave out that shard without reporting it
             raise unavailable_error("a shard did not answer")
-        scan["body"] = {key: value for key, value in body.items() if key not in ("aggs", "aggregations")}
+        scan["body"] = {key: value for key, value in body.items() if key not in ("aggs", "aggregations", "suggest")}
         if "key" in scan:
             await self._save(scan["key"], _scroll_position(scan), keep_alive_s)
         return {"_scroll_id": _encode_cursor(scan | {"first": _scroll_position(scan)})} | response
 
-    async def _store_ranking(self, indexes: list[Index], body: Mapping[str, Json], scan: ScanState) -> ScanState:
+    async def _store_ranking(
+        self, indexes: list[Index], body: Mapping[str, Json], scan: ScanState, deadline: float | None
+    ) -> ScanState:
         """Store the order of a scroll by score. Scores change with every write, so they cannot serve as a position.
 
         Return the state in which the scroll begins. A ranking that is too large is not stored, and the scroll then goes
@@ -142,14 +145,16 @@ class Cursors:
         """
         search = {key: body[key] for key in ("query", "post_filter") if key in body}
         count_response, started_scan = await self._coordinator.scan(
-            indexes, search | {"size": 0}, SearchOptions(), scan
+            indexes, search | {"size": 0}, SearchOptions(deadline=deadline), scan
         )
         total = count_response["hits"]["total"]["value"]
         if total > WINDOW or count_response["_shards"]["failed"]:
             return scan
         ranked_response, _ = await self._coordinator.scan(
-            indexes, search | {"size": WINDOW}, SearchOptions(ids_only=True), started_scan
+            indexes, search | {"size": WINDOW}, SearchOptions(ids_only=True, deadline=deadline), started_scan
         )
+        if count_response["timed_out"] or ranked_response["timed_out"]:
+            raise unavailable_error("a shard did not answer within the [timeout]")
         ranking = [RankingEntry(hit["_index"], hit["_id"], hit["_score"]) for hit in ranked_response["hits"]["hits"]]
         if ranked_response["_shards"]["failed"] or len(msgspec.json.encode(ranking)) > RANKING_BYTES_MAX:
             return scan
@@ -157,11 +162,20 @@ class Cursors:
         return started_scan | {"ranked": 0}
 
     async def _next_page(self, indexes: list[Index], scan: ScanState, options: SearchOptions) -> Page:
-        """Return the next page of a scroll, and the state after it."""
+        """Return the next page of a scroll, and the state after it.
+
+        A page that misses the search's `timeout` fails, because without a shard it would skip that shard's documents.
+        """
         body = {"sort": ["_doc"]} | scan.get("body", {})
-        if "ranked" not in scan:
-            return await self._coordinator.scan(indexes, body, options, scan)
-        return await self._next_ranked_page(indexes, body, scan, options)
+        if (timeout_s := parse_duration_s("timeout", body.get("timeout", -1))) > 0:
+            options = replace(options, deadline=asyncio.get_running_loop().time() + timeout_s)
+        if "ranked" in scan:
+            page = await self._next_ranked_page(indexes, body, scan, options)
+        else:
+            page = await self._coordinator.scan(indexes, body, options, scan)
+        if page.response["timed_out"]:
+            raise unavailable_error("a shard did not answer within the [timeout]; the scroll has not advanced")
+        return page
 
     async def _next_ranked_page(
         self, indexes: list[Index], body: JsonObject, scan: ScanState, options: SearchOptions
@@ -182,7 +196,7 @@ class Cursors:
             for index_name, document_id, score in page:
                 if hit := fetched.get((index_name, document_id)):
                     hits.append({key: value for key, value in hit.items() if key != "sort"} | {"_score": score})
-            if hits or start >= len(ranking) or response["_shards"]["failed"]:
+            if hits or start >= len(ranking) or response["_shards"]["failed"] or response["timed_out"]:
                 break
         max_score = ranking[0].score if ranking else None
         response["hits"] = {"total": {"value": len(ranking), "relation": "eq"}, "max_score": max_score, "hits": hits}

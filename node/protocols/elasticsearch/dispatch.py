@@ -7,10 +7,11 @@ Python client.
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from functools import partial
+from functools import partial, wraps
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -64,7 +65,8 @@ def _parse_refresh(name: str, value: str) -> str:
 
 BOOLEAN_PARAMETERS = (
     "pretty human error_trace ignore_unavailable allow_no_indices realtime request_cache ccs_minimize_roundtrips "
-    "_source_exclude_vectors typed_keys rest_total_hits_as_int seq_no_primary_term lenient analyze_wildcard v"
+    "_source_exclude_vectors typed_keys rest_total_hits_as_int seq_no_primary_term lenient analyze_wildcard v "
+    "create"
 )
 PARSERS: Mapping[str, Callable[[str, str], Json]] = MappingProxyType(
     {
@@ -87,6 +89,7 @@ PARSERS: Mapping[str, Callable[[str, str], Json]] = MappingProxyType(
         "wait_for_active_shards": partial(parse_choice, choices="0 1"),
         "wait_for_completion": partial(parse_choice, choices="true"),
         "wait_for_status": partial(parse_choice, choices="green yellow red"),
+        "health": partial(parse_choice, choices="green yellow red"),
         "expand_wildcards": partial(parse_choice, choices="all open"),
     }
 )
@@ -94,7 +97,6 @@ ALWAYS_SATISFIED: Mapping[str, str] = MappingProxyType(
     {
         "human": "no answer has a size or a duration to spell out",
         "error_trace": "errors have no stack trace",
-        "timeout": "searches and health checks honour it; other requests wait no longer than the node's own deadline",
         "master_timeout": "there is no master node to wait for",
         "cluster_manager_timeout": "there is no master node to wait for",
         "wait_for_active_shards": "a write waits for a majority of replicas, which is at least 1",
@@ -159,6 +161,30 @@ class Route(NamedTuple):
     parameters: str = ""
     body_keys: str | None = ""
     body_bytes_max: int = BODY_BYTES_MAX
+
+
+def timeout_of(call: Call) -> float | None:
+    """Return the seconds of the parameter `timeout`, or None if there is no limit."""
+    timeout_s: float = call.params.get("timeout", 0)
+    return timeout_s if timeout_s > 0 else None
+
+
+def with_timeout(handler: Callable[[Call], Awaitable[Json]]) -> Callable[[Call], Awaitable[Json]]:
+    """Make a change to indexes or aliases honour `timeout`.
+
+    As in Elasticsearch, a change that takes longer is reported as not acknowledged, and goes on in the background.
+    """
+
+    @wraps(handler)
+    async def wait_for_change(call: Call) -> Json:
+        if timeout_of(call) is None:
+            return await handler(call)
+        try:
+            return await asyncio.wait_for(asyncio.shield(handler(call)), timeout_of(call))
+        except TimeoutError:
+            return {"acknowledged": False}
+
+    return wait_for_change
 
 
 def parse_parameters(subject: str, arguments: Mapping[str, str], allowed: str) -> JsonObject:

@@ -22,16 +22,18 @@ from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import check_keys, parse_boolean, parse_integer, parse_object, parse_text
-from tenfold.node.protocols.elasticsearch.dispatch import Call, Route
+from tenfold.node.protocols.elasticsearch.dispatch import Call, Route, timeout_of
+from tenfold.node.protocols.elasticsearch.document_checker import DocumentChecker, document_error
 from tenfold.node.protocols.elasticsearch.errors import (
     error_response,
     not_found_error,
     retryable_error,
     translate_cluster_error,
+    unavailable_error,
     validation_error,
 )
 from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes
-from tenfold.node.protocols.elasticsearch.mappings import DocumentChecker, document_error, nest_properties
+from tenfold.node.protocols.elasticsearch.mappings import nest_properties
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 
 BATCH_BYTES = 256 * 1024
@@ -91,6 +93,22 @@ class Write:
         return error.status, body | error_response(error)
 
 
+@dataclass(frozen=True, slots=True)
+class WriteOptions:
+    """What applies to all writes of a request."""
+
+    refresh: str
+    """`true`, `false` or `wait_for`."""
+    allow_reserved_names: bool
+    """Whether documents may have fields such as `_id`."""
+    timeout_s: float | None
+    """How long each step may wait for a shard."""
+
+    @classmethod
+    def of(cls, call: Call) -> WriteOptions:
+        return cls(call.params.get("refresh", "false"), call.is_tenfold_client, timeout_of(call))
+
+
 class Documents:
     """The handlers that write documents."""
 
@@ -136,24 +154,17 @@ class Documents:
             ),
         ]
 
-    async def write(self, writes: Sequence[Write], refresh: str, *, allow_reserved_names: bool) -> None:
-        """Perform the pending writes and set the outcome of each.
-
-        `refresh` is `true`, `false` or `wait_for`. With `allow_reserved_names`, documents may have fields such as
-        `_id`.
-        """
+    async def write(self, writes: Sequence[Write], options: WriteOptions) -> None:
+        """Perform the pending writes and set the outcome of each."""
         by_name = group_by_key((write.index_name, write) for write in writes if write.outcome is None)
         await asyncio.gather(
-            *(
-                self._write_index(name, index_writes, refresh, allow_reserved_names)
-                for name, index_writes in by_name.items()
-            )
+            *(self._write_index(name, index_writes, options) for name, index_writes in by_name.items())
         )
 
-    async def _write_index(self, name: str, writes: list[Write], refresh: str, allow_reserved_names: bool) -> None:
+    async def _write_index(self, name: str, writes: list[Write], options: WriteOptions) -> None:
         """Validate the writes to one index and send them to its shards."""
         try:
-            index = await self._prepare_index(name, writes, allow_reserved_names)
+            index = await self._prepare_index(name, writes, options)
         except (ElasticsearchError, TenfoldError) as failure:
             error = failure if isinstance(failure, ElasticsearchError) else retryable_error(failure)
             for write in writes:
@@ -165,15 +176,20 @@ class Documents:
             write.op.index = index.number
             write.op.mapping = index.version  # a shard with an older definition returns BEHIND
         by_shard = group_by_key((index.shard_for(write.op.id), write) for write in valid)
-        await asyncio.gather(*(self._write_shard(index, shard, by_shard[shard], refresh) for shard in by_shard))
+        await asyncio.gather(*(self._write_shard(index, shard, by_shard[shard], options) for shard in by_shard))
 
-    async def _prepare_index(self, name: str, writes: list[Write], allow_reserved_names: bool) -> Index:
+    async def _prepare_index(self, name: str, writes: list[Write], options: WriteOptions) -> Index:
         """Create the index and extend its mapping as the documents require. Invalid ones get an error as outcome."""
-        index = await self._indexes.get(name, create=any(write.op.kind != SearchOp.DELETE for write in writes))
+        may_create = any(write.op.kind != SearchOp.DELETE for write in writes)
+        lookup = self._indexes.get(name, for_write=True, create=may_create)
+        try:  # a creation that has begun goes on, so that the index gets the aliases of its template
+            index = await (asyncio.wait_for(asyncio.shield(lookup), options.timeout_s) if options.timeout_s else lookup)
+        except TimeoutError:
+            raise unavailable_error(f"the index [{name}] was not available within the [timeout]") from None
         while True:
             checker = DocumentChecker(
                 index.definition,
-                allow_reserved_names=allow_reserved_names,
+                allow_reserved_names=options.allow_reserved_names,
                 detect_slash_dates=self._indexes.all_nodes_upgraded(),
             )
             await _check_documents(checker, writes)
@@ -184,16 +200,16 @@ class Documents:
             except ElasticsearchError:
                 # If another request has changed the mapping meanwhile, check against the new one.
                 checked_version = index.version
-                index = await self._indexes.get(name)
+                index = await self._indexes.get(name, for_write=True)
                 if index.version == checked_version:
                     raise
 
-    async def _write_shard(self, index: Index, shard: int, writes: list[Write], refresh: str) -> None:
+    async def _write_shard(self, index: Index, shard: int, writes: list[Write], options: WriteOptions) -> None:
         """Apply the writes to one shard in order, and wait until they are searchable if `refresh` asks for that."""
         newest_seq = 0
         for batch in _split_into_batches(writes):
             try:
-                outcomes = await self._run_batch(index, shard, [write.op for write in batch])
+                outcomes = await self._run_batch(index, shard, [write.op for write in batch], options.timeout_s)
             except TenfoldError as failure:
                 for write in batch:
                     write.outcome = failure
@@ -201,21 +217,23 @@ class Documents:
             for write, outcome in zip(batch, outcomes, strict=True):
                 write.outcome = outcome
                 newest_seq = max(newest_seq, outcome.seq)
-        if refresh != "false" and newest_seq:
+        if options.refresh != "false" and newest_seq:
             # SEEN waits for the next scheduled refresh, and REFRESH forces one.
-            kind = SearchQuery.SEEN if refresh == "wait_for" else SearchQuery.REFRESH
+            kind = SearchQuery.SEEN if options.refresh == "wait_for" else SearchQuery.REFRESH
             try:
                 await self._search.ask(shard, kind=kind, index=index.number, seq=newest_seq)
             except TenfoldError as failure:  # the documents are written, but not searchable as requested
                 for write in writes:
                     write.outcome = failure
 
-    async def _run_batch(self, index: Index, shard: int, ops: list[SearchOp]) -> Sequence[SearchOutcome]:
+    async def _run_batch(
+        self, index: Index, shard: int, ops: list[SearchOp], timeout_s: float | None
+    ) -> Sequence[SearchOutcome]:
         """Run operations on a shard. If its copy of the index definition is outdated, update it and run them again."""
-        outcomes = await self._search.run(shard, ops)
+        outcomes = await self._search.run(shard, ops, deadline_s=timeout_s)
         if outcomes[0].kind == SearchOutcome.BEHIND:
             await self._indexes.send_definition(index, shard)
-            outcomes = await self._search.run(shard, ops)
+            outcomes = await self._search.run(shard, ops, deadline_s=timeout_s)
         return outcomes
 
     async def _write_one(self, kind: str, call: Call) -> Json:
@@ -226,7 +244,7 @@ class Documents:
             action["_id"] = call.path["id"]
         op = parse_operation(params.get("op_type", kind), action, call.raw, self._generated_ids)
         write = Write(call.index_expression, op)
-        await self.write([write], params.get("refresh", "false"), allow_reserved_names=call.is_tenfold_client)
+        await self.write([write], WriteOptions.of(call))
         return write.response()
 
 

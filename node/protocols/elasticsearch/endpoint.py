@@ -41,6 +41,8 @@ from tenfold.node.protocols.elasticsearch.filters import filter_response
 from tenfold.node.protocols.elasticsearch.indexes import Indexes
 from tenfold.node.protocols.elasticsearch.reads import Reads
 from tenfold.node.protocols.elasticsearch.searches import Searches
+from tenfold.node.protocols.elasticsearch.template_store import TemplateStore
+from tenfold.node.protocols.elasticsearch.templates import TemplateRoutes
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response, serve
 
@@ -64,7 +66,8 @@ class ElasticsearchEndpoint:
         hook: RequestHook | None = None,
     ) -> None:
         self._hook = hook or RequestHook("elasticsearch")
-        indexes = Indexes(search, all_nodes_upgraded)
+        templates = TemplateStore(kv)
+        indexes = Indexes(search, templates, all_nodes_upgraded)
         documents = Documents(search, indexes)
         coordinator = Coordinator(search, indexes)
         cursors = Cursors(coordinator, indexes, kv)
@@ -72,6 +75,7 @@ class ElasticsearchEndpoint:
             *Cluster(indexes, nodes).routes,
             *Catalog(indexes).routes,
             *Aliases(indexes).routes,
+            *TemplateRoutes(templates, indexes).routes,
             *documents.routes,
             *Bulk(documents).routes,
             *Reads(indexes).routes,

@@ -23,6 +23,7 @@ from tenfold.client.search import LEASE_S, Search
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ring.ring import shard_of
+from tenfold.node.engines.search.definitions import empty_mapping
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.fields import Field, parse_fields
 from tenfold.node.engines.search.leases import CLOCK_DRIFT
@@ -32,11 +33,13 @@ from tenfold.node.protocols.elasticsearch import access
 from tenfold.node.protocols.elasticsearch.dispatch import Call
 from tenfold.node.protocols.elasticsearch.errors import not_found_error, retryable_error, summarize_shards
 from tenfold.node.protocols.elasticsearch.mappings import (
+    check_additions,
+    check_analyzer_names,
     display_properties,
     needs_upgraded_nodes,
-    parse_mappings,
-    parse_settings,
 )
+from tenfold.node.protocols.elasticsearch.settings import check_analysis, display_settings
+from tenfold.node.protocols.elasticsearch.template_store import TemplateStore, matching_layers, merge_layers
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 
 NAME = re.compile(r"(?!\.\.?$)(?![_+-])[^\\/*?\"<>| ,#:]+")
@@ -72,11 +75,12 @@ class Index:
         return parse_fields(self.definition)
 
     @property
-    def settings(self) -> dict[str, str]:
+    def settings(self) -> JsonObject:
         """The settings as Elasticsearch shows them."""
         refresh_s = self.definition["refresh_s"]
         default_interval = f"{round(refresh_s * 1000)}ms" if refresh_s >= 0 else "-1"
-        return {
+        optional = {key: self.definition[key] for key in ("analysis", "max_ngram_diff") if key in self.definition}
+        return dict(display_settings(optional)) | {
             "number_of_shards": str(self.shard_count),
             "number_of_replicas": str(self.definition.get("replicas", 1)),
             "refresh_interval": self.definition.get("refresh_interval", default_interval),
@@ -90,15 +94,15 @@ class Index:
         mappings = {}
         if self.definition["dynamic"] != "true":
             mappings["dynamic"] = self.definition["dynamic"]
-        if "_meta" in self.definition:
-            mappings["_meta"] = self.definition["_meta"]
+        mappings |= {key: self.definition[key] for key in ("_meta", "dynamic_templates") if key in self.definition}
         return mappings | {"properties": display_properties(self.definition["properties"])}
 
 
 class Indexes:
     """Reads and changes the catalog. `all_nodes_upgraded` returns whether every node has this release's options."""
 
-    def __init__(self, search: Search, all_nodes_upgraded: Callable[[], bool]) -> None:
+    def __init__(self, search: Search, templates: TemplateStore, all_nodes_upgraded: Callable[[], bool]) -> None:
+        self._templates = templates
         self._search = search
         self._name_cache = MetadataCache(self._select_cacheable, LEASE_S, search.tasks)
         self.all_nodes_upgraded = all_nodes_upgraded
@@ -119,17 +123,19 @@ class Indexes:
 
     # Lookups
 
-    async def get(self, name: str, *, create: bool = False) -> Index:
+    async def get(self, name: str, *, for_write: bool = False, create: bool = False) -> Index:
         """Return the single index that a name or an alias refers to, for reads and writes by ID."""
         catalog = await self._lookup(name)
         members = _member_indexes(name, catalog)
+        if for_write and members and is_alias(name, catalog):
+            members = [_write_index(name, {member: catalog[name]["alias"][member] for member in members})]
         if len(members) > 1:
             raise request_error(f"alias [{name}] has several indexes: name one of them")
         if members:
             return Index(members[0], catalog[members[0]], self._search)
         if not create:
             raise not_found_error(name)
-        index, _ = await self.create(name, {}, {})
+        index, _ = await self.create(name, {})
         return index
 
     async def read_catalog(self) -> Definitions:
@@ -205,24 +211,55 @@ class Indexes:
 
     # Changes
 
-    async def create(self, name: str, settings: Json, mappings: Json) -> tuple[Index, bool]:
-        """Create an index unless it exists. Return the index and whether it is new."""
-        if not _is_valid_name(name) or name != name.lower():
+    async def create(self, name: str, request: JsonObject) -> tuple[Index, bool]:
+        """Create an index unless it exists. Return the index and whether it is new.
+
+        `request` has its `settings`, `mappings` and `aliases`, which override those of the matching templates.
+        """
+        if not is_valid_name(name) or name != name.lower():
             reason = f"Invalid index name [{name}]: a name is in lower case, {NAME_RULE}"
             raise request_error(reason, "invalid_index_name_exception")
-        definition: JsonObject = {"shards": 1, "refresh_s": 1, "dynamic": "true"} | parse_mappings(mappings)
-        definition |= parse_settings(settings, "number_of_shards number_of_replicas refresh_interval")
+        definition, aliases = merge_layers([*matching_layers(name, await self._templates.read_all()), request])
+        aliases = {alias.replace("{index}", name): options for alias, options in aliases.items()}
+        await self.check_definition(definition)
+        await self._check_new_aliases(name, aliases)
+        outcome = await self._run_on_home_shard(SearchOp.MAKE, name, definition, self._search.home(name))
+        stored = msgspec.json.decode(outcome.source)
+        if "alias" in stored:
+            raise request_error(f"an alias has the name [{name}]", "invalid_index_name_exception")
+        is_new = outcome.kind != SearchOutcome.CONFLICT
+        for alias, options in aliases.items() if is_new else ():
+            await self.update_alias(alias, {name: options})
+        return Index(name, stored, self._search), is_new
+
+    async def check_definition(self, definition: JsonObject) -> None:
+        """Raise ElasticsearchError unless this cluster can have an index with these settings and mappings."""
         if definition["shards"] > self._search.shards:
             raise request_error(
                 f"number_of_shards is {definition['shards']}, must be 1 to {self._search.shards}, "
                 "the shards of this cluster"
             )
+        if definition.keys() & {"analysis", "dynamic_templates"}:
+            self.require_upgraded("an index with [analysis] or [dynamic_templates]")
+            await asyncio.to_thread(check_analysis, definition)
+        check_analyzer_names(definition, definition)
+        check_additions(definition | empty_mapping(), definition["properties"])
         self._check_supported(definition["properties"])
-        outcome = await self._run_on_home_shard(SearchOp.MAKE, name, definition, self._search.home(name))
-        stored = msgspec.json.decode(outcome.source)
-        if "alias" in stored:
-            raise request_error(f"an alias has the name [{name}]", "invalid_index_name_exception")
-        return Index(name, stored, self._search), outcome.kind != SearchOutcome.CONFLICT
+
+    async def _check_new_aliases(self, index_name: str, aliases: Mapping[str, JsonObject]) -> None:
+        """Raise ElasticsearchError unless an index that is about to be created can be added to these aliases."""
+        for alias, options in aliases.items():
+            catalog = await self._lookup(alias)
+            check_alias_name(alias, catalog | {index_name: {}})
+            self.check_alias_members(alias, catalog.get(alias, {}).get("alias", {}) | {index_name: options})
+
+    def check_alias_members(self, alias: str, members: Mapping[str, JsonObject | None]) -> None:
+        """Raise ElasticsearchError if an alias cannot have these indexes. Those that map to None do not count."""
+        if any(members.values()):
+            self.require_upgraded("[is_write_index]")
+        write_indexes = [name for name, options in members.items() if options and options["is_write_index"]]
+        if len(write_indexes) > 1:
+            raise request_error(f"alias [{alias}] has more than one write index {write_indexes}")
 
     async def configure(self, index: Index, changes: Mapping[str, Json]) -> None:
         """Replace members of an index's definition. Its shards get it at once, so it takes effect without a write."""
@@ -257,7 +294,14 @@ class Indexes:
             raise request_error(f"an index has the name [{name}]", "invalid_alias_name_exception")
         await asyncio.sleep(NAME_CACHE_EXPIRY_S)  # until no node has the old meaning of the name cached
 
-    async def drop(self, index: Index) -> None:
+    async def delete(self, index: Index, catalog: Definitions) -> None:
+        """Remove an index from its aliases in `catalog`, and drop it."""
+        for name in catalog:
+            if index.name in alias_members(name, catalog):
+                await self.update_alias(name, {index.name: None})
+        await self._drop(index)
+
+    async def _drop(self, index: Index) -> None:
         """Delete an index. The name goes first, so documents that an interruption leaves behind are unreachable."""
         await self._run_on_home_shard(SearchOp.DROP, index.name, None, index.number)
         # FORGET deletes one batch of documents, and returns UPDATED if there may be more.
@@ -278,7 +322,7 @@ class Indexes:
     def _check_supported(self, properties: JsonObject) -> None:
         """Reject fields that a node of an older release, if there is one, could not index."""
         if needs_upgraded_nodes(properties):
-            self.require_upgraded("a field with this [analyzer] or date [format]")
+            self.require_upgraded("a field with this type, option, [analyzer] or date [format]")
 
     async def _run_on_home_shard(
         self, kind: SearchOp.Kind.ValueType, name: str, argument: Json, index: int = 0
@@ -337,7 +381,7 @@ def alias_members(name: str, catalog: Definitions) -> list[str]:
 
 def check_alias_name(name: str, catalog: Definitions) -> None:
     """Reject a name that is invalid or belongs to an index."""
-    if not _is_valid_name(name):
+    if not is_valid_name(name):
         raise request_error(f"Invalid alias name [{name}]: a name {NAME_RULE}", "invalid_alias_name_exception")
     if name in catalog and not is_alias(name, catalog):
         raise request_error(f"an index has the name [{name}]", "invalid_alias_name_exception")
@@ -349,9 +393,17 @@ def _member_indexes(name: str, catalog: Mapping[str, Json]) -> list[str]:
     return [member for member in names if "number" in catalog.get(member, ())]
 
 
+def _write_index(alias: str, members: Mapping[str, JsonObject]) -> str:
+    """Return the index that gets the writes to an alias: the one with `is_write_index`, or else the only one."""
+    for name, options in members.items():
+        if options.get("is_write_index", len(members) == 1):
+            return name
+    raise request_error(f"alias [{alias}] has several indexes or no write index: name one, or set [is_write_index]")
+
+
 def _is_pattern(expression: str) -> bool:
     return expression in ("", "_all") or "*" in expression
 
 
-def _is_valid_name(name: str) -> bool:
+def is_valid_name(name: str) -> bool:
     return NAME.fullmatch(name) is not None and len(name.encode()) <= NAME_BYTES_MAX

@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from tenfold.node.engines.search.errors import request_error
-from tenfold.node.engines.search.messages import Json, JsonObject, ShardHit, ShardRequest
+from tenfold.node.engines.search.messages import Json, JsonObject, ShardHit, ShardRequest, ShardResult
 from tenfold.node.engines.search.sorter import WINDOW
+from tenfold.node.engines.search.suggester import parse_suggestions
 from tenfold.node.engines.search.validation import parse_boolean, parse_integer, parse_object
 from tenfold.node.protocols.elasticsearch.filters import SourceFilter
 from tenfold.node.protocols.elasticsearch.indexes import Index
@@ -16,7 +17,7 @@ from tenfold.node.protocols.elasticsearch.sorting import BY_SCORE, SortKey, pars
 
 BODY_KEYS = (
     "query post_filter size from sort aggs aggregations _source highlight search_after pit track_total_hits version "
-    "seq_no_primary_term timeout"
+    "seq_no_primary_term timeout suggest"
 )
 CREATED_SEQ_BITS = 44
 """A hit's tie-breaker is one number. These low bits hold the sequence number at which the document was created (the
@@ -81,6 +82,10 @@ class SearchPlan:
                 entry |= {"_seq_no": hit["_seq_no"], "_primary_term": 1}
             if "highlight" in hit:
                 entry["highlight"] = hit["highlight"]
+            if "inner_hits" in hit:
+                entry["inner_hits"] = hit["inner_hits"]
+                for inner in hit["inner_hits"].values():
+                    inner["hits"]["hits"] = [{"_index": entry["_index"]} | nested for nested in inner["hits"]["hits"]]
             if self.keys:
                 entry["sort"] = [key.format(value) for key, value in zip(self.keys, hit["sort"], strict=False)]
             if self.options.tie_breaker:
@@ -90,6 +95,20 @@ class SearchPlan:
             entries.append(entry | source_filter.source_member(hit["_source"]))
         max_score = None if self.keys else max((entry["_score"] for entry in entries), default=None)
         return {"max_score": max_score, "hits": entries}
+
+    def format_suggestions(self, results: Mapping[int, ShardResult], index_names: Mapping[int, str]) -> JsonObject:
+        """Return `suggest` of the response. `results` and `index_names` are by target position."""
+        source_filter = SourceFilter(self.body.get("_source", True))
+        members = {}
+        for suggestion in parse_suggestions(self.request["suggest"]):
+            options = []
+            for position, result in results.items():
+                for option in result.get("suggest", {}).get(suggestion.name, ()):
+                    source = source_filter.source_member(option.pop("_source"))
+                    options.append(option | {"_index": index_names[position]} | source)
+            prefix = "completion#" if self.options.typed_keys else ""
+            members[prefix + suggestion.name] = suggestion.merge(options)
+        return members
 
 
 def plan_search(body: Mapping[str, Json], options: SearchOptions, indexes: Sequence[Index]) -> SearchPlan:
@@ -108,6 +127,10 @@ def plan_search(body: Mapping[str, Json], options: SearchOptions, indexes: Seque
     }
     if keys:
         request["sort"] = [(key.path, key.order) for key in keys]
+    if "suggest" in body:
+        request["suggest"] = parse_object("suggest", body["suggest"])
+        if not body.keys() & {"query", "aggs", "aggregations"}:  # a search that only suggests has no hits
+            request["query"] = {"match_none": {}}
     if "highlight" in body:
         request["highlight"] = parse_object("highlight", body["highlight"])
     if "aggs" in body and "aggregations" in body:

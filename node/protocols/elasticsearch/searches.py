@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping
 
 from tenfold.cluster.errors import TenfoldError
@@ -70,6 +71,8 @@ class Searches:
         body = _with_parameters(call.body, params) if params else call.body
         options = SearchOptions(params.get("preference", ""), params.get("typed_keys", False), deadline=_deadline(call))
         if "scroll" in params:
+            if "timeout" in params:  # a scroll keeps its body, so that the limit applies to every page
+                body = body | {"timeout": f"{math.ceil(max(0, params['timeout']) * 1000)}ms"}
             response = await self._cursors.start_scroll(
                 await self._indexes.for_call(call), body, options, params["scroll"]
             )
@@ -78,7 +81,12 @@ class Searches:
                 raise validation_error("a search with [pit] cannot name an index")
             response = await self._cursors.search_pit(body, options)
         else:
-            needs_mapping = body.keys() & {"sort", "aggs", "aggregations"}  # a cached one may lack new fields
+            needs_mapping = body.keys() & {
+                "sort",
+                "aggs",
+                "aggregations",
+                "suggest",
+            }  # a cached one may lack new fields
             cached = None if needs_mapping else self._indexes.cached(call.index_expression)
             indexes = cached or await self._indexes.for_call(call)
             response = await self._coordinator.search(indexes, body, options)
@@ -154,13 +162,10 @@ def _parse_sort_parameter(key: str) -> Json:
 
 
 def _deadline(call: Call) -> float | None:
-    """Return when the search's `timeout` expires, or None if it has none. The URL parameter overrides the body.
-
-    A scroll ignores its timeout, as in Elasticsearch: a page without a shard would skip that shard's documents.
-    """
+    """Return when the search's `timeout` expires, or None if it has none. The URL parameter overrides the body."""
     timeout_s: float = parse_duration_s("timeout", call.body["timeout"]) if "timeout" in call.body else -1.0
     if "timeout" in call.params:
         timeout_s = call.params["timeout"]
-    if timeout_s <= 0 or "scroll" in call.params:
+    if timeout_s <= 0:
         return None
     return asyncio.get_running_loop().time() + timeout_s

@@ -2,17 +2,34 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from tenfold.node.engines.search.computed_sort import MODES, ComputedKey
+from tenfold.node.engines.search.definitions import nested_paths
 from tenfold.node.engines.search.errors import query_error, request_error
 from tenfold.node.engines.search.fields import METADATA_FIELDS, SLOT_KINDS, Field
+from tenfold.node.engines.search.geo import parse_distance_m, parse_points
 from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.validation import as_list, check_keys, parse_choice, parse_float, parse_text
+from tenfold.node.engines.search.nested import level_of
+from tenfold.node.engines.search.query.geo_queries import only_field
+from tenfold.node.engines.search.validation import (
+    as_list,
+    check_keys,
+    parse_boolean,
+    parse_choice,
+    parse_float,
+    parse_text,
+)
 from tenfold.node.engines.search.values import as_number
 from tenfold.node.protocols.elasticsearch.indexes import Index
 
 LONG = Field("long")  # the widest integer type, against which integers in `search_after` are checked
+LAST_STRING = chr(sys.maxunicode)
+INFINITY = sys.float_info.max
+"""Stands for infinity in the messages of shards, because JSON has none."""
+ORIGINS_MAX = 100
 
 
 class SortKey(NamedTuple):
@@ -33,8 +50,15 @@ class SortKey(NamedTuple):
         limit = 1 << magnitude_bits
         return limit - 1 if self.order == "asc" else -limit
 
+    @property
+    def is_recent(self) -> bool:
+        """Whether a node of release 0.2 cannot sort by this key."""
+        return (self.path, self.order) == ("_doc", "desc") or ComputedKey.decode(self.path) is not None
+
     def format(self, value: Json) -> Json:
         """Return a shard's sort value as the client sees it."""
+        if isinstance(value, float) and abs(value) == INFINITY:
+            return "Infinity" if value > 0 else "-Infinity"
         return self.missing_value if value is None else value
 
     def parse(self, value: Json) -> Json:
@@ -43,6 +67,8 @@ class SortKey(NamedTuple):
             return parse_float("search_after", value)
         if value is None or str(value) == str(self.missing_value):
             return None
+        if self.field.is_float and value in ("Infinity", "-Infinity"):
+            return INFINITY if value == "Infinity" else -INFINITY
         if self.field.is_string:
             return parse_text("search_after", value)
         try:
@@ -65,31 +91,80 @@ def parse_sort(sort: Json, indexes: Sequence[Index]) -> list[SortKey]:
         options_by_path = entry if isinstance(entry, dict) else {parse_text("sort", entry): {}}
         for path, order_or_options in options_by_path.items():
             options = order_or_options if isinstance(order_or_options, dict) else {"order": order_or_options}
-            keys.append(_parse_key(path, options, indexes))
+            is_distance = path == "_geo_distance"
+            keys.append(_parse_distance_key(options, indexes) if is_distance else _parse_key(path, options, indexes))
     return keys
 
 
 def _parse_key(path: str, options: JsonObject, indexes: Sequence[Index]) -> SortKey:
     """Validate one sort key, and find its field in the indexes."""
-    check_keys(f"sort by {path}", options, "order" if path in ("_score", "_doc") else "order missing unmapped_type")
+    check_keys(
+        f"sort by {path}", options, "order" if path in ("_score", "_doc") else "order missing mode unmapped_type"
+    )
     order = parse_choice("order", options.get("order", "desc" if path == "_score" else "asc"), "asc desc")
-    if options.get("missing", "_last") != "_last":
-        raise request_error(f"[missing] of [{path}] must be [_last]")
-    if path == "_doc" and order == "desc":
-        raise request_error("sorting by [_doc] in descending order is not supported")
     if path in ("_score", "_doc"):
         return SortKey(path, order)
+    key = SortKey(path, order, _find_field(path, options, indexes))
+    default_mode = "min" if order == "asc" else "max"
+    mode = parse_choice("mode", options.get("mode", default_mode), " ".join(MODES))
+    missing = options.get("missing", "_last")
+    assert key.field is not None
+    if key.field.is_structured or (key.field.is_string and mode not in ("min", "max")):
+        raise request_error(f"cannot sort by [{path}], which is a {key.field.type}, with the [mode] {mode}")
+    if path in METADATA_FIELDS or (mode, missing) == (default_mode, "_last"):
+        return key
+    return key._replace(path=ComputedKey(path, mode, _parse_missing(key, missing)).encode())
+
+
+def _parse_missing(key: SortKey, missing: Json) -> Json:
+    """Return the value by which documents without one are sorted, or None if they come last."""
+    assert key.field is not None
+    if missing != "_first":
+        return None if missing == "_last" else key.parse(missing)
+    if key.field.is_string:
+        return "" if key.order == "asc" else LAST_STRING
+    if key.field.is_float:
+        return -INFINITY if key.order == "asc" else INFINITY
+    return key._replace(order="desc" if key.order == "asc" else "asc").missing_value
+
+
+def _parse_distance_key(options: JsonObject, indexes: Sequence[Index]) -> SortKey:
+    """Validate a sort by the distance of a `geo_point` field from one or more points."""
+    path, location = only_field("_geo_distance", options, "order unit mode distance_type ignore_unmapped")
+    order = parse_choice("order", options.get("order", "asc"), "asc desc")
+    mode = parse_choice("mode", options.get("mode", "min" if order == "asc" else "max"), "min max avg median")
+    parse_choice("distance_type", options.get("distance_type", "arc"), "arc plane")  # plane permits less precision
+    may_be_unmapped = parse_boolean("ignore_unmapped", options.get("ignore_unmapped", False))
+    for index in indexes:
+        field = index.fields.get(path)
+        if (field and field.type != "geo_point") or not (field or may_be_unmapped):
+            raise request_error(f"failed to find geo field [{path}] in [{index.name}] for [_geo_distance]")
+    try:
+        origins = tuple(parse_points(location))
+        unit_m = parse_distance_m(f"1 {options.get('unit', 'm')}")
+    except ValueError as error:
+        raise request_error(f"[_geo_distance] has an invalid point or [unit]: {error}") from None
+    if not 0 < len(origins) <= ORIGINS_MAX:
+        raise request_error(f"[_geo_distance] takes 1 to {ORIGINS_MAX} points")
+    missing = INFINITY if order == "desc" else None  # a document without a point is infinitely far away
+    return SortKey(ComputedKey(path, mode, missing, origins, unit_m).encode(), order, Field("double"))
+
+
+def _find_field(path: str, options: JsonObject, indexes: Sequence[Index]) -> Field:
+    """Return the field of a sort key. If no index has it, its type is `unmapped_type`."""
+    if any(level_of(path, nested_paths(index.definition["properties"])) for index in indexes):
+        raise request_error(f"sorting by [{path}], which is inside a [nested] field, is not supported")
     fields = [index.fields[path] for index in indexes if path in index.fields and path != "_id"]
     if len({field.kind for field in fields}) > 1:
         raise request_error(f"cannot sort by [{path}]: it has different types in different indexes")
     if fields:
-        return SortKey(path, order, fields[0])
+        return fields[0]
     if path in METADATA_FIELDS:
-        return SortKey(path, order, METADATA_FIELDS[path])
+        return METADATA_FIELDS[path]
     if "unmapped_type" not in options and indexes:
         raise query_error(f"No mapping found for [{path}] in order to sort on")
     unmapped_type = parse_choice("unmapped_type", options.get("unmapped_type", "keyword"), " ".join(SLOT_KINDS))
-    return SortKey(path, order, Field(unmapped_type))
+    return Field(unmapped_type)
 
 
 def read_search_after(values: Json, keys: Sequence[SortKey]) -> list[Json]:

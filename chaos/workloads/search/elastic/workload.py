@@ -2,6 +2,9 @@
 
 Some puts also write a draft, a second document with the register's name, and delete it again. The final reads search
 for each name. They must find the register's document and no draft.
+
+The index gets its mapping from a template, and a document has its value a second time in a nested object, under a
+custom analyzer. A final read also checks that only the object of the latest write is left in the index.
 """
 
 from __future__ import annotations
@@ -58,10 +61,14 @@ class ElasticsearchWorkload(RegisterWorkload):
 
     async def open(self) -> None:
         """Create the index, spread over all shards."""
-        fields = {"name": {"type": "keyword"}, "value": {"type": "keyword"}}
-        settings = {"number_of_shards": len(self.lanes)}
+        keyword = {"type": "keyword"}
+        copy = {"type": "nested", "properties": {"name": {"type": "text", "analyzer": "whole"}, "value": keyword}}
+        mappings = {"properties": {"name": keyword, "value": keyword, "copy": copy}}
+        settings = {"number_of_shards": len(self.lanes), "analysis": {"analyzer": {"whole": {"tokenizer": "keyword"}}}}
         client = self._elastic.options(request_timeout=CREATE_TIMEOUT_S)
-        await client.indices.create(index=INDEX, settings=settings, mappings={"properties": fields})
+        template = {"settings": settings, "mappings": mappings}
+        await client.indices.put_index_template(name=INDEX, index_patterns=[INDEX], template=template)
+        await client.indices.create(index=INDEX)
 
     async def _translate_errors(self, call: Awaitable[Json]) -> Json:
         """Await a request, and raise its failure as the TenfoldError that the history records."""
@@ -109,20 +116,25 @@ class ElasticsearchWorkload(RegisterWorkload):
         This uses POST because aiohttp resends a PUT when its connection breaks, whatever `max_retries` says.
         """
         path = f"/{INDEX}/_doc/{quote(document_id or key, safe='')}"
-        body = {"name": key, "value": value}
+        body = {"name": key, "value": value, "copy": {"name": key, "value": value}}
         call = self._elastic.perform_request("POST", path, params=params, headers=JSON_HEADERS, body=body)
         return int((await self._translate_errors(call))["_seq_no"])
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
         """Read a register by ID during the run, and by a search for its name at the end."""
         if self._reading_back:
-            query = {"term": {"name": key}}
+            query = {"nested": {"path": "copy", "query": {"match": {"copy.name": key}}, "inner_hits": {}}}
             response = await self._translate_errors(
                 self._elastic.search(index=INDEX, query=query, seq_no_primary_term=True)
             )
             if response["_shards"]["failed"]:
                 raise TenfoldError(Code.UNAVAILABLE, str(response["_shards"]))
-            hits = response["hits"]["hits"]
+            # One hit for each nested object, so that an outdated one shows as a second document of the register.
+            hits = [
+                hit | {"_source": copy["_source"]}
+                for hit in response["hits"]["hits"]
+                for copy in hit["inner_hits"]["copy"]["hits"]["hits"]
+            ]
         else:
             response = await self._translate_errors(self._elastic.mget(index=INDEX, ids=[key]))
             hits = [document for document in response["docs"] if document["found"]]

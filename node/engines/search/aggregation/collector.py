@@ -8,9 +8,6 @@ run on that. Both ways give the same shape of answer, which nodes of different r
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.aggregation.specs import SCOPES
-from tenfold.node.engines.search.nested import ROOT, is_within
-from tenfold.node.engines.search.validation import parse_text
 from collections.abc import Callable, Sequence
 
 from tantivy import Query, Searcher
@@ -19,6 +16,7 @@ from tenfold.node.engines.search.aggregation.specs import (
     BUCKETS_MAX,
     METRICS,
     MOST_FREQUENT,
+    SCOPES,
     VALUE_COUNT_SUFFIX,
     VALUES_SUFFIX,
     Aggregation,
@@ -27,9 +25,11 @@ from tenfold.node.engines.search.aggregation.specs import (
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import METADATA_FIELDS, REPEATED_SUFFIX, UNMAPPED, Field
 from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.nested import ROOT, is_within
 from tenfold.node.engines.search.query.boolean import all_of
 from tenfold.node.engines.search.query.translator import Translator
 from tenfold.node.engines.search.stored import match_count
+from tenfold.node.engines.search.validation import parse_text
 
 SKETCH_PERCENTS = tuple(float(percent) for percent in range(101))
 """The percentiles by which a shard summarizes its values, whichever ones the client asked for."""
@@ -89,7 +89,9 @@ class Aggregator:
         elif aggregation.kind == "reverse_nested":
             is_level = level == ROOT or level in self._scanner.nested_paths
             if self._scanner.level == ROOT or not is_level or not is_within(self._scanner.level, level):
-                raise request_error(f"[reverse_nested] [{aggregation.name}] must be inside a [nested] aggregation below its [path]")
+                raise request_error(
+                    f"[reverse_nested] [{aggregation.name}] must be inside a [nested] aggregation below its [path]"
+                )
         return level
 
     def _collect_scope(self, query: Query, aggregation: Aggregation) -> JsonObject:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.aggregation.specs import SCOPES
 import math
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
@@ -17,6 +16,7 @@ from tenfold.node.engines.search.aggregation.specs import (
     BUCKETS_MAX,
     METRICS,
     MOST_FREQUENT,
+    SCOPES,
     VALUE_COUNT_SUFFIX,
     VALUES_SUFFIX,
     Aggregation,

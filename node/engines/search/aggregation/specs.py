@@ -5,7 +5,6 @@ The shards (collector.py) and the node that merges their results (merger.py) bot
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.validation import parse_boolean
 import math
 import re
 from collections.abc import Mapping
@@ -20,6 +19,7 @@ from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import (
     as_list,
     check_keys,
+    parse_boolean,
     parse_choice,
     parse_float,
     parse_integer,

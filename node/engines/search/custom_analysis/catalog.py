@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache, partial
+from types import MappingProxyType
 
 import msgspec
 
@@ -27,6 +28,8 @@ from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import as_list, check_keys, parse_boolean, parse_object, parse_text
 
 SECTIONS = "analyzer normalizer tokenizer filter char_filter"
+PRESET_OPTIONS = MappingProxyType({("filter", "edge_ngram"): {"max_gram": 1}})
+"""Where a step that is only named differs from the defaults of its type."""
 STEPS_MAX = 32
 """The filters of each kind in one analyzer."""
 TOKENS_MAX = 1_000_000
@@ -57,7 +60,7 @@ class CustomAnalyzer(Analyzer):
         """Return the type and the options of a step: a definition, the name of one, or the name of a type."""
         if not isinstance(step, dict):
             name = parse_text(section, step)
-            step = self._analysis.get(section, {}).get(name, {"type": name})
+            step = self._analysis.get(section, {}).get(name) or {"type": name} | PRESET_OPTIONS.get((section, name), {})
         if "type" not in parse_object(section, step):
             raise request_error(f"every [{section}] requires a [type]")
         return parse_text("type", step["type"]), step
@@ -136,7 +139,10 @@ def _recipe(name: str, options: Json) -> JsonObject:
     check_keys(f"analyzer {name}", options, f"type stopwords {extra_keys}")
     language = parse_text("language", options.get("language", "english")).lower() if kind == "snowball" else kind
     default_stop_words = f"_{language}_" if language in STEMMED_WITH_STOP_WORDS else "_none_"
-    stop = {"type": "stop", "stopwords": options.get("stopwords", "_english_" if kind == "stop" else default_stop_words)}
+    stop = {
+        "type": "stop",
+        "stopwords": options.get("stopwords", "_english_" if kind == "stop" else default_stop_words),
+    }
     lowercase = [{"type": "lowercase"}] if parse_boolean("lowercase", options.get("lowercase", True)) else []
     if kind == "pattern":
         tokenizer = {"type": "pattern", "pattern": options.get("pattern", r"\W+")}

@@ -96,4 +96,6 @@ def _replace_markup(match: re.Match[str]) -> str:
 
 
 def _unescape(text: str) -> str:
-    return ESCAPE.sub(lambda match: chr(int(match[1], 16)) if match[1] else match[2].translate(CONTROL_CHARACTERS), text)
+    return ESCAPE.sub(
+        lambda match: chr(int(match[1], 16)) if match[1] else match[2].translate(CONTROL_CHARACTERS), text
+    )

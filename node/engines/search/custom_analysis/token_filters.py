@@ -166,11 +166,18 @@ def _truncate(options: JsonObject) -> TokenFilter:
     return _rewriting(lambda word: word[:length])
 
 
-def _first_occurrences(tokens: Sequence[Token]) -> Iterable[Token]:
-    first: dict[str, Token] = {}
+def _first_occurrences(tokens: Sequence[Token]) -> Iterator[Token]:
+    """Remove repeated words. Unlike a stop word, a removed word leaves no gap."""
+    seen_words = set()
+    previous_position = -1
+    shift = 0
     for token in tokens:
-        first.setdefault(token.text, token)
-    return first.values()
+        if token.text in seen_words:
+            shift += token.position - previous_position
+        else:
+            seen_words.add(token.text)
+            yield token._replace(position=token.position - shift, branch=None)
+        previous_position = token.position
 
 
 FILTER_TYPES: Mapping[str, tuple[Callable[[JsonObject], TokenFilter], str]] = MappingProxyType(

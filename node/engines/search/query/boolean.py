@@ -30,9 +30,14 @@ def without(query: Query, excluded: Query) -> Query:
     return Query.boolean_query([(Occur.Must, query), (Occur.MustNot, excluded)])
 
 
+def match_all() -> Query:
+    """Match every document with a score of 1. Tantivy drops a bare `all_query` from a conjunction, with its score."""
+    return constant(Query.all_query())
+
+
 def match_all_if(condition: bool) -> Query:
     """Return a query that matches every document if the condition holds, and none otherwise."""
-    return Query.all_query() if condition else Query.empty_query()
+    return match_all() if condition else Query.empty_query()
 
 
 def combine(clauses: Clauses, minimum: int = 0) -> Query:

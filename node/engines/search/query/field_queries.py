@@ -6,15 +6,11 @@ panics on some arguments, such as a phrase of one word, so those never reach it.
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.query.match_options import MatchOptions, edit_distance
-from tenfold.node.engines.search.custom_analysis.catalog import get_catalog, index_analyzer, search_analyzer
-from tenfold.node.engines.search.query import token_graph
-from tenfold.node.engines.search.query.patterns import escape_literal
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, tzinfo
 from time import time_ns
 from types import MappingProxyType
@@ -22,14 +18,25 @@ from types import MappingProxyType
 from tantivy import FieldType, Occur, Query, Searcher
 
 from tenfold.node.engines.search.analysis import Analyzer, BuiltInAnalyzer, Token
+from tenfold.node.engines.search.custom_analysis.catalog import get_catalog, index_analyzer, search_analyzer
 from tenfold.node.engines.search.dates import DateFormat
 from tenfold.node.engines.search.errors import parsing_error, query_error, request_error
 from tenfold.node.engines.search.fields import METADATA_FIELDS, Field
 from tenfold.node.engines.search.highlights import Marker, fuzzy_marker, phrase_marker, regex_marker, term_marker
 from tenfold.node.engines.search.layout import Layout
 from tenfold.node.engines.search.messages import Json
-from tenfold.node.engines.search.query.boolean import all_of, any_of, combine, constant, match_all_if, without
-from tenfold.node.engines.search.query.patterns import Pattern, exact_pattern, prefix_pattern
+from tenfold.node.engines.search.query import token_graph
+from tenfold.node.engines.search.query.boolean import (
+    all_of,
+    any_of,
+    combine,
+    constant,
+    match_all,
+    match_all_if,
+    without,
+)
+from tenfold.node.engines.search.query.match_options import MatchOptions, edit_distance
+from tenfold.node.engines.search.query.patterns import Pattern, escape_literal, exact_pattern, prefix_pattern
 from tenfold.node.engines.search.stored import match_count, source_values, stored_id
 from tenfold.node.engines.search.validation import matches_wildcard, select_by_wildcard
 from tenfold.node.engines.search.values import as_boolean, as_number, as_text
@@ -202,7 +209,7 @@ class FieldQueries:
     def exists(self, pattern: str) -> Query:
         """Match the documents that have a value in a field, or in any field inside an object."""
         if pattern == "_id" or (pattern in ("_index", "_seq_no", "_version") and pattern not in self.mapped):
-            return Query.all_query()
+            return match_all()
         field = self.field(pattern)
         if field:
             return self.stored_in("_fields", [field.path])

@@ -63,7 +63,9 @@ def only_field(name: str, options: Json, option_names: str) -> tuple[str, Json]:
 
 def _parse_corners(box: Json) -> tuple[Point, Point]:
     """Return the top left and the bottom right corner of a box that is given by two corners or by four edges."""
-    keys = check_keys("geo_bounding_box", box, "top_left bottom_right top_right bottom_left top left bottom right").keys()
+    keys = check_keys(
+        "geo_bounding_box", box, "top_left bottom_right top_right bottom_left top left bottom right"
+    ).keys()
     if keys == {"top_left", "bottom_right"}:
         return parse_point(box["top_left"]), parse_point(box["bottom_right"])
     if keys == {"top_right", "bottom_left"}:

@@ -38,5 +38,3 @@ def edit_distance(fuzziness: str, word: str) -> int:
         return int(distance)
     thresholds = int(one_edit_length or 3), int(two_edits_length or 6)
     return sum(1 for length in thresholds if len(word) >= length)
-
-

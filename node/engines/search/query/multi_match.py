@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.validation import parse_text
 from collections.abc import Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
@@ -16,7 +15,13 @@ from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.query.boolean import boosted, combine
 from tenfold.node.engines.search.query.field_queries import FieldQueries
 from tenfold.node.engines.search.query.match_options import MatchOptions
-from tenfold.node.engines.search.query.options import best_field_query, is_lenient, parse_match_options, parse_tie_breaker
+from tenfold.node.engines.search.query.options import (
+    best_field_query,
+    is_lenient,
+    parse_match_options,
+    parse_tie_breaker,
+)
+from tenfold.node.engines.search.validation import parse_text
 
 BY_TERM = "best_fields", "most_fields", "cross_fields", "bool_prefix"
 APPLICABLE_TYPES = MappingProxyType(
@@ -71,7 +76,9 @@ def _match_group(
     queries: FieldQueries, group: Sequence[tuple[Field, float]], text: str, match: MatchOptions, tie_breaker: float
 ) -> Query | None:
     """Match each term of a text in any field of a group."""
-    by_field = [[boosted(query, boost) for query in queries.match_clauses(field, text, match)] for field, boost in group]
+    by_field = [
+        [boosted(query, boost) for query in queries.match_clauses(field, text, match)] for field, boost in group
+    ]
     terms = [Query.disjunction_max_query(choices, tie_breaker) for choices in zip(*by_field, strict=True)]
     if len(terms) < 2:
         return terms[0] if terms else None

@@ -9,7 +9,6 @@ from functools import partial
 
 from tantivy import Query
 
-from tenfold.node.engines.search.analysis import ANALYZERS, get_analyzer
 from tenfold.node.engines.search.dates import time_zone
 from tenfold.node.engines.search.errors import ElasticsearchError, query_error
 from tenfold.node.engines.search.fields import Field

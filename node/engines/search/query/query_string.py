@@ -14,7 +14,7 @@ from tenfold.node.engines.search.errors import parsing_error, query_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.query import lucene_syntax as syntax
-from tenfold.node.engines.search.query.boolean import Clauses, boosted, combine
+from tenfold.node.engines.search.query.boolean import Clauses, boosted, combine, match_all
 from tenfold.node.engines.search.query.field_queries import FieldQueries, check_text_length
 from tenfold.node.engines.search.query.options import (
     best_field_query,
@@ -160,7 +160,7 @@ class QueryString:
         if isinstance(content, syntax.Wildcard):
             names = self._patterns if name is None else [name]
             if content.pattern == "*" and len(names) == 1:
-                return Query.all_query() if names == ["*"] else self._queries.exists(names[0].partition("^")[0])
+                return match_all() if names == ["*"] else self._queries.exists(names[0].partition("^")[0])
             if content.pattern[0] in "*?" and not self._allow_leading_wildcard:
                 raise query_error(f"[{content.pattern}] begins with a wildcard, and [allow_leading_wildcard] is false")
         is_single_field = name is not None or (len(self._patterns) == 1 and "*" not in self._patterns[0])

@@ -6,12 +6,6 @@ is rejected by name, never silently ignored.
 
 from __future__ import annotations
 
-from tenfold.node.engines.search.query import function_score, geo_queries
-from tenfold.node.engines.search.query.joins import Joins
-from tenfold.node.engines.search.query.scanner import Scanner
-from tenfold.node.engines.search.query.multi_match import build_cross_fields, check_applicable
-from tenfold.node.engines.search.query.boolean import all_of, any_of, without
-from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from collections.abc import Callable, Mapping
 from datetime import UTC
 from functools import partial
@@ -20,13 +14,25 @@ from typing import NamedTuple
 
 from tantivy import Occur, Query
 
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from tenfold.node.engines.search.dates import date_format, time_zone
 from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error, query_error, request_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.query import query_string
-from tenfold.node.engines.search.query.boolean import boosted, combine, constant, match_all_if
+from tenfold.node.engines.search.query import function_score, geo_queries, query_string
+from tenfold.node.engines.search.query.boolean import (
+    all_of,
+    any_of,
+    boosted,
+    combine,
+    constant,
+    match_all,
+    match_all_if,
+    without,
+)
 from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.joins import Joins
+from tenfold.node.engines.search.query.multi_match import build_cross_fields, check_applicable
 from tenfold.node.engines.search.query.options import (
     best_field_query,
     is_lenient,
@@ -36,6 +42,7 @@ from tenfold.node.engines.search.query.options import (
     parse_tie_breaker,
 )
 from tenfold.node.engines.search.query.patterns import Pattern, prefix_pattern, regexp_pattern, wildcard_pattern
+from tenfold.node.engines.search.query.scanner import Scanner
 from tenfold.node.engines.search.validation import (
     as_list,
     check_keys,
@@ -247,7 +254,9 @@ def _prepare_range(fields: FieldQueries, options: Options) -> FieldBuilder:
     return partial(fields.range, bounds=bounds, zone=zone, dates=dates)
 
 
-def _prepare_pattern(fields: FieldQueries, options: Options, text: str, compile_pattern: Callable[[str], Pattern]) -> FieldBuilder:
+def _prepare_pattern(
+    fields: FieldQueries, options: Options, text: str, compile_pattern: Callable[[str], Pattern]
+) -> FieldBuilder:
     """Prepare a prefix or a wildcard, to which the normalizer of a keyword field applies."""
     pattern = compile_pattern(text)
     ignore_case = _ignores_case(options)
@@ -296,7 +305,7 @@ def _build_bool(translator: Translator, options: Options) -> Query:
     specification = options.get("minimum_should_match")
     minimum = 0 if specification is None else minimum_should_match(specification, len(should))
     if not clauses:
-        return Query.all_query()
+        return match_all()
     only_prohibited = all(occur == Occur.MustNot for occur, _ in clauses)
     return combine(clauses, 0 if only_prohibited else minimum)
 
@@ -365,7 +374,7 @@ def _build_query_string(translator: Translator, options: Options) -> Query:
 
 
 def _build_match_all(translator: Translator, options: Options) -> Query:
-    return Query.all_query()
+    return match_all()
 
 
 def _build_match_none(translator: Translator, options: Options) -> Query:
@@ -417,12 +426,16 @@ FIELD_QUERIES: Mapping[str, FieldQueryType] = MappingProxyType(
         "fuzzy": FieldQueryType(_prepare_fuzzy, required=("value",), optional=("fuzziness", "transpositions")),
     }
 )
-GEO_QUERIES = MappingProxyType({"geo_distance": geo_queries.geo_distance, "geo_bounding_box": geo_queries.geo_bounding_box})
+GEO_QUERIES = MappingProxyType(
+    {"geo_distance": geo_queries.geo_distance, "geo_bounding_box": geo_queries.geo_bounding_box}
+)
 """These have the path of their field beside their options, and validate those themselves."""
 OTHER_QUERIES: Mapping[str, QueryType] = MappingProxyType(
     {
         "multi_match": QueryType(
-            _build_multi_match, required=("query",), optional=(*MATCH_OPTIONS, "fields", "type", "tie_breaker", "slop", "max_expansions")
+            _build_multi_match,
+            required=("query",),
+            optional=(*MATCH_OPTIONS, "fields", "type", "tie_breaker", "slop", "max_expansions"),
         ),
         "bool": QueryType(_build_bool, optional=("must", "should", "must_not", "filter", "minimum_should_match")),
         "exists": QueryType(_build_exists, required=("field",)),

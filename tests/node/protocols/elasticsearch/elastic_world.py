@@ -37,7 +37,13 @@ class Shard(StoreWorld):
 class FakeKv(dict):
     """Replaces the client's `kv`. Keys never expire."""
 
-    async def put(self, key, value, *, ttl):
+    async def put(self, key, value, *, ttl=None):
+        self[key.encode()] = value
+
+    async def compare_and_set(self, key, value, *, version):
+        assert version == 0
+        if key.encode() in self:
+            raise TenfoldError(Code.CONDITION_FAILED)
         self[key.encode()] = value
 
     async def get(self, key):
@@ -48,7 +54,7 @@ class FakeKv(dict):
 
     async def scan(self, prefix):
         for key in [key for key in self if key.startswith(prefix.encode())]:
-            yield SimpleNamespace(key=key)
+            yield SimpleNamespace(key=key, value=self[key])
 
 
 class ElasticWorld:
@@ -74,7 +80,7 @@ class ElasticWorld:
             raise shard.failure
         return shard
 
-    async def run(self, shard, ops):
+    async def run(self, shard, ops, *, deadline_s=None):
         result = self._shard(shard).run(SearchOps(ops=ops))
         if result.code:
             raise TenfoldError(Code(result.code), result.message)

@@ -1,7 +1,7 @@
 """Tests of the Elasticsearch API on an index with several shards: results, response formats and partial failures."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -128,15 +128,7 @@ async def test_one_failed_shard_is_reported_and_all_failed_shards_are_an_error(w
 
 @pytest.mark.parametrize(("body", "params"), [({"timeout": "50ms"}, {}), ({}, {"timeout": "50ms", "preference": "x"})])
 async def test_a_search_that_times_out_returns_the_hits_of_the_other_shards(world, monkeypatch, body, params):
-    ask = world.ask
-    released = asyncio.Event()
-
-    async def ask_with_stuck_shard(shard, **query):
-        if shard == 2 and query["kind"] == SearchQuery.SEARCH:
-            await released.wait()
-        return await ask(shard, **query)
-
-    monkeypatch.setattr(world, "ask", ask_with_stuck_shard)
+    released = block_shards(world, monkeypatch, lambda shard, kind: shard == 2 and kind == SearchQuery.SEARCH)
     status, response = await world("POST", "/lines/_search", body, **params)
     assert status == 200 and response["timed_out"] and not response["_shards"]["failed"]
     assert 0 < response["hits"]["total"]["value"] < 40
@@ -146,9 +138,44 @@ async def test_a_search_that_times_out_returns_the_hits_of_the_other_shards(worl
     assert not response["timed_out"] and response["hits"]["total"]["value"] == 40
 
 
-async def test_a_scroll_ignores_its_timeout(world):
-    _, response = await world("POST", "/lines/_search", {"timeout": "1nanos", "size": 40}, scroll="1m")
-    assert not response["timed_out"] and len(ids(response)) == 40
+def block_shards(world, monkeypatch, is_blocked):
+    """Make the queries that pass a test wait, and return the event that releases them."""
+    ask = world.ask
+    released = asyncio.Event()
+
+    async def ask_when_released(shard, **query):
+        if is_blocked(shard, query["kind"]):
+            await released.wait()
+        return await ask(shard, **query)
+
+    monkeypatch.setattr(world, "ask", ask_when_released)
+    return released
+
+
+async def test_a_page_of_a_scroll_that_times_out_fails_and_can_be_repeated(world, monkeypatch):
+    _, first = await world("POST", "/lines/_search", {"size": 20, "sort": "n"}, scroll="1m", timeout="1s")
+    released = block_shards(world, monkeypatch, lambda shard, kind: shard == 2 and kind == SearchQuery.SEARCH)
+    status, response = await world("POST", "/_search/scroll", {"scroll_id": first["_scroll_id"]})
+    assert status == 503 and "[timeout]" in response["error"]["reason"]
+    released.set()
+    _, second = await world("POST", "/_search/scroll", {"scroll_id": first["_scroll_id"]})
+    assert ids(first) + ids(second) == list(range(40))
+
+
+async def test_writes_and_index_changes_stop_waiting_at_their_timeout(world, monkeypatch):
+    monkeypatch.setattr(world, "run", AsyncMock(side_effect=world.run))
+    await world("PUT", "/lines/_doc/1", {"n": 1}, timeout="1m")
+    assert world.run.call_args.kwargs == {"deadline_s": 60}
+
+    released = block_shards(world, monkeypatch, lambda shard, kind: kind == SearchQuery.INDEXES)
+    assert (await world("PUT", "/lines/_doc/late", {"n": 1}, timeout="10ms"))[0] == 503
+    change = await world("PUT", "/lines/_settings", {"refresh_interval": "9s"}, timeout="10ms")
+    assert change == (200, {"acknowledged": False})
+    released.set()
+    async with asyncio.timeout(30):
+        while "9s" not in str(await world("GET", "/lines/_settings")):
+            await asyncio.sleep(0)
+    assert (await world("GET", "/lines/_doc/late"))[0] == 404
 
 
 async def test_only_a_write_with_an_unknown_outcome_gets_a_500(world):
@@ -228,7 +255,7 @@ async def test_reindex_update_by_query_and_delete_by_query(world):
     assert (await world("GET", "/ones/_doc/1"))[1]["_version"] == 2
     run = world.run
 
-    async def run_after_concurrent_write(shard, ops):
+    async def run_after_concurrent_write(shard, ops, *, deadline_s):
         """Change one document between the search and the writes."""
         world.run = run
         await world("PUT", "/ones/_doc/5", {"n": 50})
@@ -386,8 +413,18 @@ REJECTED_REQUESTS = [
     ("_search", {"query": {"wildcard": {"text": {"value": "a*", "wildcard": "b*"}}}}, "either"),
     ("_search", {"query": {"fuzzy": {"text": {"value": "x", "fuzziness": 3}}}}, "fuzziness"),
     ("_search", {"size": 10**12}, "10000"),
-    ("_search", {"sort": [{"n": {"mode": "avg"}}]}, "mode"),
-    ("_search", {"sort": [{"n": {"missing": "_first"}}]}, "missing"),
+    ("_search", {"sort": [{"n": {"mode": "product"}}]}, "mode"),
+    ("_search", {"sort": [{"n": {"nested": {"path": "x"}}}]}, "nested"),
+    (
+        "_search",
+        {"query": {"multi_match": {"query": "a b", "type": "phrase", "minimum_should_match": 1}}},
+        "minimum_should",
+    ),
+    ("_search", {"query": {"function_score": {"script_score": {"script": "1"}}}}, "script_score"),
+    ("_search", {"suggest": {"typo": {"text": "a", "term": {"field": "text"}}}}, "term"),
+    ("_analyze", {"text": "a", "tokenizer": {"type": "pattern", "pattern": "x*"}}, "empty"),
+    ("_analyze", {"text": "a", "filter": [{"type": "synonym", "synonyms_path": "words.txt"}]}, "synonyms_path"),
+    ("_analyze", {"text": "a" * 5000, "filter": [{"type": "ngram", "min_gram": 200, "max_gram": 255}]}, "characters"),
     ("_search", {"sort": ["nothing"]}, "nothing"),
     ("_search", {"sort": ["text"]}, "text"),
     ("_search", {"aggs": {"a": {"top_hits": {}}}}, "top_hits"),
@@ -395,12 +432,14 @@ REJECTED_REQUESTS = [
     ("_search", {"aggs": {"a": {"terms": {"field": "n", "order": {"b": "asc"}}}}}, "order"),
     ("_search", {"highlight": {"fields": 3}}, "int"),
     ("_update/1", {"script": "x"}, "script"),
-    ("_mapping", {"properties": {"x": {"type": "geo_point"}}}, "geo_point"),
+    ("_mapping", {"properties": {"x": {"type": "geo_shape"}}}, "geo_shape"),
     ("_mapping", {"properties": {"x": {"type": "text", "analyzer": "klingon"}}}, "analyzer"),
     ("_mapping", {"properties": {"text": {"type": "text", "analyzer": "english"}}}, "analyzer"),
     ("_mapping", {"properties": {"x": {"type": "date", "format": "date||week_date"}}}, "week_date"),
     ("_mapping", {"properties": {"x": {"type": "text", "analyzer": "czech"}}}, "czech"),
     ("_mapping", {"properties": {"word": {"type": "keyword", "ignore_above": 1}}}, "ignore_above"),
+    ("_mapping", {"properties": {"x": {"type": "keyword", "normalizer": "plain"}}}, "plain"),
+    ("_mapping", {"properties": {"x": {"type": "text", "search_analyzer": "plain"}}}, "plain"),
     ("_close", {}, "_close"),
 ]
 

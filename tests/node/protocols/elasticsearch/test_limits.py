@@ -11,7 +11,7 @@ import pytest
 from tenfold.node.engines.search.query.field_queries import FUZZY_LENGTH_MAX, TERMS_MAX, TEXT_LENGTH_MAX
 from tenfold.node.protocols.elasticsearch import bulk
 from tenfold.node.protocols.elasticsearch.dispatch import VALUES_MAX
-from tenfold.node.protocols.elasticsearch.mappings import DocumentChecker
+from tenfold.node.protocols.elasticsearch.document_checker import DocumentChecker
 from tests.node.protocols.elasticsearch.elastic_world import ElasticWorld, FakeRequest, search
 
 ARRAY = b"[" + b"[1],[2],[3],[4]," * (VALUES_MAX // 2) + b"{}]"

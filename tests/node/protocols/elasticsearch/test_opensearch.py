@@ -1,4 +1,4 @@
-"""Replays about 1,400 requests and compares the responses with OpenSearch's (see opensearch/conversation.py)."""
+"""Replays about 1,750 requests and compares the responses with OpenSearch's (see opensearch/conversation.py)."""
 
 import pytest
 
@@ -10,6 +10,7 @@ NOT_SUPPORTED = {
     '"~(epic)"': "complement",
     '"e.*&.*c"': "intersection",
     '".<1-9>"': "interval",
+    '"query": "quick fox", "fields": ["title"], "slop"': "[slop]",
     '"_name"': "[_name]",
     '{"_count": "desc"}, {"_key": "desc"}': "order",
     '"missing": "none"': "[missing]",

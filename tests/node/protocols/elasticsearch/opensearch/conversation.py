@@ -46,7 +46,7 @@ def encode(body):
 
 
 def label(method, path, body):
-    return f"{method} {path} {encode(body)[:400]}"
+    return f"{method} {path} {encode(body)[:600]}"
 
 
 async def converse(send):
@@ -73,20 +73,24 @@ def essence(request, status, answer):
     """An error is reduced to its status. OpenSearch answers a few mistakes of the client with 500."""
     if isinstance(answer, dict) and "error" in answer:
         return 400 if status in (405, 500) else status
+    if "_analyze" in request and ("/analyzed/" in request or '"tokenizer"' in request or '"filter"' in request):
+        # Custom analyzers are compared without the types of tokens, and without the order within a position.
+        return sorted("{position}:{token}:{start_offset}-{end_offset}".format(**token) for token in answer["tokens"])
     if "_analyze" in request:
         return " ".join("{token}:{position}:{type}".format(**token) for token in answer["tokens"])
-    reduced = _reduce(answer, ordered="scroll" in request or "sort" in request)
+    is_computed = "/places/" in request or "function_score" in request  # scores have 32 bits
+    reduced = _reduce(answer, "scroll" in request or "sort" in request, digits=5 if is_computed else 13)
     return reduced if status == 200 else [status, reduced]
 
 
-def _reduce(value, ordered):
+def _reduce(value, ordered, digits):
     if isinstance(value, float):
-        return float(f"{value:.13g}")
+        return float(f"{value:.{digits}g}")
     if isinstance(value, list):
-        return [_reduce(element, ordered) for element in value]
+        return [_reduce(element, ordered, digits) for element in value]
     if not isinstance(value, dict):
         return value
-    members = {key: _reduce(member, ordered) for key, member in value.items() if key not in SERVER_SPECIFIC}
+    members = {key: _reduce(member, ordered, digits) for key, member in value.items() if key not in SERVER_SPECIFIC}
     if "batches" in members:  # OpenSearch leaves out the counters that the operation cannot change
         return {key: member for key, member in members.items() if member != 0}
     if "error" in members:

@@ -1,0 +1,191 @@
+"""Checks documents against the mapping of their index, and maps the fields that are new (dynamic mapping)."""
+
+from __future__ import annotations
+
+import json
+import re
+from types import MappingProxyType
+
+import msgspec
+
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
+from tenfold.node.engines.search.definitions import (
+    add_fields,
+    declared_objects,
+    parent_paths,
+)
+from tenfold.node.engines.search.errors import ElasticsearchError, request_error
+from tenfold.node.engines.search.fields import Field, encode_analysis, parse_fields, structured_paths
+from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.nested import OBJECTS_MAX, ROOT, level_of, nested_objects
+from tenfold.node.engines.search.store import SOURCE_BYTES_MAX
+from tenfold.node.engines.search.validation import (
+    as_list,
+    matches_wildcard,
+)
+from tenfold.node.engines.search.values import to_indexed_value, try_indexed_value, walk_leaves
+from tenfold.node.protocols.elasticsearch.mappings import METADATA_NAMES, nest_properties
+
+ISO_DATE = re.compile(r"\d{4}-\d\d")
+SLASH_DATE = re.compile(r"\d{4}/\d\d/\d\d")
+SLASH_FORMAT = "yyyy/MM/dd HH:mm:ss||yyyy/MM/dd||epoch_millis"
+LONG_TEXT_LENGTH = 4096
+"""A longer text is passed through its custom analyzer before it is written, to see that it gives few enough tokens."""
+MATCH_MAPPING_TYPES = MappingProxyType({"text": "string", "float": "double"})
+"""What a dynamic template calls the types that dynamic mapping chooses, where the names differ."""
+
+
+def document_error(reason: str) -> ElasticsearchError:
+    return request_error(reason, "document_parsing_exception")
+
+
+def _reject_duplicate_keys(members: list[tuple[str, Json]]) -> None:
+    """Raise ElasticsearchError if a JSON object has the same key twice."""
+    for name, values in group_by_key(members).items():
+        if len(values) > 1:
+            raise document_error(f"Duplicate field [{name}]")
+
+
+def _meets_conditions(rule: JsonObject, path: str, guessed_type: str) -> bool:
+    """Return whether a dynamic template applies to a new field."""
+    name = path.rpartition(".")[2]
+    kind = MATCH_MAPPING_TYPES.get(guessed_type, guessed_type)
+    subjects = {"match_mapping_type": kind, "match": name, "unmatch": name, "path_match": path, "path_unmatch": path}
+    for condition in rule.keys() & subjects.keys():
+        matches = any(matches_wildcard(str(pattern), subjects[condition]) for pattern in as_list(rule[condition]))
+        if matches == condition.endswith("unmatch"):
+            return False
+    return True
+
+
+class DocumentChecker:
+    """Checks the documents of one request against an index. `new_fields` collects the fields they add.
+
+    With `allow_reserved_names`, a document may have a field such as `_id`, which Elasticsearch reserves. With
+    `detect_slash_dates`, a string such as 2024/01/02 makes a new field a date.
+    """
+
+    def __init__(self, definition: Json, *, allow_reserved_names: bool, detect_slash_dates: bool) -> None:
+        self.new_fields: JsonObject = {}
+        self._allow_reserved_names = allow_reserved_names
+        self._detect_slash_dates = detect_slash_dates
+        self._use_definition(definition)
+
+    def _use_definition(self, definition: JsonObject) -> None:
+        """Check further documents against this definition."""
+        self._definition = definition
+        self._fields = parse_fields(definition)
+        self._analysis = encode_analysis(definition)
+        self._objects = dict(declared_objects(definition["properties"]))
+        self._nested_paths = {path for path, mapping in self._objects.items() if mapping.get("type") == "nested"}
+        self._disabled_paths = {path for path, mapping in self._objects.items() if not mapping.get("enabled", True)}
+        self._whole_paths = structured_paths(self._fields) | self._disabled_paths
+        # The subfields that can reject a value which their parent accepts, by the path of the parent.
+        self._strict_subfields = group_by_key(
+            (field.source_path, field)
+            for field in self._fields.values()
+            if field.source_path != field.path and field.ignore_above is None and (field.analyzer or not field.is_text)
+        )
+
+    def check(self, source: bytes) -> None:
+        """Raise ElasticsearchError if the document is invalid. An invalid document adds no field."""
+        if len(source) > SOURCE_BYTES_MAX:
+            reason = f"the document has {len(source)} bytes, at most {SOURCE_BYTES_MAX}"
+            raise request_error(reason, "content_too_long_exception", 413)
+        try:
+            document = msgspec.json.decode(source)
+            added: JsonObject = {}
+            if not isinstance(document, dict):
+                raise document_error("a document must be a JSON object")
+            # msgspec keeps only the last of duplicate keys. That loses a colon, so only then is the slow parser needed.
+            if source.count(b":") != msgspec.json.encode(document).count(b":"):
+                json.loads(source, object_pairs_hook=_reject_duplicate_keys)
+            for path, value in walk_leaves(document, empty=True, whole=self._whole_paths):
+                if path in self._fields:
+                    self._check_value(self._fields[path], value)
+                elif "type" in added.get(path, ()):
+                    self._check_value(Field.from_json(path, added[path], self._analysis), value)
+                elif mapping := self._dynamic_mapping(path, value):
+                    added[path] = mapping
+            if self._nested_paths and self._count_nested_objects(document, ROOT) > OBJECTS_MAX:
+                raise document_error(f"the document has over {OBJECTS_MAX} nested objects")
+            if added:
+                self._use_definition(add_fields(self._definition, nest_properties(added)))
+                self.new_fields |= added
+        except ElasticsearchError:
+            raise
+        except TenfoldError as error:
+            raise document_error(error.message) from None
+        except (ValueError, RecursionError) as error:
+            raise document_error(f"failed to parse: {error}") from None
+
+    def _count_nested_objects(self, content: Json, level: str) -> int:
+        """Return the number of nested objects inside a document, or inside an object at a nested level."""
+        count = 0
+        for path, value in walk_leaves(content, f".{level}" if level else "", whole=self._nested_paths):
+            is_nested = path in self._nested_paths
+            if level_of(path.rpartition(".")[0] if is_nested else path, self._nested_paths) != level:
+                raise document_error(f"[{path}] must be inside an object of its nested field, not a name with dots")
+            if is_nested:
+                count += sum(1 + self._count_nested_objects(child, path) for child in nested_objects(value))
+        return count
+
+    def _check_value(self, field: Field, value: Json) -> None:
+        """Reject a value that is invalid for a field or for one of its subfields."""
+        if value is None:
+            return
+        if field.source_path != field.path:
+            raise document_error(f"[{field.path}] is a subfield of [{field.source_path}] and takes no value")
+        try:
+            for target in field, *self._strict_subfields.get(field.path, ()):
+                indexed = to_indexed_value(target, value)
+                if target.analyzer and target.is_text and len(indexed) > LONG_TEXT_LENGTH:
+                    index_analyzer(target).tokens(indexed)
+        except ValueError as error:
+            raise document_error(f"failed to parse field [{field.path}] of type [{field.type}]: {error}") from None
+
+    def _dynamic_mapping(self, path: str, value: Json) -> JsonObject | None:
+        """Return the mapping that an unmapped path gets by dynamic mapping, or None if it gets none."""
+        if any(parent in self._disabled_paths for parent in (*parent_paths(path), path)):
+            return None
+        if path in self._objects:
+            if value not in (None, {}):
+                raise document_error(f"[{path}] is an object, and the document has a concrete value for it")
+            return None
+        parts = path.split(".")
+        if not all(parts):
+            raise document_error(f"field name [{path}] has an empty part")
+        if parts[0] in METADATA_NAMES and not self._allow_reserved_names:
+            raise document_error(f"Field [{parts[0]}] is a metadata field and cannot be added inside a document")
+        dynamic = self._definition["dynamic"]
+        for parent in parent_paths(path):
+            dynamic = self._objects.get(parent, {}).get("dynamic", dynamic)
+            if parent in self._fields:
+                raise document_error(f"[{parent}] is a {self._fields[parent].type} and cannot hold [{path}]")
+        if dynamic == "strict":
+            reason = f"mapping set to strict, dynamic introduction of [{path}] is not allowed"
+            raise request_error(reason, "strict_dynamic_mapping_exception")
+        if dynamic == "false" or value is None:
+            return None
+        if isinstance(value, dict):
+            return {"properties": {}}
+        mapping = self._guess_mapping(value)
+        rules = [rule for entry in self._definition.get("dynamic_templates", ()) for rule in entry.values()]
+        mapping = next((rule["mapping"] for rule in rules if _meets_conditions(rule, path, mapping["type"])), mapping)
+        self._check_value(Field.from_json(path, mapping, self._analysis), value)
+        return mapping
+
+    def _guess_mapping(self, value: str | float) -> JsonObject:
+        """Return the mapping for a new field from its first value, following Elasticsearch's dynamic mapping."""
+        if isinstance(value, bool):
+            return {"type": "boolean"}
+        if not isinstance(value, str):
+            return {"type": "long" if isinstance(value, int) else "float"}
+        date = {"type": "date"} if ISO_DATE.match(value) else None
+        if self._detect_slash_dates and SLASH_DATE.match(value):
+            date = {"type": "date", "format": SLASH_FORMAT}
+        if date and try_indexed_value(Field.from_json("", date), value) is not None:
+            return date
+        return {"type": "text", "fields": {"keyword": {"type": "keyword", "ignore_above": 256}}}
