@@ -81,6 +81,13 @@ async def test_a_query_with_too_many_candidates_is_refused_and_not_cut_short(wor
     assert status == 400 and "at most 2" in response["error"]["reason"]
 
 
+async def test_dynamic_templates_can_be_added_to_an_index(world):
+    rule = {"match_mapping_type": "string", "mapping": {"type": "keyword", "normalizer": "lowercase"}}
+    await world("PUT", "/lines/_mapping", {"dynamic_templates": [{"strings": rule}]})
+    await world("PUT", "/lines/_doc/99", {"city": "New York"}, refresh="true")
+    assert ids((await search(world, query={"term": {"city": "NEW YORK"}}))["hits"]["hits"]) == [99]
+
+
 async def test_documents_that_could_not_be_indexed_are_refused(world):
     grams = {"type": "ngram", "min_gram": 254, "max_gram": 255}
     analysis = {"tokenizer": {"grams": grams}, "analyzer": {"default": {"tokenizer": "grams"}}}

@@ -26,6 +26,8 @@ WITHOUT_EFFECT = {
     ("_open_pit", "preference"): "a point in time is always searched at the leader",
     ("_delete", "_source"): "the answer has no sources",
 }
+TESTED_ELSEWHERE = {("_put_mapping", "dynamic_templates")}
+"""In test_mapped_features.py."""
 NOT_COMPARABLE = {("_close_pit", "id"), *(("_cat_nodes", name) for name in ("format", "h", "s", "v"))}
 """OpenSearch lacks the first, and its nodes have other names. Tested in test_endpoint.py."""
 
@@ -127,7 +129,7 @@ def test_every_listed_parameter_is_compared_with_opensearch_or_always_satisfied(
         for name in f"{route.parameters} {route.body_keys or ''}".split()
         if name not in ALWAYS_SATISFIED
     }
-    assert sorted(listed - compared - WITHOUT_EFFECT.keys() - NOT_COMPARABLE) == []
+    assert sorted(listed - compared - WITHOUT_EFFECT.keys() - NOT_COMPARABLE - TESTED_ELSEWHERE) == []
     assert {name for route in world.endpoint.routes for name in route.parameters.split()} <= PARSERS.keys()
 
 
