@@ -122,7 +122,7 @@ def _take_slot(last_slots: dict[str, int], series: str) -> str:
 
 def _analyzer_members(mapping: JsonObject, definition: JsonObject) -> dict[str, str]:
     """Return the `analyzer` and `search_analyzer` of a field's entry, where its series does not imply them."""
-    members = {key: mapping[key] for key in ("analyzer", "search_analyzer") if key in mapping}
+    members: dict[str, str] = {key: mapping[key] for key in ("analyzer", "search_analyzer") if key in mapping}
     if SLOT_KINDS[mapping["type"]] is not SlotKind.TEXT:
         return members
     custom_names = definition.get("analysis", {}).get("analyzer", ())

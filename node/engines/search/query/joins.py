@@ -66,7 +66,9 @@ class Joins:
         by_parent = group_by_key((self._ancestor_id(match, level, scanner.level), match) for match in matches)
         if options.get("inner_hits") is not None:
             self._keep_inner_hits(options["inner_hits"], level, by_parent)
-        combine = VALUE_MODES.get(score_mode, lambda scores: 0.0)
+        if score_mode == "none":
+            return scanner.with_scores(dict.fromkeys(by_parent, 0.0))
+        combine = VALUE_MODES[score_mode]
         return scanner.with_scores(
             {parent: combine([match.score for match in children]) for parent, children in by_parent.items()}
         )
