@@ -30,6 +30,7 @@ from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
 CONNECT_TIMEOUT_S = 10.0
 STATUS_TIMEOUT_S = 2.0
 """The first call to a node takes four round trips, because of the handshakes."""
+HEAD_START_S = 0.5
 POLL_S = 0.1
 NO_RESPONSE = "it does not respond; check its host and the network"
 
@@ -75,6 +76,7 @@ class RemoteCluster(ClusterHandle):
         self._description = DescribeReply()
         self._contacted_address = ""
         self._map = meta_pb2.ShardMap()
+        self._members: list[meta_pb2.Member] = []
         self._silent: set[str] = set()  # The nodes that missed the last status request.
         self._ca_pem: bytes | None = None
 
@@ -96,30 +98,48 @@ class RemoteCluster(ClusterHandle):
         return reply
 
     async def _describe_first(self, addresses: Sequence[str], timeout_s: float) -> None:
-        """Adopt the description of the first node that answers."""
-        calls = {asyncio.ensure_future(self._describe(address, timeout_s)): address for address in addresses}
-        problems = []
-        refusal: TenfoldError | None = None
+        """Adopt the description of the first node that answers and has a majority, or else of any that answers.
+
+        Each address gets a head start on the next, as in Happy Eyeballs (RFC 8305), so that the order counts.
+        """
+        waiting = list(addresses)
+        calls: dict[asyncio.Future[DescribeReply], str] = {}
+        failures: dict[str, Exception] = {}
+        has_description = False
         try:
-            while calls:
-                finished, _ = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
-                call = min(finished, key=list(calls).index)
-                address = calls.pop(call)
-                try:
-                    await self._adopt(address, call.result())
+            while calls or waiting:
+                if waiting:
+                    address = waiting.pop(0)
+                    calls[asyncio.ensure_future(self._describe(address, timeout_s))] = address
+                patience_s = HEAD_START_S if waiting or has_description else None
+                finished, _ = await asyncio.wait(calls, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                for call in finished:
+                    address = calls.pop(call)
+                    try:
+                        await self._adopt(address, call.result())
+                    except (ChannelBroken, TimeoutError, TenfoldError) as failure:
+                        failures[address] = failure
+                        continue
+                    if self._description.has_majority:
+                        return
+                    has_description = True
+                if has_description and not waiting and not finished:
                     return
-                except (ChannelBroken, TimeoutError) as failure:
-                    problems.append(f"{address}: {str(failure) or 'no answer'}")
-                except TenfoldError as error:
-                    refusal = error
         finally:
             for call in calls:
                 call.cancel()
             await asyncio.gather(*calls, return_exceptions=True)
-        advice = (
-            "is `tenfold serve` running?" if self.target.directory else f"check {ADDRESS_VARIABLE} and {TOKEN_VARIABLE}"
-        )
-        raise refusal or TenfoldError(Code.UNREACHABLE, f"no node responds ({'; '.join(problems)}); {advice}")
+        if not has_description:
+            raise self._explain(failures)
+
+    def _explain(self, failures: dict[str, Exception]) -> TenfoldError:
+        """Return the error of a node that has refused, or else one that lists the addresses."""
+        for failure in failures.values():
+            if isinstance(failure, TenfoldError):
+                return failure
+        problems = "; ".join(f"{address}: {str(failure) or 'no answer'}" for address, failure in failures.items())
+        advice = "is `tenfold serve` running?" if self.directory else f"check {ADDRESS_VARIABLE} and {TOKEN_VARIABLE}"
+        return TenfoldError(Code.UNREACHABLE, f"no node responds ({problems}); {advice}")
 
     async def _adopt(self, address: str, description: DescribeReply) -> None:
         if not description.map.shards:
@@ -131,8 +151,9 @@ class RemoteCluster(ClusterHandle):
         self._learn_map(description.map)
 
     def _learn_map(self, shard_map: meta_pb2.ShardMap) -> None:
-        if shard_map.epoch >= self._map.epoch:
+        if shard_map.shards and shard_map.epoch >= self._map.epoch:
             self._map = shard_map
+            self._members = sorted(shard_map.members, key=lambda member: (len(member.node), member.node))  # n9, n10
 
     async def refresh(self) -> None:
         """Learn the current members, and choose a node that responds for the endpoints. Raises as `connect` does."""
@@ -163,7 +184,7 @@ class RemoteCluster(ClusterHandle):
 
     @property
     def addresses(self) -> dict[str, str]:
-        return {member.node: member.address for member in self._map.members}
+        return {member.node: member.address for member in self._members}
 
     @property
     def seeds(self) -> list[str]:
@@ -242,8 +263,7 @@ class RemoteCluster(ClusterHandle):
     # -- nodes ---------------------------------------------------------------------------------------------------------
 
     async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
-        members = list(self._map.members)
-        statuses = await asyncio.gather(*(self._node_status(member, timeout_s) for member in members))
+        statuses = await asyncio.gather(*(self._node_status(member, timeout_s) for member in self._members))
         self._silent = {status.node for status in statuses if status.reply is None}
         return list(statuses)
 

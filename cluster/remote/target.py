@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.host_directory import HostDirectory
 from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE
 
@@ -19,8 +21,16 @@ class RemoteTarget(NamedTuple):
 
 
 def target_in_environment() -> RemoteTarget | None:
-    """Return the cluster that TENFOLD_ADDRESS and TENFOLD_TOKEN name, or None if the address is not set."""
+    """Return the cluster that TENFOLD_ADDRESS and TENFOLD_TOKEN name, or None if the address is not set.
+
+    Raises InvalidArgument for a malformed address.
+    """
     addresses = [address.strip() for address in os.environ.get(ADDRESS_VARIABLE, "").split(",") if address.strip()]
+    for address in addresses:
+        try:
+            split_address(address)
+        except ValueError as error:
+            raise invalid(ADDRESS_VARIABLE, str(error)) from None
     return RemoteTarget(addresses, os.environ.get(TOKEN_VARIABLE, "").strip()) if addresses else None
 
 

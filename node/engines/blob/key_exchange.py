@@ -36,10 +36,14 @@ class KeyExchange:
         self._on_majority: set[str] = set()  # The names of the keys that a majority is known to have.
         self._current_with: set[str] = set()  # The peers that have been responsive since the last exchange.
 
-    async def run(self, host: EngineHost) -> None:
-        """Exchange keys now and then, and whenever a peer comes back, since either side may have missed a rotation."""
+    def connect(self, host: EngineHost) -> None:
+        """Start to serve peers and to call them. Until then, the file counts as that of a local cluster."""
         self._host = host
         self._nodes = NodeClient(host.node.ports.dial)
+
+    async def run(self, host: EngineHost) -> None:
+        """Exchange keys now and then, and whenever a peer comes back, since either side may have missed a rotation."""
+        self.connect(host)
         now = asyncio.get_running_loop().time
         exchanged_at_s = now()
         while True:

@@ -1,0 +1,63 @@
+"""Hosts with master key files of their own read each other's data keys, and use a new key only once it is safe."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from tenfold.cluster.errors import TenfoldError, Unavailable
+from tenfold.cluster.formats.key_ring import begin_rotation
+from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.node.engines.blob.key_exchange import KeyExchange
+from tenfold.proto.gen.cluster_pb2 import KeyRing
+
+NODES = ("n1", "n2", "n3")
+FIRST = {"9f2c01ab": bytes(32)}
+
+
+class Hosts:
+    """Three exchanges whose calls reach each other, except for the nodes in `down`."""
+
+    def __init__(self, directory):
+        self.down = set()
+        self.files = {node: MasterKeys(directory / node) for node in NODES}
+        self.exchanges = {node: KeyExchange(lambda file=file: file) for node, file in self.files.items()}
+        for node in NODES:
+            self.files[node].merge(FIRST)
+            self.exchanges[node].connect(self._host(node))
+
+    def _host(self, node):
+        others = [other for other in NODES if other != node]
+        peers = SimpleNamespace(address_of=str, members=lambda: others)
+        return SimpleNamespace(
+            node=SimpleNamespace(peers=peers, ports=SimpleNamespace(dial=self._dial)),
+            responsive_peers=lambda: [other for other in others if other not in self.down],
+        )
+
+    def _dial(self, node):
+        async def call(service, method, request, timeout_s):
+            return await self.exchanges[node].exchange(request, None)
+
+        return SimpleNamespace(call=call)
+
+
+async def test_a_new_key_is_used_only_once_a_majority_has_it(tmp_path):
+    hosts = Hosts(tmp_path)
+    *_, new_name = hosts.files["n1"].merge(begin_rotation(FIRST))
+    hosts.down = {"n2", "n3"}
+    with pytest.raises(Unavailable, match="majority"):
+        await hosts.exchanges["n1"].require_on_majority(new_name)
+    hosts.down = {"n3"}
+    await hosts.exchanges["n1"].require_on_majority(new_name)
+    assert [new_name in file.names for file in hosts.files.values()] == [True, True, False]
+
+    sealed, name = hosts.files["n1"].seal(b"data key")
+    await hosts.exchanges["n3"].prepare_to_open(name)
+    assert hosts.files["n3"].open(sealed, name) == b"data key"
+
+
+@pytest.mark.parametrize("keys", [{"a b\nc": bytes(32)}, {"2-ab": b"short"}])
+async def test_a_malformed_key_changes_nothing(tmp_path, keys):
+    hosts = Hosts(tmp_path)
+    with pytest.raises(TenfoldError, match="keys: each needs"):
+        await hosts.exchanges["n1"].exchange(KeyRing(keys=keys), None)
+    assert hosts.files["n1"].names == list(FIRST)
