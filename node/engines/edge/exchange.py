@@ -64,6 +64,7 @@ class ClientSide(Protocol):
     transport: asyncio.Transport
     peer: bytes  # the client's IP address
     scheme: bytes  # http or https
+    is_node: bool  # the client is a node of another host
     is_trusted_proxy: bool  # the client is a proxy on loopback, or another node
     output: list[bytes]  # what `flush` will write
     headers: Headers  # of the request that was parsed last

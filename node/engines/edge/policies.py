@@ -105,6 +105,8 @@ def check_origin(exchange: Exchange) -> bool:
                 return False
             exchange.cors_headers = allowed
             return True
+    if exchange.client.is_node:  # It has checked the request against its own host names, which may differ.
+        return True
     if exchange.is_from_browser:
         is_allowed = not is_foreign(exchange.header_text, host_names) or _is_embedded_by_local_page(exchange)
     else:

@@ -63,6 +63,7 @@ class ClientConnection(MessageReader):
     idle_since: float
 
     scheme = b"http"
+    is_node = False  # a node of another host, which has proved that with its certificate
     is_trusted_proxy = False  # it may describe the client in the FORWARDING_HEADERS
     incoming: Exchange | None = None  # the request whose body is arriving
     upgrade_buffer: list[bytes] | None = None  # what followed a WebSocket request that the server has yet to accept
@@ -92,7 +93,7 @@ class ClientConnection(MessageReader):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         self.peer = transport.get_extra_info("peername")[0].removeprefix("::ffff:").encode()
-        self.is_trusted_proxy |= self.peer.startswith(b"127.")
+        self.is_trusted_proxy = self.is_node or self.peer.startswith(b"127.")
         if transport.get_extra_info("ssl_object") is not None:
             self.scheme = b"https"
         self.idle_since = monotonic()

@@ -63,7 +63,7 @@ class EdgeServer(Proxy):
     def accept_node(self) -> ClientConnection:
         """Return the connection for a stream on which a node of another host uses this edge as its shield."""
         connection = ClientConnection(self)
-        connection.is_trusted_proxy = True
+        connection.is_node = True
         return connection
 
     def set_secret(self, cluster_secret: str) -> None:

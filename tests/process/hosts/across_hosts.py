@@ -7,7 +7,7 @@ import json
 import os
 import ssl
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 ORIGIN_PORT = 9000
 CHUNKED_COPIES = 3000
@@ -41,10 +41,9 @@ def aws(service, host):
     return boto3.client(service, region_name=host["AWS_REGION"], **endpoint, **credentials)
 
 
-def fetch(url, host):
-    with urlopen(
-        url, context=ssl.create_default_context(cafile=host["TENFOLD_CA_FILE"]), timeout=TIMEOUT_S
-    ) as response:
+def fetch(url, host, **headers):
+    tls = ssl.create_default_context(cafile=host["TENFOLD_CA_FILE"])
+    with urlopen(Request(url, headers=headers), context=tls, timeout=TIMEOUT_S) as response:
         return response.read().decode()
 
 
@@ -129,9 +128,12 @@ def check_messages(sender, receiver):
 def check_shield():
     """Each host has an origin of its own, so equal pages prove that one edge fetched for all, for the real client."""
     for attempt in range(1000):  # An edge uses the others once they have registered.
-        pages = {fetch(f"{host['TENFOLD_EDGE_URL']}/shielded/{attempt}", host) for host in HOSTS}
+        pages = {fetch(f"{host['TENFOLD_EDGE_URL']}/shielded/{attempt}", host, Host="tenfold.test") for host in HOSTS}
         if len(pages) == 1:
             (page,) = pages
             assert page.startswith(VALUE) and page.endswith(" for 10.77.0.254"), page
-            return
-    raise AssertionError(f"the edges do not share their caches: {pages}")
+            break
+    else:
+        raise AssertionError(f"the edges do not share their caches: {pages}")
+    for number in range(10):  # A shield also serves requests that were for the name of another node.
+        assert fetch(f"{HOSTS[0]['TENFOLD_EDGE_URL']}/shielded/own/{number}", HOSTS[0]).startswith(VALUE)
