@@ -128,8 +128,9 @@ def _check_blob_query(credential: Credential, query: BlobQuery) -> None:
 def _check_group_op(credential: Credential, group: bytes, op: GroupOp) -> None:
     if op.kind in MEMBER_OPERATIONS:
         topics = [subscription.topic for subscription in op.topics] + [part.topic for part in op.parts]
-        for name in (group, *topics):
-            credential.require(Right.READ, "stream", name)
+        credential.require(Right.READ, "stream", group)
+        for topic in topics:
+            credential.require(Right.READ, "stream", topic)
     elif op.kind == GroupOp.FORGET:
         credential.require(Right.ADMIN, "stream", op.topics[0].topic if op.topics else group)
     else:
