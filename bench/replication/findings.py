@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from tenfold.bench.replication.cases import BASE_REPLICAS, SLOW_FOLLOWER_MS, Case, Followers, Setup, Work, erasure_code
 from tenfold.bench.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
-from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, Figure, Results
+from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Figure, Results
 from tenfold.bench.replication.testbed import BLOB_BYTES
 
 NOISE = "a difference within this run's noise"
@@ -217,9 +217,11 @@ def summarize_checks(results: Results) -> str:
     if not checks:
         return "No delay was injected."
     within = sum(check.is_within for check in checks)
+    noisy = sum(check.verdict == TOO_NOISY for check in checks)
+    noise = f" For {noisy} more, the run was {TOO_NOISY}." if noisy else ""
     return (
         f"{within} of {len(checks)} commit latencies with injected delay are within {TOLERANCE} of the theoretical "
-        "minimum plus the latency without delay."
+        f"minimum plus the latency without delay.{noise}"
     )
 
 

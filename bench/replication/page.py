@@ -67,8 +67,7 @@ def _format_check(check: Check) -> list[str]:
     setup = check.case.setup
     delay = f"round trip {setup.rtt_ms:g} ms" if setup.rtt_ms else f"fsync {setup.fsync_ms:g} ms"
     latencies = map(format_ms, (check.minimum_ms, check.undelayed_ms, check.expected_ms, check.measured_ms))
-    outside = "slower" if check.measured_ms > check.expected_ms else "faster"
-    return [check.case.work_name, delay, *latencies, "within" if check.is_within else outside]
+    return [check.case.work_name, delay, *latencies, check.verdict]
 
 
 def render_text(results: Results, sections: Sequence[Section]) -> str:

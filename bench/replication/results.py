@@ -16,6 +16,7 @@ TOLERANCE_MS = 3.0
 """A latency is as expected if it is within TOLERANCE_SHARE or TOLERANCE_MS of the expected one."""
 DIFFERENCE_SHARE_MIN = 0.05
 """Two figures that are closer than this share count as equal, however steady they are."""
+TOO_NOISY = "too noisy to tell"
 
 
 class Figure(NamedTuple):
@@ -41,6 +42,8 @@ class Check(NamedTuple):
     minimum_ms: float
     undelayed_ms: float
     measured_ms: float
+    rounds_overlap: bool
+    """Whether the measured rounds overlap those without delay plus the minimum. Noise can then explain a deviation."""
 
     @property
     def expected_ms(self) -> float:
@@ -49,6 +52,14 @@ class Check(NamedTuple):
     @property
     def is_within(self) -> bool:
         return is_within_tolerance(self.measured_ms, self.expected_ms)
+
+    @property
+    def verdict(self) -> str:
+        if self.is_within:
+            return "within"
+        if self.rounds_overlap:
+            return TOO_NOISY
+        return "slower" if self.measured_ms > self.expected_ms else "faster"
 
     def to_document(self) -> dict[str, object]:
         return {
@@ -59,6 +70,7 @@ class Check(NamedTuple):
             "undelayed_ms": round(self.undelayed_ms, 3),
             "measured_ms": round(self.measured_ms, 3),
             "within": self.is_within,
+            "verdict": self.verdict,
         }
 
 
@@ -83,8 +95,11 @@ class Results:
         return Figure(median(values), min(values), max(values))
 
     def check(self, case: Case) -> Check:
-        undelayed_ms = self.figure(case.without_faults).median
-        return Check(case, case.minimum_ms(disk_fsync_ms=0.0), undelayed_ms, self.figure(case).median)
+        minimum_ms = case.minimum_ms(disk_fsync_ms=0.0)
+        undelayed = self.figure(case.without_faults)
+        measured = self.figure(case)
+        expected = Figure(*(latency_ms + minimum_ms for latency_ms in undelayed))
+        return Check(case, minimum_ms, undelayed.median, measured.median, not measured.differs_from(expected))
 
     def checks(self) -> list[Check]:
         """Return the check of each kind of write at each injected delay."""

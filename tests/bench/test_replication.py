@@ -112,6 +112,14 @@ def test_figures_differ_only_if_their_rounds_do_not_overlap(figure, phrase):
     assert compare_latencies(figure, Figure(2.0, 1.5, 2.5)) == phrase
 
 
+@pytest.mark.parametrize(("slowest_undelayed_ms", "verdict"), [(5, "slower"), (30, "too noisy to tell")])
+def test_a_deviation_from_the_minimum_is_called_slower_only_beyond_the_noise(slowest_undelayed_ms, verdict):
+    case = Case(Work.PUT, Setup(rtt_ms=40))
+    latencies_ms = {case: (60, 61, 62), case.without_faults: (3, 4, slowest_undelayed_ms)}
+    rounds = {key: [Phase(latencies=[ms / 1000]) for ms in values] for key, values in latencies_ms.items()}
+    assert Results(None, rounds, disk_fsync_ms=0.1).check(case).verdict == verdict
+
+
 def test_a_topic_without_two_values_is_left_out_and_the_baselines_are_added(run):
     lists = {"service": "blobs", "replicas": "3", "rtt": "0", "fsync": "0.1s, 5", "batch": "1", "value-size": "100"}
     report = run(*(f"--{name}={value}" for name, value in lists.items()), "--consistency=stale")
