@@ -29,7 +29,7 @@ USUAL_PORTS = {
     "postgres": 5432,
     "redis": 6379,
     METRICS: 7490,
-    PEER_PORT: 7401,
+    PEER_PORT: 7491,
 }
 """The ports that a node tries first if it listens on all interfaces, as it does in a container."""
 DEFAULT_SHARDS = 12
@@ -123,9 +123,15 @@ class ServeOptions:
             tls=self.tls,
             aliases=self.aliases,
             ports=self.ports,
-            preferred_ports=USUAL_PORTS if is_wildcard(split_address(self.listen)[0]) else {},
+            preferred_ports=self._preferred_ports(),
             join=list(dict.fromkeys([*config.join, *self.join])) if config.join else [],
         )
+
+    def _preferred_ports(self) -> dict[str, int]:
+        """Return the usual ports on all interfaces, except for those that an option has given to something else."""
+        host, node_port = split_address(self.listen)
+        reserved = {node_port, *self.ports.values()}
+        return {name: port for name, port in USUAL_PORTS.items() if is_wildcard(host) and port not in reserved}
 
     def chosen_token_secret(self) -> str:
         """Return the secret of the token that the user chose for a new cluster, or "" if there is none."""

@@ -85,7 +85,6 @@ class LeaderTable:
         self.peer_streams = host.peer_streams
         self.wall_offset_ms = node.faults.clock.wall_offset_ms
         self.limits = node.limits
-        self.secret = host.settings.secret.encode()
         self.memory = NodeMemory(MEMORY_BYTES_MAX)
         self.settings = [default_settings(db) for db in range(DATABASES)]
         self.key_prefixes = [DEFAULT_KEY_PREFIX] * DATABASES
@@ -104,6 +103,11 @@ class LeaderTable:
         self._takeovers: dict[int, asyncio.Task[None]] = {}
         self._leader_reports: dict[int, LeaderReport] = {}
         self._leader_refresh: asyncio.Task[None] | None = None
+
+    @property
+    def secret(self) -> bytes:
+        """The cluster's current secret, which may be rotated while the node runs."""
+        return self.host.settings.secret.encode()
 
     def clock(self) -> int:
         """Return the node's wall-clock time in milliseconds."""
