@@ -10,6 +10,7 @@ import tantivy
 from tenfold.node.engines.search.errors import ElasticsearchError
 from tenfold.node.engines.search.layout import Layout
 from tenfold.node.engines.search.query.field_queries import FieldQueries
+from tenfold.node.engines.search.query.scanner import Scanner
 from tenfold.node.engines.search.query.translator import Translator
 
 INPUT_BYTES_MAX = 4096
@@ -46,7 +47,7 @@ def seeds():
 
 @cache
 def build_index():
-    layout = Layout({"fields": FIELDS, "next": {"i": 1}})
+    layout = Layout({"fields": FIELDS, "next": {"i": 1}, "properties": {}})
     index = tantivy.Index(layout.schema)
     words = tantivy.TextAnalyzerBuilder(tantivy.Tokenizer.simple()).build()
     index.register_tokenizer("t", words)
@@ -63,7 +64,8 @@ def build_index():
 
 def count_matches(body):
     layout, searcher = build_index()
-    query = Translator(FieldQueries(layout, searcher, ["books"])).translate(body)
+    fields = FieldQueries(layout, searcher, ["books"])
+    query = Translator(fields, Scanner(fields, layout.nested_paths)).translate(body)
     return searcher.search(query, len(TEXTS)).count
 
 

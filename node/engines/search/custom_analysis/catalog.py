@@ -30,6 +30,7 @@ from tenfold.node.engines.search.validation import as_list, check_keys, parse_bo
 SECTIONS = "analyzer normalizer tokenizer filter char_filter"
 PRESET_OPTIONS = MappingProxyType({("filter", "edge_ngram"): {"max_gram": 1}})
 """Where a step that is only named differs from the defaults of its type."""
+DEFINITIONS_MAX = 100  # in each section
 STEPS_MAX = 32
 """The filters of each kind in one analyzer."""
 TOKENS_MAX = 1_000_000
@@ -160,7 +161,8 @@ class AnalysisCatalog:
 
     def __init__(self, analysis: Json) -> None:
         for section, definitions in check_keys("analysis", analysis, SECTIONS).items():
-            parse_object(section, definitions)
+            if len(parse_object(section, definitions)) > DEFINITIONS_MAX:
+                raise request_error(f"[{section}] has {len(definitions)} definitions, at most {DEFINITIONS_MAX}")
         for section in "tokenizer", "filter", "char_filter":  # validate those that no analyzer uses too
             for name in analysis.get(section, ()):
                 step = name if section == "tokenizer" else [name]
