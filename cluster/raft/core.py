@@ -84,12 +84,13 @@ class RaftCore(State):
     compaction_point = output.compaction_point
 
     def tick(self, ticks: int = 1) -> None:
-        """Advance the timers by `ticks`. A quiescent core ignores ticks.
+        """Advance the timers by `ticks`. A quiescent core only counts how old a possible lease is.
 
         Leases are safe only if the driver delivers due ticks before messages received after them, and before calling
         `lease_read_index`.
         """
         if self.quiescent:
+            self.lease_elapsed += ticks
             return
         assert ticks > 0
         self.clock += ticks
@@ -236,7 +237,12 @@ class RaftCore(State):
         read_index.queue(self, context)
 
     def lease_read_index(self) -> int | None:
-        """Return the commit index if the leader lease is valid, otherwise None. A quiescent leader has no lease."""
+        """Return the commit index if the leader lease is valid, otherwise None.
+
+        A leader acquires a lease only after this is called, with the next replies of a quorum. It gives it up after an
+        election timeout without a call, and has none while it is quiescent.
+        """
+        read_index.want_lease(self)
         return read_index.lease_read_index(self)
 
     def campaign(self, *, force: bool = False) -> None:
@@ -258,7 +264,7 @@ class RaftCore(State):
     def peer_disconnected(self, replica: int) -> None:
         """Handle the hint that the connection to `replica` broke.
 
-        A follower that lost its leader campaigns as soon as its promise allows. A leader moves the follower to the end
+        A follower that lost its leader campaigns as soon as a lease allows. A leader moves the follower to the end
         of its send order.
         """
         if self.role is Role.LEADER:

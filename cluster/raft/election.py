@@ -2,7 +2,7 @@
 
 A replica that heard from a leader within the minimum election timeout has "promised" to support no candidate, including
 itself (thesis, section 4.2.3). Leader leases depend on this promise (section 6.4.1). Only an election that the leader
-itself requested is exempt.
+itself requested is exempt. A broken connection ends the promise early, but only as far as no lease can depend on it.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ def tick_election(state: State, ticks: int) -> None:
     # A stall of this process says nothing about the leader, whose heartbeats may be waiting in the inbox.
     ticks = min(ticks, state.settings.heartbeat_ticks)
     state.heard_elapsed = min(state.heard_elapsed + ticks, NEVER)
+    state.lease_elapsed += ticks
     state.election_elapsed += ticks
     timeout = state.election_timeout
     if state.clock < state.congested_until:
@@ -84,7 +85,15 @@ def tick_election(state: State, ticks: int) -> None:
 
 
 def on_leader_unreachable(state: State) -> None:
-    """Bring the next election forward because the connection to the leader broke."""
+    """Bring the next election forward because the connection to the leader broke.
+
+    That proves nothing: the leader may be serving reads behind a firewall that resets connections. The promise thus
+    lasts a full election timeout from the last message that may support a lease. Beyond that it only protects a healthy
+    leader from needless elections, and a short grace period for reconnecting is enough.
+    """
+    settings = state.settings
+    elapsed_at_grace_start = settings.election_ticks_min - settings.reconnect_ticks
+    state.heard_elapsed = max(state.heard_elapsed, min(state.lease_elapsed, elapsed_at_grace_start))
     state.congested_until = 0
     state.fast_retries = FAST_RETRIES_MAX
     _shorten_election_timeout(state)

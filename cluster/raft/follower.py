@@ -32,6 +32,8 @@ def follow_leader(state: State, message: Message) -> None:
         state.leader = sender
         reset_election_timer(state)
     state.heard_elapsed = 0
+    if not message.leaseless:
+        state.lease_elapsed = 0
     state.fast_retries = 0
 
 

@@ -73,7 +73,8 @@ class Message:
     - SNAPSHOT: `index`, `log_term` and `configuration` describe the snapshot.
 
     In APPEND and HEARTBEAT, `hint_index` is the leader's `catch_up_index`, and `context` is its stamp at the time of
-    sending. The reply echoes the stamp, which confirms reads and extends the lease.
+    sending. The reply echoes the stamp, which confirms reads and extends the lease. `leaseless` means that the
+    leader will base no lease on the reply. Older releases never set it.
     """
 
     kind: int
@@ -90,6 +91,7 @@ class Message:
     context: int = 0
     flag: bool = False
     configuration: Configuration | None = None
+    leaseless: bool = False
 
     def __repr__(self) -> str:
         parts = [f"{MessageKind(self.kind).name} {self.sender}->{self.receiver} term={self.term}"]

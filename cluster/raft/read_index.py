@@ -49,6 +49,20 @@ def confirm(state: State) -> None:
         state.read_states.append(reads.popleft()[1])
 
 
+def want_lease(state: State) -> None:
+    """Make a leader keep a lease for the next election timeout.
+
+    A leader holds a lease only while reads ask for it, because its followers can replace it much sooner without one
+    (see `election.on_leader_unreachable`). Earlier messages have disclaimed the lease, so their replies do not count.
+    """
+    if state.role is not Role.LEADER:
+        return
+    if state.clock >= state.lease_wanted_until:
+        state.stamp += 1
+        state.lease_floor = state.stamp
+    state.lease_wanted_until = state.clock + state.settings.election_ticks_min
+
+
 def lease_read_index(state: State) -> int | None:
     """Return the commit index if the leader lease is valid, otherwise None.
 
@@ -63,6 +77,10 @@ def lease_read_index(state: State) -> int | None:
         stamp = heartbeat.quorum_stamp(state)
         # The current tick has begun, so it counts in full.
         age_ticks = state.clock - (stamp >> STAMP_SHIFT) + 1
-        if stamp < state.lease_floor or age_ticks > state.settings.lease_ticks:
+        if (
+            state.clock >= state.lease_wanted_until
+            or stamp < state.lease_floor
+            or age_ticks > state.settings.lease_ticks
+        ):
             return None
     return state.commit_index

@@ -40,6 +40,11 @@ class RaftSettings:
         """
         return (self.election_ticks_min - 1) * (100 - self.lease_drift_percent) // 100
 
+    @property
+    def reconnect_ticks(self) -> int:
+        """How long a follower waits for a broken connection to its leader to come back, if no lease is at stake."""
+        return max(2, self.election_ticks_min // 10)
+
     @classmethod
     def from_limits(cls, limits: Limits) -> RaftSettings:
         return cls(**{name: getattr(limits, name) for name in cls.__dataclass_fields__})

@@ -78,6 +78,7 @@ class State:
     # Ticks.
     election_elapsed: int = 0
     heard_elapsed: int = NEVER  # since the last message from a leader
+    lease_elapsed: int = NEVER  # since the last such message that may support a lease; also counts during quiescence
     election_timeout: int = 0
     congested_until: int = 0  # until this tick, heartbeats may be late, so timeouts are CONGESTED_TIMEOUTS times longer
     fast_retries: int = 0  # rejections still to be followed by a shortened timeout, as the leader is presumed dead
@@ -94,6 +95,7 @@ class State:
     term_start: int = NEVER  # index of the entry that this leader opened its term with
     idle_elapsed: int = 0  # ticks without work, which lead to quiescence
     lease_floor: int = 0  # the lowest stamp that can support the lease
+    lease_wanted_until: int = 0  # from this tick on, the leader holds no lease and says so in its messages
     quorum_floor: int = 0  # the tick from which check-quorum counts
     quorum_advanced_at: int = 0  # the tick at which a quorum was last seen to have answered a newer message
     quorum_acked: int = 0  # the stamp of that message
@@ -136,7 +138,7 @@ class State:
         self.applying_index = applied_index
         self.kept_bytes = log.size_of(log.base_index + 1, applied_index + 1)
         if hard_state.term:  # it may have acknowledged a leader just before stopping, so it keeps that promise
-            self.heard_elapsed = 0
+            self.heard_elapsed = self.lease_elapsed = 0
         self.configurations = Configurations(self.configuration)
         self.configurations.push_from(map(log.entry_at, range(applied_index + 1, log.last_index + 1)))
         activate_configuration(self)
@@ -188,6 +190,8 @@ def send(state: State, message: Message) -> None:
 def send_as_leader(state: State, message: Message) -> None:
     """Queue a message to be sent during the sync (thesis, section 10.2.1), unless the term is not durable yet."""
     assert state.role is Role.LEADER and message.term == state.term and message.receiver != state.replica
+    if message.context and state.clock >= state.lease_wanted_until:  # `context` is the stamp
+        message.leaseless = True
     if state.durable_term == state.term:
         state.messages_now.append(message)
     else:

@@ -61,9 +61,7 @@ class PeerEvents:
         """Report the broken connection to the shards shared with the peer."""
         self.heartbeats.pop(node, None)
         for replica, peer_id in self._shared_replicas(node):
-            replica.core.peer_disconnected(peer_id)
-            replica.core.wake()
-            replica.mark_dirty()
+            replica.note_disconnect(peer_id)
 
     def on_newer_map(self, address: str) -> None:
         self._fetch_map(address)

@@ -98,6 +98,7 @@ class Replica:
 
         self._on_dirty = on_dirty
         self._inbox: list[Message] = []
+        self._disconnected: list[int] = []  # Peers whose connection broke since the last step.
         self._leader_term = 0  # The term in which this replica leads, or 0.
         self._change_waiters: dict[asyncio.Future[None], None] = {}
         self._pulse_due = False
@@ -200,6 +201,13 @@ class Replica:
         if len(self._inbox) > DEFERRED_MESSAGES_MAX or not core.may_wait(message):
             self.mark_dirty()
 
+    def note_disconnect(self, peer: int) -> None:
+        """Report a broken connection to the core in the next step, after the messages that arrived before it broke."""
+        if peer not in self._disconnected:
+            self._disconnected.append(peer)
+        self.core.wake()
+        self.mark_dirty()
+
     def note_leader_heartbeat(self, now: float) -> None:
         """Record a node-level heartbeat from the leader's node, which speaks for a quiescent shard."""
         self.freshness.note_node_heartbeat(now)
@@ -276,6 +284,9 @@ class Replica:
         core = self.core
         if self._inbox:
             self._process_inbox(now)
+        while self._disconnected:
+            core.wake()
+            core.peer_disconnected(self._disconnected.pop())
         self.freshness.update()
         self._handle_role_change()
         if self.leading:
@@ -335,15 +346,15 @@ class Replica:
         self._pulse_proposed = True
 
     def tick(self, ticks: int, now: float) -> None:
-        """Advance the core's timers, unless it is quiescent, and a leader's shard clock in any case."""
+        """Advance the core's timers and a leader's shard clock."""
         core = self.core
         if self._inbox and not self.dirty:
             # Deferred responses go first. After the tick they could wake a shard that has just become quiescent.
             self._process_inbox(now)
-        if not core.quiescent:
-            core.tick(ticks)
-            if core.has_ready():
-                self.mark_dirty()
+        was_quiescent = core.quiescent
+        core.tick(ticks)
+        if not was_quiescent and core.has_ready():
+            self.mark_dirty()
         if self.leading:
             if not core.quiescent:
                 self._tick_throttle(ticks)

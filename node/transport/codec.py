@@ -13,7 +13,7 @@ from tenfold.proto.gen import peer_pb2
 FIELDS_BYTES_MAX = 128
 """The maximum size of a RaftMessage without entries and configuration.
 
-It covers the length prefix, nine 64-bit numbers, two 32-bit numbers and two flags.
+It covers the length prefix, nine 64-bit numbers, two 32-bit numbers and three flags.
 """
 ENTRY_BYTES_MAX = 32
 """The most that a RaftEntry adds to its payload, including both length prefixes."""
@@ -56,6 +56,8 @@ def fill_wire_message(wire: peer_pb2.RaftMessage, shard: int, message: Message) 
         wire.flag = True
     if message.configuration is not None:
         wire.configuration = message.configuration.encode()
+    if message.leaseless:
+        wire.leaseless = True
 
 
 def from_wire(wire: peer_pb2.RaftMessage) -> Message:
@@ -82,6 +84,7 @@ def from_wire(wire: peer_pb2.RaftMessage) -> Message:
         wire.context,
         wire.flag,
         Configuration.decode(wire.configuration) if wire.configuration else None,
+        wire.leaseless,
     )
 
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from tenfold.chaos.sim.bugs.patch import collect_bugs, plant
-from tenfold.cluster.raft import heartbeat, read_index, replication
+from tenfold.cluster.raft import election, heartbeat, read_index, replication
 from tenfold.cluster.raft.messages import ReadState
 from tenfold.cluster.raft.progress import Progress
 from tenfold.cluster.raft.settings import RaftSettings
-from tenfold.cluster.raft.state import State
+from tenfold.cluster.raft.state import NEVER, State
 from tenfold.cluster.types import Role
 from tenfold.node.replication.freshness import Freshness
 from tenfold.node.replication.read_queue import ReadQueue
@@ -21,6 +21,7 @@ from tenfold.node.replication.tickets import Read
 from tenfold.node.services.node_service import CallContext, NodeService
 from tenfold.proto.gen import node_pb2
 
+ORIGINAL_ON_LEADER_UNREACHABLE = election.on_leader_unreachable
 ORIGINAL_RECORD_ACK = replication.record_ack
 ORIGINAL_START_READ = read_index._start
 ORIGINAL_ON_READ_STATES = ReadQueue.on_read_states
@@ -122,6 +123,25 @@ def lease_too_long(settings: RaftSettings) -> int:
     A voter promises not to vote for one minimum election timeout after it hears from its leader.
     """
     return 2 * settings.election_ticks_min
+
+
+@plant(election, "on_leader_unreachable", profile="old leaders", faults="isolate")
+def broken_means_dead(state: State) -> None:
+    """A follower takes a broken connection as proof that its leader is dead.
+
+    It votes at once, although the leader may be alive behind a firewall and still hold its lease.
+    """
+    state.lease_elapsed = NEVER
+    ORIGINAL_ON_LEADER_UNREACHABLE(state)
+
+
+@plant(read_index, "want_lease", profile="old leaders", faults="isolate")
+def lease_without_notice(state: State) -> None:
+    """A leader bases its lease on replies to messages that disclaimed a lease.
+
+    The followers that sent those replies vote soon after their connection breaks.
+    """
+    state.lease_wanted_until = state.clock + state.settings.election_ticks_min
 
 
 BUGS = collect_bugs(vars())

@@ -12,6 +12,8 @@ from tenfold.chaos.sim.faults.toolkit import CLOCK_DRIFT_MAX, FaultScript, Fault
 ONE_WAY_PARTITION_SHARE = 0.6
 ONE_WAY_CLIENT_PARTITION_SHARE = 0.5
 CLIENTS_STAY_CONNECTED_SHARE = 0.5
+FIREWALL_SHARE = 0.6
+PAUSED_BEHIND_FIREWALL_SHARE = 0.25
 INBOUND_BLOCK_SHARE = 0.5
 RESTART_WHEN_UNREADABLE_SHARE = 0.8
 FULL_DISK_FREE_BYTES_MAX = 2000
@@ -117,10 +119,24 @@ def partition_pair(toolkit: FaultToolkit, fault: Fault) -> str:
 
 
 def isolate_leader(toolkit: FaultToolkit, fault: Fault) -> str:
-    """Partition a leader from all other nodes, and half of the time from the clients too."""
+    """Partition a leader from all other nodes, and half of the time from the clients too.
+
+    The partition is silent, or resets the connections as a firewall or a proxy would. The live leader then looks dead
+    to its followers. Sometimes it is also paused for a part of that time.
+    """
     name = toolkit.pick_leader(fault)
     others = list(toolkit.cluster.hosts) if fault.draws[2] < CLIENTS_STAY_CONNECTED_SHARE else toolkit.all_hosts()
-    return _block_and_describe(toolkit, both_ways(name, others), fault.for_s, f"isolate {name} from {len(others) - 1}")
+    summary = f"isolate {name} from {len(others) - 1}"
+    description = _block_and_describe(toolkit, both_ways(name, others), fault.for_s, summary)
+    rng = rng_for(fault)
+    if not description or rng.random() >= FIREWALL_SHARE:
+        return description
+    for other in others:
+        toolkit.cluster.network.reset(name, other)
+    description += ", with connections reset"
+    if rng.random() < PAUSED_BEHIND_FIREWALL_SHARE and (pause := toolkit.pause(name, fault.for_s * rng.random())):
+        description += f", {pause}"
+    return description
 
 
 def isolate_one_way(toolkit: FaultToolkit, fault: Fault) -> str:

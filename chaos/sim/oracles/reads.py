@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from tenfold.chaos.sim.oracles.quorums import ReportViolation
+from tenfold.cluster.raft import read_index
 from tenfold.cluster.types import Role
 from tenfold.node.app import Node
 from tenfold.node.replication.replica import Replica
@@ -128,6 +129,6 @@ def _holds_lease(node: Node, replica: Replica, grace_ticks: float = 0.0) -> bool
     # Advance the core's clock only while asking, so that the oracle leaves no trace.
     core.clock += due_ticks
     try:
-        return core.lease_read_index() is not None
+        return read_index.lease_read_index(core) is not None
     finally:
         core.clock -= due_ticks

@@ -4,6 +4,7 @@ import itertools
 
 from tenfold.cluster.raft import quorum
 from tenfold.cluster.raft.configuration import Configuration, problem_with_change
+from tenfold.cluster.raft.read_index import lease_read_index
 from tenfold.cluster.types import EntryKind, Role
 
 
@@ -42,7 +43,7 @@ class Invariants:
     def check_leases(self, replicas):
         """Check that a leader with a valid lease knows every commit that could have been acknowledged."""
         for replica in replicas:
-            index = replica.core.lease_read_index() if replica.up else None
+            index = lease_read_index(replica.core) if replica.up else None
             assert index is None or index >= self.commit, f"a lease read of {index} misses {self.commit}"
 
     def applied(self, entry):

@@ -113,6 +113,14 @@ def coup(cluster, a, b):
             member.propose(bytes([b, a]))
 
 
+def read(cluster, a, b):
+    """Start a linearizable read. Half of them also ask for a lease, which `check_leases` then watches."""
+    for replica in leading(cluster, a):
+        if b % 2:
+            replica.core.lease_read_index()
+        replica.read()
+
+
 def reverse(cluster, a, b):
     """Deliver messages in reverse order, some of them twice."""
     cluster.mail.reverse()
@@ -146,7 +154,7 @@ ACTIONS = {
     "deliver": (12, lambda cluster, a, b: cluster.mail and cluster.deliver(a % len(cluster.mail), keep=b % 4 == 0)),
     "drop": (3, lambda cluster, a, b: cluster.mail and cluster.drop(a % len(cluster.mail))),
     "propose": (10, propose),
-    "read": (4, lambda cluster, a, b: [replica.read() for replica in leading(cluster, a)]),
+    "read": (4, read),
     "crash": (1, lambda cluster, a, b: [replica.crash(surviving_records=b % 4) for replica in live(cluster, a)]),
     "bounce": (2, bounce),
     "restart": (4, restart),

@@ -6,6 +6,8 @@ from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.raft.messages import Entry, HardState, Message, MessageKind
+from tenfold.cluster.raft.read_index import lease_read_index
+from tenfold.cluster.raft.state import NEVER
 from tenfold.cluster.types import EntryKind, Role
 from tests.cluster.raft.network import small_settings
 
@@ -79,6 +81,14 @@ class Solo:
                 return self.sync()
         raise AssertionError("no election")
 
+    def keep_lease(self):
+        """Make the leader hold a lease for as long as it can, without being asked for one."""
+        self.core.lease_wanted_until = NEVER
+
+    def lease(self):
+        """Return what a lease read would see, without asking for a lease."""
+        return lease_read_index(self.core)
+
     def become_leader(self):
         """Win the pre-vote and the vote, and return the messages sent as the leader."""
         self.time_out()
@@ -116,6 +126,7 @@ class Solo:
 def leading(*holders, configuration=VOTERS, **settings):
     """A leader of term 1 whose first entry is held by `holders`, or by everybody if none is named."""
     solo = Solo(configuration=configuration, **settings)
+    solo.keep_lease()
     solo.become_leader()
     solo.acknowledge(*(holders or solo.core.peers))
     assert solo.core.commit_index == solo.core.term_start == 1

@@ -191,7 +191,7 @@ def test_process_stall_does_not_start_an_election():
     assert solo.core.role is Role.FOLLOWER
     leader = leading()
     leader.core.tick(1000)
-    assert leader.core.role is Role.LEADER and leader.core.lease_read_index() is None
+    assert leader.core.role is Role.LEADER and leader.lease() is None
 
 
 def test_misaddressed_messages_are_dropped():

@@ -144,10 +144,11 @@ def test_pending_read_completes_when_the_leader_becomes_the_only_voter():
     core.propose_configuration(Configuration((1,), (), (1, 2)))
     solo.sync()
     context = core.progress[2].sent_stamp
+    solo.keep_lease()
     core.tick(core.settings.lease_ticks)
     core.tick()
     core.read_index(4)
-    assert not core.alone and not solo.ready().read_states and core.lease_read_index() is None
+    assert not core.alone and not solo.ready().read_states and solo.lease() is None
     solo.persist()
     core.step(solo.message(MessageKind.APPEND_REPLY, 2, index=2, context=context))
     assert core.alone and [(read.context, read.index) for read in solo.ready().read_states] == [(4, 1)]

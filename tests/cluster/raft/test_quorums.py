@@ -81,12 +81,13 @@ def test_read_and_check_quorum_use_the_same_quorum(configuration, answering, eno
     """Thesis 6.2, 6.4 and 6.4.1: a client must not wait for a leader that cannot commit."""
     solo = leader_of(configuration)
     core = solo.core
+    solo.keep_lease()
     solo.sync()
     core.tick(core.settings.lease_ticks)
     core.tick()
     core.read_index(9)
     solo.sync()
     solo.answer(*answering)
-    assert bool(core.reads) is not enough and (core.lease_read_index() is not None) is enough
+    assert bool(core.reads) is not enough and (solo.lease() is not None) is enough
     solo.run(core.settings.election_ticks_min + 1, *answering)
     assert (core.role is Role.LEADER) is enough

@@ -62,7 +62,7 @@ def test_one_voter_leads_and_reads_at_once():
     solo.persist()
     solo.core.read_index(2)
     assert solo.ready().read_states == [ReadState(1, 1), ReadState(2, 1)]
-    assert solo.core.lease_read_index() == 1
+    assert solo.lease() == 1
 
 
 def test_a_lease_counts_from_sending():
@@ -75,23 +75,23 @@ def test_a_lease_counts_from_sending():
     for _ in range(settings.lease_ticks - 1):
         solo.core.tick()
     solo.core.step(solo.message(MessageKind.HEARTBEAT_REPLY, 2, context=beat.context))
-    assert solo.core.lease_read_index() == 1
+    assert solo.lease() == 1
     solo.core.tick()
-    assert solo.core.lease_read_index() is None
+    assert solo.lease() is None
     assert settings.lease_ticks < settings.election_ticks_min - 1
 
 
 def test_no_lease_during_or_after_a_failed_transfer():
     """Thesis 6.4.1: the target's voters ignore their promises, and TIMEOUT_NOW may take effect much later."""
     solo = leading(2)
-    assert solo.core.lease_read_index() == 1
+    assert solo.lease() == 1
     solo.core.transfer_leadership(3)
-    assert solo.core.lease_read_index() is None
+    assert solo.lease() is None
     solo.sync()
     solo.acknowledge(3)
     solo.run(solo.core.settings.election_ticks_min, 2)
     assert solo.core.role is Role.LEADER and not solo.core.transferring
-    assert solo.core.lease_read_index() is None
+    assert solo.lease() is None
 
 
 def test_no_lease_from_before_quiescence():
