@@ -43,6 +43,7 @@ ADAPTERS = (
 
 FILE_OPENERS = (
     "bench/fixture.py",
+    "bench/paired/",
     "node/backup/",
     "node/engines/search/",
     "node/storage/",

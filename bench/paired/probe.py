@@ -1,0 +1,227 @@
+"""One measurement, run as a script by the Python and the checkout under test: `python -P probe.py NAME [ARGUMENT...]`.
+
+It prints a JSON object with a list of samples for each figure. It uses only the released API, so that it also runs
+against an older checkout, and it imports each client only in the measurement that needs it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import random
+import sys
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import pytest
+
+Samples = dict[str, list[float]]
+Pairs = list[tuple[bytes, bytes]]
+
+KEY_BYTES = 16
+VALUE = b"v" * 100
+OBJECT = b"o" * 1024
+BATCH_SIZE = 100
+BATCH_CALLERS = 16
+WARM_UP_SHARE = 0.25
+SETTLE_S = 1.5
+"""The pause before a kill. A restarted node must have caught up, and have waited out the lease that it may support."""
+KEYS_TO_COVER_SHARDS = 100
+
+
+def measure_fixture() -> Samples:
+    """Return the seconds that pytest spends setting up the first test that uses the fixture."""
+    import pytest
+
+    durations_s: list[float] = []
+
+    class Recorder:
+        def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+            if report.when == "setup":
+                durations_s.append(report.duration)
+
+    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    with TemporaryDirectory() as project:
+        Path(project, "test_start.py").write_text("def test_start(tenfold): pass", encoding="utf-8")
+        options = ["-c", os.devnull, f"--rootdir={project}", "-p", "tenfold.pytest_plugin", "-p", "no:terminal"]
+        if pytest.main([*options, project], plugins=[Recorder()]):
+            raise RuntimeError("the test that uses the fixture failed")
+    return {"fixture": durations_s}
+
+
+# -- one boto3 caller --------------------------------------------------------------------------------------------------
+
+
+def _prepare_s3(s3: Any, name: str) -> Callable[[], int]:
+    s3.create_bucket(Bucket=name)
+
+    def put_and_get() -> int:
+        key = random.randbytes(KEY_BYTES).hex()
+        s3.put_object(Bucket=name, Key=key, Body=OBJECT)
+        assert s3.get_object(Bucket=name, Key=key)["Body"].read() == OBJECT
+        return 2
+
+    return put_and_get
+
+
+def _prepare_sqs(sqs: Any, name: str) -> Callable[[], int]:
+    url = sqs.create_queue(QueueName=name)["QueueUrl"]
+
+    def send_receive_and_delete() -> int:
+        sqs.send_message(QueueUrl=url, MessageBody=VALUE.decode())
+        (message,) = sqs.receive_message(QueueUrl=url, WaitTimeSeconds=5)["Messages"]
+        sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+        return 3
+
+    return send_receive_and_delete
+
+
+def _prepare_dynamodb(dynamodb: Any, name: str) -> Callable[[], int]:
+    dynamodb.create_table(
+        TableName=name,
+        KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
+        BillingMode="PAY_PER_REQUEST",
+    )
+
+    def put_and_get() -> int:
+        key = {"id": {"S": random.randbytes(KEY_BYTES).hex()}}
+        dynamodb.put_item(TableName=name, Item={**key, "value": {"S": VALUE.decode()}})
+        assert "Item" in dynamodb.get_item(TableName=name, Key=key, ConsistentRead=True)
+        return 2
+
+    return put_and_get
+
+
+def _calls_per_s(cycle: Callable[[], int], seconds: float) -> float:
+    started_s = time.perf_counter()
+    calls = 0
+    while (elapsed_s := time.perf_counter() - started_s) < seconds:
+        calls += cycle()
+    return calls / elapsed_s
+
+
+def measure_boto3(seconds: float) -> Samples:
+    """Return the calls per second of each service at the endpoint that the environment names."""
+    import boto3
+
+    samples = {}
+    for service, prepare in (("s3", _prepare_s3), ("sqs", _prepare_sqs), ("dynamodb", _prepare_dynamodb)):
+        client = boto3.client(service, endpoint_url=os.environ["AWS_ENDPOINT_URL"])
+        cycle = prepare(client, f"bench-{random.randbytes(4).hex()}")
+        _calls_per_s(cycle, WARM_UP_SHARE * seconds)
+        samples[service] = [_calls_per_s(cycle, seconds)]
+    return samples
+
+
+# -- many callers ------------------------------------------------------------------------------------------------------
+
+
+async def _requests_per_s(request: Callable[[], Awaitable[object]], callers: int, seconds: float) -> float:
+    """Run a closed loop, and return the requests per second that end after the warm-up."""
+    starts_s = time.perf_counter() + WARM_UP_SHARE * seconds
+    ends_s = starts_s + seconds
+
+    async def call_until_end() -> int:
+        count = 0
+        while True:
+            await request()
+            if (now_s := time.perf_counter()) >= ends_s:
+                return count
+            count += now_s >= starts_s
+
+    return sum(await asyncio.gather(*(call_until_end() for _ in range(callers)))) / seconds
+
+
+async def _measure_writes(
+    put: Callable[[bytes, bytes], Awaitable[object]], put_all: Callable[[Pairs], Awaitable[None]], seconds: float
+) -> Samples:
+    """Return the keys per second that are written singly by 64 and by 256 callers, and in batches."""
+
+    def put_one() -> Awaitable[object]:
+        return put(random.randbytes(KEY_BYTES), VALUE)
+
+    def put_batch() -> Awaitable[None]:
+        return put_all([(random.randbytes(KEY_BYTES), VALUE) for _ in range(BATCH_SIZE)])
+
+    samples = {f"puts-{callers}": [await _requests_per_s(put_one, callers, seconds)] for callers in (64, 256)}
+    return {**samples, "batches": [BATCH_SIZE * await _requests_per_s(put_batch, BATCH_CALLERS, seconds)]}
+
+
+async def measure_tenfold_writes(directory: str, seconds: float) -> Samples:
+    from tenfold.client.client import Client
+    from tenfold.client.kv.results import Put
+
+    async def put_all(pairs: Pairs) -> None:
+        for result in await client.kv.batch([Put(key, value) for key, value in pairs]):
+            if result.error is not None:
+                raise result.error
+
+    async with Client.from_directory(directory) as client:
+        return await _measure_writes(client.kv.put, put_all, seconds)
+
+
+async def measure_etcd_writes(addresses: str, seconds: float) -> Samples:
+    from tenfold.bench.peers.etcd import EtcdClient
+
+    async with EtcdClient(addresses.split(",")) as client:
+        return await _measure_writes(client.put, client.put_all, seconds)
+
+
+async def measure_failover(kills: int) -> Samples:
+    """Return, for each kill of the node that leads most shards, the seconds until every shard has taken a write."""
+    from tenfold.client.client import Client
+    from tenfold.cluster.local.local_cluster import LocalCluster
+
+    gaps_s = []
+    async with LocalCluster(nodes=3) as cluster, Client(cluster.addresses) as client:
+
+        async def write_to_all_shards() -> None:
+            await asyncio.gather(*(client.kv.put(str(number), VALUE) for number in range(KEYS_TO_COVER_SHARDS)))
+
+        for kill in range(1, kills + 1):
+            settled_s = time.perf_counter() + SETTLE_S
+            while time.perf_counter() < settled_s:
+                await write_to_all_shards()
+                await asyncio.sleep(0.02)
+            ((victim, _),) = Counter((await cluster.wait_ready()).values()).most_common(1)
+            killed_s = time.perf_counter()
+            await cluster.kill(victim)
+            await write_to_all_shards()
+            gaps_s.append(time.perf_counter() - killed_s)
+            if kill < kills:
+                await cluster.restart(victim)
+    return {"failover": gaps_s}
+
+
+def measure(arguments: list[str]) -> Samples:
+    """Run the measurement that the command line names."""
+    match arguments:
+        case ["fixture"]:
+            return measure_fixture()
+        case ["boto3", seconds]:
+            return measure_boto3(float(seconds))
+        case ["writes", directory, seconds]:
+            return _run(measure_tenfold_writes(directory, float(seconds)))
+        case ["etcd", addresses, seconds]:
+            return _run(measure_etcd_writes(addresses, float(seconds)))
+        case ["failover", kills]:
+            return _run(measure_failover(int(kills)))
+    raise SystemExit(f"unknown measurement: {arguments}")
+
+
+def _run(measurement: Awaitable[Samples]) -> Samples:
+    import uvloop
+
+    samples: Samples = uvloop.run(measurement)
+    return samples
+
+
+if __name__ == "__main__":
+    print(json.dumps(measure(sys.argv[1:])))
