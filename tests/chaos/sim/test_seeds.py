@@ -36,6 +36,7 @@ PROFILE_CYCLE = len(PROFILES) + MIXED_SEEDS_PER_CYCLE
 DETERMINISTIC_FIELDS = ("seed", "verdict", "trace_hash", "operations", "faults", "virtual_s")
 DRAWS = (0.0, 0.3, 0.0)
 KNOWN_FINDING_SEEDS = {
+    "broken-means-dead": (10,),
     "chunks-are-not-synced": (39, 30),
     "commits-do-not-wait": (3,),
     "decisions-are-lost": (8,),
@@ -256,6 +257,7 @@ def test_a_hole_in_kafkas_exactly_once_shows_as_a_duplicate(name):
         long("groups-take-old-epochs", "stream"),
         long("streams-let-both-win", "stream"),
         long("votes-for-an-older-log", "kv"),
+        long("broken-means-dead", "kv"),
         long("applies-twice", "kv"),
         long("removes-before-promoting", "kv"),
         long("loses-waiters", "all"),
