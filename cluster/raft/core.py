@@ -239,8 +239,8 @@ class RaftCore(State):
     def lease_read_index(self) -> int | None:
         """Return the commit index if the leader lease is valid, otherwise None.
 
-        A leader acquires a lease only after this is called, with the next replies of a quorum. It gives it up after an
-        election timeout without a call, and has none while it is quiescent.
+        A leader acquires a lease only after this is called, with the next replies of a quorum. It gives it up after
+        `lease_ticks` without a call, and has none while it is quiescent.
         """
         read_index.want_lease(self)
         return read_index.lease_read_index(self)

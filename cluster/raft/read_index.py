@@ -50,7 +50,7 @@ def confirm(state: State) -> None:
 
 
 def want_lease(state: State) -> None:
-    """Make a leader keep a lease for the next election timeout.
+    """Make a leader keep a lease for the next `lease_ticks`.
 
     A leader holds a lease only while reads ask for it, because its followers can replace it much sooner without one
     (see `election.on_leader_unreachable`). Earlier messages have disclaimed the lease, so their replies do not count.
@@ -60,7 +60,7 @@ def want_lease(state: State) -> None:
     if state.clock >= state.lease_wanted_until:
         state.stamp += 1
         state.lease_floor = state.stamp
-    state.lease_wanted_until = state.clock + state.settings.election_ticks_min
+    state.lease_wanted_until = state.clock + state.settings.lease_ticks
 
 
 def lease_read_index(state: State) -> int | None:

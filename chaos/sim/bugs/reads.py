@@ -141,7 +141,7 @@ def lease_without_notice(state: State) -> None:
 
     The followers that sent those replies vote soon after their connection breaks.
     """
-    state.lease_wanted_until = state.clock + state.settings.election_ticks_min
+    state.lease_wanted_until = state.clock + state.settings.lease_ticks
 
 
 BUGS = collect_bugs(vars())

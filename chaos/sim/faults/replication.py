@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from tenfold.chaos.sim.faults.schedule import Fault
 from tenfold.chaos.sim.faults.toolkit import FaultScript, FaultToolkit, log_uniform, rng_for
+from tenfold.cluster.raft import read_index
 from tenfold.cluster.types import Role
 
 # Pairs are ranges from which a value is drawn.
@@ -62,6 +63,7 @@ def provoke_rival_candidate(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     rival, voter = rng.sample(followers, 2)
     toolkit.block([(process.host, leader) for process in toolkit.cluster.client_processes], fault.for_s)
     deadline = toolkit.loop.now + fault.for_s
+    _keep_lease_in_demand(toolkit, shard, leader, deadline)
     restart_lead_s = None if rng.random() < NO_RESTART_SHARE else rng.uniform(*RESTART_LEAD_S)
     restart_s = rng.uniform(*QUICK_RESTART_S)
     toolkit.record(fault.kind, f"{leader} is asked nothing, and {rival} is cut off from it, for {fault.for_s}")
@@ -81,6 +83,15 @@ def provoke_rival_candidate(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
         description = toolkit.crash(voter, "kill", restart_s)
         toolkit.block([(leader, voter)], deadline - toolkit.loop.now)
         toolkit.record(fault.kind, f"{description}, and hears {leader} no more")
+
+
+def _keep_lease_in_demand(toolkit: FaultToolkit, shard: int, leader: str, deadline: float) -> None:
+    """Ask for the leader's lease at every tick until `deadline`, as the Redis cache on its own node would."""
+    replica = toolkit.cluster.replicas(shard).get(leader)
+    if replica is not None and toolkit.loop.now < deadline:
+        read_index.want_lease(replica.core)
+        next_tick_s = toolkit.loop.now + toolkit.cluster.limits.tick_ms / 1000
+        toolkit.loop.schedule_at(next_tick_s, _keep_lease_in_demand, toolkit, shard, leader, deadline)
 
 
 def _time_to_election_s(toolkit: FaultToolkit, shard: int, name: str) -> float:
