@@ -15,6 +15,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 from hashlib import sha256
 from urllib.parse import parse_qsl
 
@@ -200,6 +201,7 @@ def _request_timestamp(headers: Mapping[str, str]) -> str:
     return text if seconds is None else datetime.fromtimestamp(seconds, UTC).strftime(TIMESTAMP_FORMAT)
 
 
+@lru_cache(maxsize=8)  # Parsing is slow, and all requests of one second have the same timestamp.
 def _parse_timestamp(timestamp: str) -> float | None:
     """Return the Unix time of a timestamp such as 20240131T120000Z, or None if it is malformed."""
     try:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
+from functools import lru_cache
 from hashlib import sha256
 from urllib.parse import quote, unquote, urlsplit
 
@@ -19,6 +20,7 @@ ALGORITHM = "AWS4-HMAC-SHA256"
 UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 """Stands in for the hash of a body that the signature does not cover."""
 TIMESTAMP_FORMAT = "%Y%m%dT%H%M%SZ"
+SIGNING_KEYS_CACHED = 64
 
 
 def presign_url(
@@ -78,11 +80,17 @@ def sign_request(
 
 
 def sign_string(secret: str, scope: str, text: str) -> str:
-    """Derive the signing key with one HMAC step for each part of `scope`, and return the signature of `text`."""
+    """Return the signature of `text` with the signing key of `scope`."""
+    return hmac.digest(_signing_key(secret, scope), text.encode(), "sha256").hex()
+
+
+@lru_cache(maxsize=SIGNING_KEYS_CACHED)
+def _signing_key(secret: str, scope: str) -> bytes:
+    """Derive a signing key with one HMAC step for each part of `scope`. A client uses the same one for a day."""
     key = b"AWS4" + secret.encode()
     for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")
-    return hmac.digest(key, text.encode(), "sha256").hex()
+    return key
 
 
 def _canonical_query(query: Iterable[tuple[str, str]]) -> str:

@@ -35,6 +35,7 @@ from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, methods_of
 from tenfold.node.transport.callers import Caller, Gatekeeper, describe_grpc_caller
 from tenfold.node.transport.calls import Carrier
 from tenfold.node.transport.context import Context, GrpcServerStream, ServerStream
+from tenfold.node.transport.in_process import UnaryHandler
 from tenfold.node.transport.local import LocalServer
 from tenfold.node.transport.tls_port import BACKLOG, ServerTls, TlsPort
 
@@ -113,6 +114,8 @@ class Server:
         self._message_bytes_max = limits.message_bytes_max
         self._stream_tasks: dict[asyncio.Task[Any], _OpenStream] = {}
         self._stopping = False
+        self.multiplexed_handlers: dict[tuple[str, str], UnaryHandler] = {}
+        """The handler of each multiplexed method by service and name, for callers in this process."""
         self._local_routes: dict[str, tuple[Method, Callable[..., Any]]] = {}
         tables = {
             methods_of(service)[0].service_full_name: self._method_table(service, handler)
@@ -217,7 +220,7 @@ class Server:
 
     def _multiplexed_handler(self, carrier: Method, carried: Method, function: Callable[..., Any]) -> Any:
         """Return the gRPC handler of the stream `carrier`, which carries calls of the unary method `carried`."""
-        guarded = self._guard_unary(carried, function)
+        guarded = self.multiplexed_handlers[carried.service, carried.name] = self._guard_unary(carried, function)
         # Above the limit, so that a client with too many calls gets OVERLOADED instead of stalling.
         calls_max = 2 * self._calls.maximum
 

@@ -27,7 +27,7 @@ SUBPROCESS_COMMANDS = frozenset({"up", "restart", "heal", "node", "chaos"})
 def tenfold(*arguments, stdin=b"", may_start_nodes=True):
     """Run a command to completion and return a CompletedProcess.
 
-    The command runs in this process if that makes no difference, because a new process takes half a second to start.
+    The command runs in this process if that makes no difference, because a new process is slow to start.
     """
     words = [str(argument) for argument in arguments]
     if (

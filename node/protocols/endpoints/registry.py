@@ -34,7 +34,7 @@ import structlog
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.periodic import wait_until_due
-from tenfold.cluster.ports import Spawn
+from tenfold.cluster.ports import Channel, Spawn
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, ProtocolSettings
 from tenfold.cluster.security.addresses import canonical_host, join_address, split_address
 from tenfold.cluster.security.listening import bind_and_listen, resolve_family
@@ -52,7 +52,9 @@ from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 from tenfold.node.protocols.endpoints.tls import EndpointTls
 from tenfold.node.security.node_security import NodeSecurity
+from tenfold.node.transport.in_process import InProcessChannel
 from tenfold.node.transport.peer_streams import PEER_PORT, PeerStreams
+from tenfold.node.transport.server import Server
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client  # imported on first use, to keep the node's start fast
@@ -284,7 +286,7 @@ class Endpoints:
         async with self._client_lock:
             client_module = await asyncio.to_thread(importlib.import_module, "tenfold.client.client")
             clock = client_module.LoopClock(self.faults.clock.wall_offset_ms)
-            dial = faulty_dial(self.faults.network, self.security.client_dial)
+            dial = faulty_dial(self.faults.network, self._dial_for_client)
             while self._client is None:
                 client: Client = client_module.Client([self.node.address], principal=PRINCIPAL, dial=dial, clock=clock)
                 try:
@@ -295,6 +297,14 @@ class Endpoints:
                 except TenfoldError:  # the cluster may need a while to answer
                     await asyncio.sleep(CLIENT_RETRY_S)
             return self._client
+
+    def _dial_for_client(self, address: str) -> Channel:
+        """Open a channel for the shared client. Its calls to this node stay inside the process."""
+        channel = self.security.client_dial(address)
+        server = self.node.server
+        if address == self.node.address and isinstance(server, Server):
+            return InProcessChannel(channel, server.multiplexed_handlers)
+        return channel
 
     async def close(self) -> None:
         """Stop all protocols before the node stops. New clients then reach the other nodes of the host."""

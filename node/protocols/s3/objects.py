@@ -24,6 +24,8 @@ from tenfold.proto.gen.blob_pb2 import BlobObject, BlobOp
 
 RANGE = re.compile(r"bytes=([0-9]*)-([0-9]*)")
 """A single range. S3 answers a request for several ranges with the whole object."""
+SINGLE_WRITE_BYTES_MAX = 64 * 1024
+"""Data up to this size is sent together with the headers, so that the client wakes up only once."""
 
 
 class ByteRange(NamedTuple):
@@ -112,6 +114,9 @@ async def _respond_with_data(
         return Response(status, headers, b"", end - start)
     blocks = call.blob.bytes_of(stored, start, end)
     first_block = await anext(blocks)  # unreadable bytes must give an error, not a short response
+    if len(first_block) == end - start <= SINGLE_WRITE_BYTES_MAX:
+        await anext(blocks, None)  # This only lets the iterator finish.
+        return Response(status, headers, bytes(first_block))
     return Response(status, headers, chain_blocks(single_block(first_block), blocks), end - start)
 
 
