@@ -39,9 +39,10 @@ KNOWN_FINDING_SEEDS = {
     "broken-means-dead": (10,),
     "chunks-are-not-synced": (39, 30),
     "commits-do-not-wait": (3,),
-    "decisions-are-lost": (8,),
+    "decisions-are-lost": (1,),
     "groups-take-old-epochs": (5,),
-    "quorums-are-one-too-small": (5,),
+    "quorums-are-one-too-small": (11,),
+    "reads-between-two-finishes": (8,),
     "removes-before-promoting": (2,),
     "streams-let-both-win": (2,),
 }
