@@ -220,12 +220,23 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     groups = _find_groups()
     first_word = next((argument for argument in arguments if not argument.startswith("-")), "")
     if first_word not in groups:
-        from tenfold.client.cli.cluster import dashboard, diagnostics, lifecycle, node_control, rebalance, reset
+        from tenfold.client.cli.cluster import dashboard, diagnostics, lifecycle, node_control, proxy, rebalance, reset
         from tenfold.examples import command as example
         from tenfold.node.backup import commands as backup
         from tenfold.node.serve import commands as serve
 
-        for module in (lifecycle, serve, node_control, rebalance, reset, backup, dashboard, diagnostics, example):
+        for module in (
+            lifecycle,
+            serve,
+            node_control,
+            rebalance,
+            reset,
+            backup,
+            dashboard,
+            proxy,
+            diagnostics,
+            example,
+        ):
             app.add_typer(module.app)
     import_all = complete or COMPLETION_VARIABLE in os.environ
     for name, path in groups.items():

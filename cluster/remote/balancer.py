@@ -8,10 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator
+import time
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import dataclass, field
 from functools import partial
+from types import MappingProxyType
 
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 from tenfold.cluster.security.addresses import join_address, split_address
 
@@ -19,61 +23,108 @@ LOOPBACK = "127.0.0.1"
 CHECK_EVERY_S = 0.25
 CHECK_TIMEOUT_S = 1.0
 CONNECT_TIMEOUT_S = 2.0
+DISCONNECT_AFTER_S = 5.0
+"""The connections to a node are closed once it has been unhealthy for this long, so that their clients reconnect.
+
+A host that lost power or its network resets nothing, and its clients would otherwise wait for TCP's own timeout."""
 READ_BYTES = 256 * 1024
+ANY_PORTS: Mapping[str, int] = MappingProxyType({})
+
+
+@dataclass(slots=True)
+class _Backend:
+    """What the balancer knows about one node."""
+
+    endpoints: dict[str, str] = field(default_factory=dict)
+    """The address of each protocol, as the node last reported it."""
+    unhealthy_since: float | None = 0.0
+    """When the first check failed after the last successful one. None while the node is healthy."""
+    connections: set[asyncio.Task[None]] = field(default_factory=set)
+
+    @property
+    def is_healthy(self) -> bool:
+        return self.unhealthy_since is None
 
 
 class _Balancer:
-    """Sends each new connection to the next healthy node. A node that fails keeps its open connections."""
+    """Sends each new connection to the next healthy node, and follows changes of the membership."""
 
     def __init__(self, cluster: RemoteCluster) -> None:
         self._cluster = cluster
-        self._endpoints: dict[str, dict[str, str]] = {}  # By node, as it last reported them.
-        self._healthy: set[str] = set()
+        self._backends: dict[str, _Backend] = {}
         self._turns = itertools.count()
-        self._connections: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
 
-    async def check(self, node: str) -> None:
-        """Ask a node for its endpoints. It is healthy if it answers and has contact with a majority."""
-        health = await self._cluster.check_node(node, CHECK_TIMEOUT_S)
-        if health.endpoints:
-            self._endpoints[node] = health.endpoints
-        if health.has_majority:
-            self._healthy.add(node)
-        else:
-            self._healthy.discard(node)
-
-    async def keep_checking(self, node: str) -> None:
-        while node in self._cluster.nodes:
-            await asyncio.sleep(CHECK_EVERY_S)
-            await self.check(node)
-
-    def accept(self, protocol: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = asyncio.create_task(self._forward(protocol, reader, writer))
-        self._connections.add(connection)
-        connection.add_done_callback(self._connections.discard)
-
-    def _candidates(self, protocol: str) -> list[str]:
-        """Return the addresses to try for a new connection: the healthy ones in turn, and then the others."""
-        nodes = sorted(node for node, endpoints in self._endpoints.items() if protocol in endpoints)
-        healthy = [node for node in nodes if node in self._healthy]
-        first = next(self._turns) % len(healthy) if healthy else 0
-        ordered = dict.fromkeys([*healthy[first:], *healthy[:first], *nodes])
-        return [self._endpoints[node][protocol] for node in ordered]
-
-    async def _forward(self, protocol: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer):
-            for address in self._candidates(protocol):
-                try:
-                    async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                        node_reader, node_writer = await asyncio.open_connection(*split_address(address))
-                except OSError:
-                    continue
-                with closing(node_writer):
-                    await asyncio.gather(_copy(reader, node_writer), _copy(node_reader, writer))
-                return
+    async def start(self) -> None:
+        """Check every node once, and keep checking in the background."""
+        self._watch_new_members()
+        await asyncio.gather(*map(self._check, self._cluster.nodes))
 
     async def close(self) -> None:
-        await _cancel_all(list(self._connections))
+        tasks = list(self._tasks)
+        _cancel(tasks)
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _track(self, task: asyncio.Task[None]) -> None:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _watch_new_members(self) -> None:
+        for node in set(self._cluster.nodes) - self._backends.keys():
+            self._backends[node] = _Backend()
+            self._track(asyncio.create_task(self._keep_checking(node)))
+
+    async def _keep_checking(self, node: str) -> None:
+        while node in self._cluster.nodes:
+            await asyncio.sleep(CHECK_EVERY_S)
+            await self._check(node)
+            self._watch_new_members()  # Each reply brings the node's list of members.
+        _cancel(self._backends.pop(node).connections)
+
+    async def _check(self, node: str) -> None:
+        """Ask a node for its endpoints. It is healthy if it answers and has contact with a majority."""
+        backend = self._backends[node]
+        health = await self._cluster.check_node(node, CHECK_TIMEOUT_S)
+        backend.endpoints = health.endpoints or backend.endpoints
+        if health.has_majority:
+            backend.unhealthy_since = None
+        elif backend.unhealthy_since is None:
+            backend.unhealthy_since = time.monotonic()
+        elif time.monotonic() - backend.unhealthy_since > DISCONNECT_AFTER_S and self._has_healthy_node():
+            _cancel(backend.connections)
+
+    def _has_healthy_node(self) -> bool:
+        return any(backend.is_healthy for backend in self._backends.values())
+
+    def accept(self, protocol: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._track(asyncio.create_task(self._forward(protocol, reader, writer)))
+
+    def _candidates(self, protocol: str) -> list[_Backend]:
+        """Return the nodes to try for a new connection: the healthy ones in turn, and then the others."""
+        backends = [backend for _, backend in sorted(self._backends.items()) if protocol in backend.endpoints]
+        healthy = [backend for backend in backends if backend.is_healthy]
+        first = next(self._turns) % len(healthy) if healthy else 0
+        return [*healthy[first:], *healthy[:first], *(backend for backend in backends if not backend.is_healthy)]
+
+    async def _forward(self, protocol: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = asyncio.current_task()
+        assert connection is not None
+        with closing(writer):
+            for backend in self._candidates(protocol):
+                host, port = split_address(backend.endpoints[protocol])
+                try:
+                    async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                        node_reader, node_writer = await asyncio.open_connection(host, port)
+                except OSError:
+                    continue
+                backend.connections.add(connection)
+                connection.add_done_callback(backend.connections.discard)
+                try:
+                    await asyncio.gather(_copy(reader, node_writer), _copy(node_reader, writer))
+                except asyncio.CancelledError:
+                    node_writer.transport.abort()  # `close` would wait until a dead host has taken the buffered data.
+                    raise
+                return
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -84,28 +135,34 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             await writer.drain()
 
 
-async def _cancel_all(tasks: list[asyncio.Task[None]]) -> None:
+def _cancel(tasks: Iterable[asyncio.Task[None]]) -> None:
     for task in tasks:
         task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def forwarded_protocols(cluster: RemoteCluster) -> list[str]:
+    """Return the protocols that the balancer serves. Kafka clients find the live brokers by themselves."""
+    addresses, _ = cluster.endpoints()
+    return sorted(addresses.keys() - {"kafka"})
 
 
 @asynccontextmanager
-async def behind_balancer(cluster: RemoteCluster) -> AsyncIterator[None]:
+async def behind_balancer(cluster: RemoteCluster, ports: Mapping[str, int] = ANY_PORTS) -> AsyncIterator[None]:
     """Run a balancer during the block, and let `cluster.endpoints` and `cluster.env` name its addresses.
 
-    Kafka clients find the live brokers by themselves, so they keep the nodes' own addresses.
+    A protocol that is not in `ports` gets a free port. Raises InvalidArgument if a port cannot be used.
     """
     balancer = _Balancer(cluster)
-    await asyncio.gather(*map(balancer.check, cluster.nodes))
-    protocols, _ = cluster.endpoints()
     async with AsyncExitStack() as stack:
         stack.push_async_callback(balancer.close)
-        checks = [asyncio.create_task(balancer.keep_checking(node)) for node in cluster.nodes]
-        stack.push_async_callback(_cancel_all, checks)
         stack.callback(cluster.forwarded_endpoints.clear)
-        for protocol in protocols.keys() - {"kafka"}:
-            server = await asyncio.start_server(partial(balancer.accept, protocol), LOOPBACK, 0)
+        await balancer.start()
+        for protocol in forwarded_protocols(cluster):
+            port = ports.get(protocol, 0)
+            try:
+                server = await asyncio.start_server(partial(balancer.accept, protocol), LOOPBACK, port)
+            except OSError as error:
+                raise invalid("port", f"cannot listen on port {port} for {protocol}: {error.strerror}") from None
             stack.callback(server.close)
             cluster.forwarded_endpoints[protocol] = join_address(LOOPBACK, server.sockets[0].getsockname()[1])
         yield

@@ -13,6 +13,7 @@ import msgspec
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.cluster_file import check_repair_after, check_settings
+from tenfold.cluster.port_options import parse_port_assignments, require_distinct
 from tenfold.cluster.protocols import PROTOCOLS, USER
 from tenfold.cluster.security.addresses import PORT_MAX, check_host, is_loopback, is_wildcard, split_address
 from tenfold.cluster.security.token import TOKEN_VARIABLE, Token
@@ -164,17 +165,10 @@ def _host_of(option: str, address: str) -> str:
 
 def parse_ports(assignments: Sequence[str], metrics_port: int | None) -> dict[str, int]:
     """Parse the values of `--port`, such as `redis=6379`, and add the metrics port."""
-    ports = {} if metrics_port is None else {METRICS: metrics_port}
-    names = [*PROTOCOLS, PEER_PORT]
-    for assignment in (part.strip() for text in assignments for part in text.split(",")):
-        protocol, _, port = assignment.partition("=")
-        if protocol not in names:
-            raise invalid("port", f"{assignment!r} must be PROTOCOL=PORT, with one of {', '.join(names)}")
-        if not (port.isascii() and port.isdecimal() and 1 <= int(port[:6]) <= PORT_MAX):
-            raise invalid("port", f"{assignment!r} needs a port from 1 to {PORT_MAX}")
-        ports[protocol] = int(port)
-    if len(set(ports.values())) < len(ports):
-        raise invalid("port", "two protocols have the same port")
+    ports = parse_port_assignments(assignments, [*PROTOCOLS, PEER_PORT])
+    if metrics_port is not None:
+        ports[METRICS] = metrics_port
+    require_distinct(ports)
     return ports
 
 

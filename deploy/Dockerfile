@@ -1,0 +1,29 @@
+# Build from the repository's root: docker build -f deploy/Dockerfile -t tenfold .
+FROM python:3.14-slim AS build
+WORKDIR /source
+COPY . .
+# The tested versions of requirements.txt apply as constraints, so the test tools are not installed.
+RUN grep -oE '^[A-Za-z0-9_.-]+==[^ ]+' requirements.txt > /tmp/constraints.txt \
+    && python -m venv /opt/tenfold \
+    && /opt/tenfold/bin/pip install --no-cache-dir --constraint /tmp/constraints.txt '.[examples]'
+
+FROM python:3.14-slim
+# Each node runs its own Postgres, so the package must not create a database cluster.
+RUN mkdir -p /etc/postgresql-common/createcluster.d \
+    && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/none.conf \
+    && apt-get update \
+    && apt-get install --yes --no-install-recommends postgresql \
+    && rm -rf /var/lib/apt/lists/* \
+    && useradd --uid 10001 --create-home tenfold \
+    && install --directory --owner tenfold --group tenfold /data
+COPY --from=build /opt/tenfold /opt/tenfold
+ENV PATH=/opt/tenfold/bin:$PATH
+USER 10001
+WORKDIR /home/tenfold
+VOLUME /data
+
+# gRPC, metrics and health, AWS, Postgres, Redis, the edge, Kafka, Elasticsearch
+EXPOSE 7400 7490 4566 5432 6379 8080 9092 9200
+HEALTHCHECK --interval=5s --start-period=60s \
+    CMD ["python", "-c", "import urllib.request; urllib.request.urlopen('http://127.0.0.1:7490/readyz', timeout=3)"]
+CMD ["tenfold", "serve", "--dir", "/data/host", "--listen", "0.0.0.0:7400", "--advertise", "localhost:7400", "--init"]

@@ -1,0 +1,53 @@
+# Three nodes, and a shell that is connected to them. See docs/containers.md.
+name: tenfold
+
+x-image: &image
+  image: tenfold
+  build:
+    context: ..
+    dockerfile: deploy/Dockerfile
+
+x-token: &token
+  TENFOLD_TOKEN: ${TENFOLD_TOKEN:?set TENFOLD_TOKEN to at least 16 random characters}
+
+x-node: &node
+  <<: *image
+  environment: *token
+  init: true
+  restart: unless-stopped
+  stop_grace_period: 30s
+
+services:
+  n1:
+    <<: *node
+    command: >-
+      tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise n1:7400 --name n1
+      --join n2:7400,n3:7400 --init --expect 3
+    volumes: ["n1:/data"]
+  n2:
+    <<: *node
+    command: >-
+      tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise n2:7400 --name n2
+      --join n1:7400,n3:7400
+    volumes: ["n2:/data"]
+  n3:
+    <<: *node
+    command: >-
+      tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise n3:7400 --name n3
+      --join n1:7400,n2:7400
+    volumes: ["n3:/data"]
+
+  shell:
+    <<: *image
+    profiles: [tools]
+    environment:
+      <<: *token
+      TENFOLD_ADDRESS: n1:7400,n2:7400,n3:7400
+    healthcheck:
+      disable: true
+    command: bash
+
+volumes:
+  n1:
+  n2:
+  n3:

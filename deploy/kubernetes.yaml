@@ -1,0 +1,128 @@
+# Three nodes as a StatefulSet. It needs the Secret `tenfold` with the key `token`; see docs/containers.md.
+
+# Gives each pod a stable name. The nodes must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tenfold-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: tenfold
+  ports:
+    - {name: grpc, port: 7400}
+---
+# One name for clients, which leads to the nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: tenfold
+spec:
+  selector:
+    app.kubernetes.io/name: tenfold
+  ports:
+    - {name: grpc, port: 7400}
+    - {name: aws, port: 4566}
+    - {name: postgres, port: 5432}
+    - {name: redis, port: 6379}
+    - {name: edge, port: 8080}
+    - {name: kafka, port: 9092}
+    - {name: elasticsearch, port: 9200}
+---
+# Three replicas of a shard keep their majority while one node is away.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: tenfold
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: tenfold
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: tenfold
+spec:
+  serviceName: tenfold-nodes
+  replicas: 3
+  # No node is ready without a majority, so the pods must not wait for each other.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: tenfold
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: tenfold
+    spec:
+      automountServiceAccountToken: false
+      # Otherwise the Services would appear as TENFOLD_* variables.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        # Postgres refuses a data directory that the group can write, so the files must keep their modes.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: tenfold
+      containers:
+        - name: node
+          image: tenfold
+          imagePullPolicy: IfNotPresent
+          command:
+            - sh
+            - -c
+            - |
+              nodes=tenfold-nodes.$POD_NAMESPACE.svc
+              # The first pod creates the cluster, unless its volume or another pod has one.
+              if [ "$POD_NAME" = tenfold-0 ]; then set -- --init --expect 3; fi
+              exec tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise "$POD_NAME.$nodes:7400" \
+                --name "$POD_NAME" --alias "tenfold,tenfold.$POD_NAMESPACE.svc" \
+                --join "tenfold-0.$nodes:7400,tenfold-1.$nodes:7400,tenfold-2.$nodes:7400" "$@"
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: TENFOLD_TOKEN
+              valueFrom: {secretKeyRef: {name: tenfold, key: token}}
+          ports:
+            - {name: grpc, containerPort: 7400}
+            - {name: metrics, containerPort: 7490}
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources:
+            requests: {cpu: 500m, memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
