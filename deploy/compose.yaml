@@ -17,24 +17,25 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 30s
 
+# The first address of --join creates the cluster, unless its volume or another node has one.
 services:
   n1:
     <<: *node
     command: >-
       tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise n1:7400 --name n1
-      --join n2:7400,n3:7400 --init --expect 3
+      --init --expect 3 --join n1:7400,n2:7400,n3:7400
     volumes: ["n1:/data"]
   n2:
     <<: *node
     command: >-
       tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise n2:7400 --name n2
-      --join n1:7400,n3:7400
+      --init --expect 3 --join n1:7400,n2:7400,n3:7400
     volumes: ["n2:/data"]
   n3:
     <<: *node
     command: >-
       tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise n3:7400 --name n3
-      --join n1:7400,n2:7400
+      --init --expect 3 --join n1:7400,n2:7400,n3:7400
     volumes: ["n3:/data"]
 
   shell:

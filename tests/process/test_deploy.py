@@ -62,7 +62,9 @@ class Deployment(Cluster):
     def add_names(self, names):
         """Let `names` resolve to the machines, in their order."""
         with (self.root / "etc-hosts").open("a") as hosts_file:
-            hosts_file.writelines(f"{machine.ipv4} {name}\n" for machine, name in zip(self.machines, names, strict=False))
+            hosts_file.writelines(
+                f"{machine.ipv4} {name}\n" for machine, name in zip(self.machines, names, strict=False)
+            )
 
     def start_container(self, position, command, variables, volume=""):
         volume_path = self.root / (volume or f"volume{position}")
@@ -71,7 +73,10 @@ class Deployment(Cluster):
             return self.machines[position].start(*words, env=self.environment | variables, stdout=log, stderr=log)
 
     def succeeds(self, machine, *command):
-        return subprocess.run(machine.command(*command), env=self.environment, capture_output=True, check=False).returncode == 0
+        return (
+            subprocess.run(machine.command(*command), env=self.environment, capture_output=True, check=False).returncode
+            == 0
+        )
 
     def log_tails(self):
         return {path.name: path.read_text().splitlines()[-10:] for path in self.root.glob("container*.log")}
