@@ -87,6 +87,7 @@ spec:
               nodes=tenfold-nodes.$POD_NAMESPACE.svc
               # The first address of --join creates the cluster, unless its volume or another pod has one.
               exec tenfold serve --dir /data/host --listen 0.0.0.0:7400 --advertise "$POD_NAME.$nodes:7400" \
+                --metrics-port 7490 \
                 --name "$POD_NAME" --alias "tenfold,tenfold.$POD_NAMESPACE.svc" --init --expect 3 \
                 --join "tenfold-0.$nodes:7400,tenfold-1.$nodes:7400,tenfold-2.$nodes:7400"
           env:
