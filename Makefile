@@ -24,7 +24,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # Shortens pip's output to its progress lines.
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-long test-all test-lowest static check format-check fmt lint types contracts generated proto reference golden chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-all test-compatibility test-lowest static check format-check fmt lint types contracts generated proto reference golden chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-14s %s\n' "$$name" "$$what"; done
@@ -65,6 +65,14 @@ test-long: $(COMPILED) ## run the long tests: sweeps of seeds, and real clusters
 	@$(PYTEST) -m long
 
 test-all: test test-long ## run the quick and the long tests
+
+COMPATIBILITY := build/compatibility
+test-compatibility: ## run the quick starts of third-party libraries and tools across a node kill (needs node and npm)
+	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
+	@echo "setup: the libraries of tests/compatibility"
+	@$(COMPATIBILITY)/venv/bin/pip --disable-pip-version-check install --quiet $(addprefix -r ,$(wildcard tests/compatibility/*/requirements.txt))
+	@npm install --silent --no-package-lock --install-links --prefix $(COMPATIBILITY) $(addprefix ./,$(dir $(wildcard tests/compatibility/*/package.json)))
+	@NODE_PATH=$(CURDIR)/$(COMPATIBILITY)/node_modules AWS_EC2_METADATA_DISABLED=true $(COMPATIBILITY)/venv/bin/pytest -m compatibility tests/compatibility
 
 LOWEST := build/lowest
 test-lowest: ## run the quick tests with every direct dependency at its lower bound (needs uv and Python 3.11)

@@ -7,9 +7,11 @@ import pytest
 from tenfold.chaos import history
 from tenfold.chaos.sim import case
 from tenfold.cluster.local import cluster_file, layout, master_keys
+from tenfold.cluster.security import host_directory
 from tenfold.node import config
 from tenfold.node.backup import file_format as backup_format
 from tenfold.node.engines.cache.durable import layout as redis_layout
+from tenfold.node.serve import founding
 from tenfold.node.storage import chunks, identity
 from tests.tidy import tree
 
@@ -94,6 +96,8 @@ def test_the_formats_on_disk_are_listed():
         case.FORMAT,
         redis_layout.FORMAT,
         backup_format.FORMAT,
+        host_directory.FORMAT,
+        founding.FORMAT,
     ]
 
 
