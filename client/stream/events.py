@@ -22,7 +22,7 @@ from tenfold.client.kv import Kv
 from tenfold.client.stream.producer import RECORD_OVERHEAD_BYTES, Producer, next_timestamp_ms
 from tenfold.client.stream.reader import READ_BYTES, ReadMethods, Start
 from tenfold.client.stream.topics import as_topic_name
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, invalid
 from tenfold.cluster.formats.record_batches import TOPIC_NAME, Record, RecordFields, murmur2, split, unpack
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 
@@ -172,7 +172,8 @@ class EventMethods(ReadMethods):
             if prefix is not None and unsaved_records >= SNAPSHOT_INTERVAL:
                 data = _encode_snapshot(snapshot)
                 if len(data) <= self._context.limits.value_bytes_max:
-                    await self._kv.put(f"{prefix}{newest_ms:015}", data)
+                    with suppress(PermissionDenied):  # A reader replays without saving snapshots.
+                        await self._kv.put(f"{prefix}{newest_ms:015}", data)
                 unsaved_records = 0
             next_state = reducer(snapshot.state, record)
             if next_state is not None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import PermissionDenied
@@ -19,12 +21,17 @@ SYSTEM_PREFIXES = (
     b"{search-cursors}/",
     b"{search-templates}/",
     b"{postgres}/",
+    b"edge-limit/",
 )
+STREAM_SNAPSHOT = re.compile(rb"\{([^{}]+)\}/tenfold-states/")
+"""The states that were replayed from a topic."""
 
 
 def require_key(credential: Credential, right: Right, key: bytes) -> None:
     """Raise PermissionDenied unless a credential may read or write a key."""
-    if not key.startswith(SYSTEM_PREFIXES):
+    if snapshot := STREAM_SNAPSHOT.match(key):
+        credential.require(right, "stream", snapshot[1])
+    elif not key.startswith(SYSTEM_PREFIXES):
         credential.require(right, "kv", key)
     elif right is Right.READ:
         _require_system_read(credential, key)
@@ -43,6 +50,8 @@ def _require_system_read(credential: Credential, key: bytes) -> None:
         credential.require(Right.ADMIN, "edge")
     elif key.startswith(CACHE_SETTINGS):
         credential.require_some(Right.READ, "cache")
+    elif key == SEARCH_ATTACHMENTS:  # The start of a scan, whose answer is filtered.
+        credential.require_some(Right.READ, "search")
     elif key.startswith(SEARCH_ATTACHMENTS):
         credential.require(Right.READ, "search", key.removeprefix(SEARCH_ATTACHMENTS))
     else:

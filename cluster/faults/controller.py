@@ -250,7 +250,7 @@ class Faults:
                 "upgrade with `tenfold restart --rolling`",
             )
         for error in errors.values():
-            if error.code is Code.INVALID_ARGUMENT:
+            if error.code in (Code.INVALID_ARGUMENT, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED):
                 raise error
         return [outcome for outcome in outcomes.values() if isinstance(outcome, Message)]
 

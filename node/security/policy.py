@@ -25,6 +25,8 @@ LEVELS = {
     "Node/Watch": Level.CLIENT,
     "Node/WatchMap": Level.CLIENT,
     "Node/Status": Level.CLIENT,
+    "Node/DriverStatus": Level.CLIENT,
+    "Fault/List": Level.CLIENT,
     **dict.fromkeys(("Keys", "Locks", "Queues", "Streams", "Blobs"), Level.CLIENT),
     "Cluster": Level.CLIENT,
     "MasterKeys": Level.SECRET,

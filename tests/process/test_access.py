@@ -18,11 +18,11 @@ from tenfold import Client, PermissionDenied, SyncClient, SyncLocalCluster, Unau
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.proto.gen.backup_pb2 import ResumeRequest
 from tenfold.proto.gen.blob_pb2 import ListChunks
-from tenfold.proto.gen.fault_pb2 import FaultRule, ListFaultsRequest
+from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.node_pb2 import DrainRequest
 from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tests.process.access_clients import TIMEOUT_S, Clients, aws_error
-from tests.process.command import run_failing, run_json, run_text, wait_until
+from tests.process.command import run_failing, run_json, run_text, tenfold, wait_until
 
 MINE, OTHER = "app-data", "other-data"
 ITEM = {"id": {"S": "1"}}
@@ -84,6 +84,9 @@ def test_the_native_client_can_use_every_service_within_its_prefix(admin):
         transaction.send(MINE, "paid")
     assert client.items.table("app-new").get("1")["name"] == "ann"
     client.stream.produce(MINE, b"value")
+    client.stream.create("app-events")
+    client.stream.append("app-events", "ann", "opened")
+    client.stream.drop("app-events")
 
 
 def test_the_native_client_is_refused_writes_other_names_and_the_credentials(reader, admin):
@@ -110,7 +113,6 @@ def test_the_native_client_is_refused_writes_other_names_and_the_credentials(rea
 async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(cluster, admin):
     address = cluster.addresses["n1"]
     requests = {
-        ("Fault", "List"): ListFaultsRequest(),
         ("Fault", "Add"): FaultRule(),
         ("Reset", "Run"): ResetRequest(),
         ("Backup", "Resume"): ResumeRequest(),
@@ -124,7 +126,7 @@ async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(
     await restricted.close()
     async with Client(cluster.addresses) as owner:
         operator = TokenDial((await owner.access.create("operator", "admin:all")).token)(address)
-    await operator.call("Fault", "List", ListFaultsRequest(), timeout_s=TIMEOUT_S)
+    await operator.call("Chunk", "List", ListChunks(), timeout_s=TIMEOUT_S)
     await operator.close()
 
 
@@ -266,6 +268,14 @@ def test_kafka(reader, admin):
         message = consumer.poll(TIMEOUT_S)
         consumer.close()
         assert (message.error() and message.error().name()) == error
+
+
+def test_the_command_line_names_the_missing_right(admin, monkeypatch):
+    for variable in ("TENFOLD_ADDRESS", "TENFOLD_TOKEN"):
+        monkeypatch.setenv(variable, admin.env[variable])
+    assert tenfold("kv", "get", MINE).stdout.startswith(MINE.encode())
+    assert tenfold("status").returncode == 0
+    assert b"PermissionDenied: Fault/" in tenfold("fault", "latency", "n1", "--by", "1ms").stderr
 
 
 def test_the_edge_shows_its_status_only_with_a_right_on_it(owner, reader, admin):

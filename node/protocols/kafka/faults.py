@@ -17,8 +17,16 @@ THROTTLE_S = 0.5
 OPERATION_NAMES = {int(key): key.name.title().replace("_", "") for key in ApiKey}
 """By API key, as the protocol's documentation spells them."""
 
-NAMING_FIELDS = "name", "topic", "resource_name", "group_id", "transactional_id", "key"
-LISTING_FIELDS = "topic_data", "topics", "topic_names", "resources", "groups", "groups_names"
+NAMING_FIELDS = (
+    "name",
+    "topic",
+    "resource_name",
+    "group_id",
+    "transactional_id",
+    "v3_and_below_transactional_id",
+    "key",
+)
+LISTING_FIELDS = ("topic_data", "topics", "topic_names", "resources", "groups", "groups_names", "v3_and_below_topics")
 
 
 def resources_of(request: object) -> list[str]:

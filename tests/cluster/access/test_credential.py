@@ -80,6 +80,8 @@ def test_revoking_takes_all_rights_and_calls_the_remaining_listeners():
         (Right.WRITE, b"{cache}/0", "admin:all"),
         (Right.WRITE, b"{search}/index", "admin:all"),
         (Right.READ, b"{search-cursors}/a", "admin:all"),
+        (Right.WRITE, b"{search-templates}/a", "admin:all"),
+        (Right.READ, b"{orders}/tenfold-states/a", "read:stream:orders"),
         (Right.WRITE, b"{postgres}/state", "admin:all"),
     ],
 )
