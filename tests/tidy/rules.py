@@ -55,6 +55,7 @@ FILE_OPENERS = (
     "bench/manual.py",
     "bench/report.py",
     "bench/request_hook.py",
+    "client/edge/certificates.py",
     "client/generate.py",
     "client/ui/server.py",
     "bench/peers/h2load.py",
