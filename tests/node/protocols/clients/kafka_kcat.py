@@ -12,6 +12,8 @@ KCAT = [
     SERVERS,
     *(f"-X{setting}={os.environ[name]}" for setting, name in VARIABLES.items() if name in os.environ),
 ]
+if "[" in SERVERS:  # Its librdkafka compares the certificate with an IPv6 address that is still in brackets.
+    KCAT.append("-Xssl.endpoint.identification.algorithm=none")
 TOPIC = "of-kcat"
 FIRST = [f"first-{number}" for number in range(200)]
 LAST = [f"last-{number}" for number in range(200)]
