@@ -4,21 +4,26 @@ The tests share one cluster and run in the order of this file.
 """
 
 import json
+import mmap
 import secrets
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tenfold.node.engines.postgres import programs
-from tests.process.command import REPOSITORY
-from tests.process.hosts.cluster import PORT, TIMEOUT_S, running_hosts
-from tests.process.hosts.network import BRIDGE, SERVICE_NAME, why_unavailable
+from tests.process.command import REPOSITORY, TENFOLD
+from tests.process.hosts.cluster import PORT, running_hosts
+from tests.process.hosts.network import BRIDGE, SERVICE_NAME, TIMEOUT_S, why_unavailable
 
 pytestmark = pytest.mark.long
 
 CLIENTS = sorted((REPOSITORY / "tests/node/protocols/clients").glob("*.py"))
+PROGRAMS_AT_ONCE = 4
+"""More would starve the nodes, whose elections would then fail the programs that do not retry."""
 ACROSS_HOSTS = Path(__file__).parent / "hosts/across_hosts.py"
 VALUE = f"stored-{secrets.token_hex(12)}"
 CONTROL_VALUE = f"control-{secrets.token_hex(12)}"
@@ -29,6 +34,11 @@ SHIELDED_ROUTE = {
     "policies": {"shielded": {"cache": {"shield": True}}},
     "routes": {"/shielded": {"services": "origin", "policies": ["shielded"]}},
 }
+WAIT_FOR_DASHBOARD = """
+import json, sys, urllib.request
+while [node["status"] for node in json.load(urllib.request.urlopen(sys.argv[1]))["cluster"]["nodes"]] != ["up"] * 3:
+    pass
+"""
 SEND_DATAGRAM = (
     "import socket, sys; socket.socket(type=socket.SOCK_DGRAM).sendto(sys.argv[2].encode(), (sys.argv[1], 9))"
 )
@@ -49,6 +59,7 @@ def cluster(root):
         pytest.skip(str(error))
     with running_hosts(root, before_start=lambda client: start_capture(client, root / "capture")) as cluster:
         yield cluster
+    (root / "capture").unlink()
 
 
 def start_capture(client, path):
@@ -59,19 +70,21 @@ def start_capture(client, path):
     assert b"listening on" in capture.stderr.readline()
 
 
-def start_program(cluster, program, call, variables):
-    """Start a process on the client machine that evaluates `program.call`, and runs the result if it is a coroutine."""
+def run_program(cluster, call, variables, program):
+    """Evaluate `program.call` on the client machine, and run the result if it is a coroutine. Return any failure."""
     script = f"import asyncio, {program.stem} as program; result = program.{call}; result and asyncio.run(result)"
+    command = cluster.client.command("nice", sys.executable, "-c", script, cwd=program.parent)
     log = cluster.root / f"{program.stem}.log"
     with log.open("wb") as output:
-        options = {"env": cluster.environment | variables, "stdout": output, "stderr": output}
-        return cluster.client.start(sys.executable, "-c", script, cwd=program.parent, **options), log
+        options = {"env": cluster.environment | variables, "stdout": output, "stderr": output, "timeout": TIMEOUT_S}
+        exit_code = subprocess.run(command, check=False, **options).returncode
+    return f"{program.stem} {call}:\n{log.read_text()}\n" if exit_code else ""
 
 
 def run_programs(cluster, paths, call, variables):
-    started = [start_program(cluster, path, call, variables) for path in paths]
-    failures = [f"{log.stem} {call}:\n{log.read_text()}" for process, log in started if process.wait(TIMEOUT_S)]
-    assert not failures, "\n".join(failures)
+    with ThreadPoolExecutor(PROGRAMS_AT_ONCE) as pool:
+        failures = "".join(pool.map(partial(run_program, cluster, call, variables), paths))
+    assert not failures, failures
 
 
 def run_across_hosts(cluster, call, nodes):
@@ -137,14 +150,38 @@ def test_commands_work_from_another_machine_and_from_a_host(cluster):
     assert cluster.json("backup", cluster.root / "backup")["postgres"]
 
 
+def test_the_dashboard_faults_and_experiments_work_from_another_machine(cluster):
+    environment = cluster.environment | cluster.login()
+    ui = cluster.client.start(*TENFOLD, "ui", "--no-open", cwd=REPOSITORY, env=environment, stdout=subprocess.PIPE)
+    fetch = [
+        sys.executable,
+        "-c",
+        WAIT_FOR_DASHBOARD,
+        ui.stdout.readline().decode().strip().replace("/?", "/api/state?"),
+    ]
+    cluster.client.configure(*fetch)
+    ui.terminate()
+
+    cluster.run("fault", "partition", "n3")
+    cluster.wait_until_healthy(without="n3")
+    assert len(cluster.json("heal")["removed"]) == 1
+    refused = cluster.attempt("chaos", "run", "--faults", "partition", "--out", cluster.root / "run")
+    assert "needs an empty cluster" in refused.stderr
+    options = ["--faults", "lose-reply:native", "--out", cluster.root / "test", "--json"]
+    assert json.loads(cluster.run("chaos", "test", *options, "--", *TENFOLD, "kv", "put", "k", "v"))["verdict"] == "ok"
+    cluster.run("reset", "--yes")
+    assert cluster.attempt("kv", "get", "across/0").returncode == 1
+
+
+def contains(path, text):
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as content:
+        return content.rfind(text) >= 0
+
+
 def test_the_bridge_carried_no_stored_value_and_no_secret_in_clear_text(cluster):
     first, second, _ = (host.machine for host in cluster.hosts.values())
     first.configure(sys.executable, "-c", SEND_DATAGRAM, second.ipv4, CONTROL_VALUE)
     capture = cluster.root / "capture"
-    cluster.wait_until(
-        lambda: CONTROL_VALUE.encode() in capture.read_bytes(), "the capture misses traffic between hosts"
-    )
-    packets = capture.read_bytes()
-    secret = cluster.variables("n1")["AWS_SECRET_ACCESS_KEY"]
-    hidden = [VALUE, secret, cluster.token.rpartition(":")[2]]
-    assert [text for text in [*map(str.encode, hidden), *CLIENTS_VALUES] if text in packets] == []
+    cluster.wait_until(lambda: contains(capture, CONTROL_VALUE.encode()), "the capture misses traffic between hosts")
+    hidden = [VALUE, cluster.variables("n1")["AWS_SECRET_ACCESS_KEY"], cluster.token.rpartition(":")[2]]
+    assert [text for text in [*map(str.encode, hidden), *CLIENTS_VALUES] if contains(capture, text)] == []

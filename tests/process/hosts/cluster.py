@@ -10,10 +10,9 @@ from contextlib import contextmanager, suppress
 import psutil
 
 from tests.process.command import REPOSITORY, TENFOLD
-from tests.process.hosts.network import SERVICE_NAME, create_network, kill_with_descendants
+from tests.process.hosts.network import SERVICE_NAME, TIMEOUT_S, create_network, kill_with_descendants
 
 PORT = 7400
-TIMEOUT_S = 180
 POLL_S = 0.2
 
 
@@ -38,7 +37,8 @@ class Host:
         command = [*TENFOLD, "serve", "--dir", self.directory, "--listen", listen, "--advertise", self.address]
         command += ["--name", self.node, "--alias", SERVICE_NAME, *self.options]
         with self.log_path.open("ab") as log:
-            self._process = self.machine.start(*command, cwd=REPOSITORY, env=self.environment, stdout=log, stderr=log)
+            options = {"env": self.environment, "stdout": log, "stderr": log, "start_new_session": True}
+            self._process = self.machine.start(*command, cwd=REPOSITORY, **options)
 
     def kill(self):
         kill_with_descendants(self._process)

@@ -12,6 +12,7 @@ import psutil
 
 HOST_NUMBERS = (1, 2, 3)
 CLIENT_NUMBER = 254
+TIMEOUT_S = 180
 BRIDGE = "bridge0"
 SERVICE_NAME = "tenfold.test"
 """A name that all hosts answer to, as they would to that of a Kubernetes service. It resolves to the third."""
@@ -59,7 +60,8 @@ class Machine:
 
     def configure(self, *words, script=""):
         """Run a command that must succeed, with `script` as its input."""
-        result = subprocess.run(self.command(*words), input=script, capture_output=True, text=True, check=False)
+        options = {"input": script, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
+        result = subprocess.run(self.command(*words), check=False, **options)
         assert result.returncode == 0, result
 
     def add_addresses(self, device):
