@@ -9,7 +9,6 @@ from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import CLUSTER_ADMIN
 from tenfold.node.access.table import CredentialTable
 from tenfold.node.engines.access.background import POLL_S, STALE_AFTER_S, keep_current
-from tests.client.virtual_time import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -22,6 +21,10 @@ class Store:
         self.is_reachable = True
         self.reads = 0
         self.table = CredentialTable(self.read)
+
+    async def advance_time(self, seconds):
+        """Sleep in virtual time."""
+        await asyncio.sleep(seconds)
 
     async def read(self):
         self.reads += 1
@@ -48,7 +51,7 @@ async def test_a_refresh_revokes_only_what_has_changed_and_does_not_trust_an_ear
     store = Store()
     app, other = await store.table.find("app"), await store.table.find("other")
     earlier = asyncio.ensure_future(store.table.refresh())
-    await advance_time(0.001)
+    await store.advance_time(0.001)
     store.secrets["app"] = "rotated"
     reads = store.reads
     await asyncio.gather(earlier, *(store.table.refresh() for _ in range(10)))
@@ -60,17 +63,17 @@ async def test_a_refresh_revokes_only_what_has_changed_and_does_not_trust_an_ear
 async def test_a_node_polls_only_once_it_has_credentials_and_drops_them_when_it_is_cut_off():
     store = Store()
     polling = asyncio.ensure_future(keep_current(store.table))
-    await advance_time(10 * POLL_S)
+    await store.advance_time(10 * POLL_S)
     assert store.reads == 0
     app, other = await store.table.find("app"), await store.table.find("other")
     del store.secrets["app"]
-    await advance_time(2 * POLL_S)
+    await store.advance_time(2 * POLL_S)
     assert app.is_revoked
 
     store.is_reachable = False
-    await advance_time(STALE_AFTER_S - 2 * POLL_S)
+    await store.advance_time(STALE_AFTER_S - 2 * POLL_S)
     assert not other.is_revoked
-    await advance_time(3 * POLL_S)
+    await store.advance_time(3 * POLL_S)
     assert other.is_revoked
     with pytest.raises(Unavailable):
         await store.table.find("other")

@@ -243,7 +243,7 @@ TXN = [
             (Txn(step=9), "ops.step: 9, unknown to this node"),
             (Txn(step=Txn.SENT), "ops.numbers: 0 is the wrong count for the step SENT"),
             (Txn(step=Txn.SEND, ops=[OP], numbers=[1, 2]), "ops.numbers: 2 is the wrong count for the step SEND"),
-            (Txn(ops=[TxnOp(layer="nothing")]), "ops.layer: 'nothing', must be one of blob, "),
+            (Txn(ops=[TxnOp(layer="nothing")]), "ops.layer: 'nothing', must be one of access, blob, "),
             (Txn(ops=[TxnOp(layer="queue", key=bytes(17))]), "ops.key: 17 bytes, at most 16"),
         )
     ),
