@@ -9,6 +9,7 @@ from tenfold.chaos.sim.runtime.clock import HostClock
 from tenfold.chaos.sim.runtime.loop import PROCESS
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.engines.two_phase_commit import recovery
+from tenfold.node.transport.link import IDLE_AFTER_HEARTBEATS
 from tenfold.proto.gen.kv_pb2 import KvOp
 from tests.node.cluster_world import FAST, ClusterWorld, first_replica
 
@@ -89,9 +90,10 @@ async def test_the_first_leaders_are_the_preferred_ones(seed):
         assert all(replica.preferred for node in world.nodes.values() for replica in node.shards.led_replicas())
 
 
-async def test_quiescent_nodes_send_one_frame_per_peer_and_heartbeat(monkeypatch):
+async def test_quiescent_nodes_send_one_frame_per_peer_at_every_other_heartbeat(monkeypatch):
     async with World(nodes=5, shards=12) as world:
         await _wait_until_quiescent(world)
+        await world.advance_time(IDLE_AFTER_HEARTBEATS * BEAT_S)
         node = world.leader(1)
         sweeping = world.loop.start(world.processes[node.config.node], recovery.sweep(node, None), "sweep")
         ticks, sweeps = (
@@ -100,7 +102,7 @@ async def test_quiescent_nodes_send_one_frame_per_peer_and_heartbeat(monkeypatch
         )
         frames, rounds = node.peers.counters()["peer_frames_sent"], node.ready_loop.rounds
         await world.advance_time(BEATS * BEAT_S)
-        assert node.peers.counters()["peer_frames_sent"] - frames == pytest.approx(4 * BEATS, abs=4)
+        assert node.peers.counters()["peer_frames_sent"] - frames == pytest.approx(4 * BEATS / 2, abs=4)
         assert node.ready_loop.rounds == rounds
         assert len(ticks) <= BEATS / 2
         assert len(sweeps) <= 2
