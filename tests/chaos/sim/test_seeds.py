@@ -41,10 +41,11 @@ KNOWN_FINDING_SEEDS = {
     "commits-do-not-wait": (3,),
     "decisions-are-lost": (1,),
     "groups-take-old-epochs": (5,),
-    "quorums-are-one-too-small": (11,),
+    "quorums-are-one-too-small": (6,),
     "reads-between-two-finishes": (8,),
     "removes-before-promoting": (2,),
     "streams-let-both-win": (2,),
+    "votes-for-an-older-log": (2,),
 }
 """Seeds that are tried before the others, which only saves time."""
 
