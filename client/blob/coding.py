@@ -10,6 +10,7 @@ The code is systematic: the first k fragments contain the original bytes.
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import AsyncIterator, Sequence
 
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNK_BYTES, parse_coding
@@ -29,6 +30,11 @@ async def apply_cipher(blocks: AsyncIterator[bytes], key: bytes, offset: int = 0
     cipher.update(bytes(skipped_bytes))
     async for block in blocks:
         yield cipher.update(block)
+
+
+def customer_body_key(customer_key: bytes, salt: bytes) -> bytes:
+    """Derive the key of one body from a key that an S3 client has provided (SSE-C) and the body's random salt."""
+    return hmac.digest(customer_key, b"body" + salt, "sha256")
 
 
 class ErasureCode:

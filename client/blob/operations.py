@@ -17,14 +17,16 @@ from typing import Any
 from xxhash import xxh3_128
 
 from tenfold.client.blob.bodies import Bodies, split_into_blocks
+from tenfold.client.blob.coding import apply_cipher, customer_body_key
 from tenfold.client.blob.state import Object, object_from_result, s3_error_name, validate_key
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.core.retry import should_retry
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.proto.gen.blob_pb2 import (
+    BlobAbout,
     BlobAnswer,
     BlobBody,
     BlobBucket,
@@ -209,7 +211,14 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
             is_expected_source = result.etag == found.etag  # An older release does not return the size.
             return object_from_result(key, found.size if is_expected_source else result.size, result)
         # Keep the source's description, and report the upload as a copy in event notifications.
-        fields.setdefault("about", found.about)
+        source_about = found.about
+        inherited = BlobAbout(
+            headers=source_about.headers,
+            meta=source_about.meta,
+            tags=source_about.tags,
+            checksums=source_about.checksums,
+        )
+        fields.setdefault("about", inherited)
         fields.setdefault("origin", BlobOp.OTHER_OBJECT)
         return await self.upload_and_commit(
             bucket, key, partial(self.bytes_of, found), found.etag, encrypted=encrypted, **fields
@@ -219,14 +228,25 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         """Return the shard that stores a bucket's metadata."""
         return self._transactions.shard_of(bucket.encode())
 
-    async def bytes_of(self, found: BlobObject, start: int = 0, end: int | None = None) -> AsyncIterator[bytes]:
-        """Yield the bytes from `start` up to but excluding `end` of the object whose record is `found`."""
+    async def bytes_of(
+        self, found: BlobObject, start: int = 0, end: int | None = None, *, customer_key: bytes = b""
+    ) -> AsyncIterator[bytes]:
+        """Yield the bytes from `start` up to but excluding `end` of the object whose record is `found`.
+
+        An object that an S3 client has encrypted with its own key needs that `customer_key`, which is not verified.
+        """
+        if found.about.HasField("customer_key") and not customer_key:
+            raise invalid("key", f"{found.key!r} is encrypted with a customer-provided key; read it with an S3 client")
         if end is None:
             end = found.size
         body_start = 0
         for body in found.bodies:
             if start < body_start + body.size and end > body_start:
-                async for block in self.bodies.read(body, max(0, start - body_start), min(body.size, end - body_start)):
+                offset = max(0, start - body_start)
+                blocks = self.bodies.read(body, offset, min(body.size, end - body_start))
+                if body.customer_salt:
+                    blocks = apply_cipher(blocks, customer_body_key(customer_key, body.customer_salt), offset)
+                async for block in blocks:
                     yield block
             body_start += body.size
 

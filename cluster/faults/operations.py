@@ -59,13 +59,17 @@ DYNAMODB = _operations(
 
 S3 = _operations(
     writes="""PutObject PostObject CopyObject DeleteObject DeleteObjects PutObjectTagging DeleteObjectTagging
-        CreateMultipartUpload UploadPart UploadPartCopy CompleteMultipartUpload AbortMultipartUpload""",
+        CreateMultipartUpload UploadPart UploadPartCopy CompleteMultipartUpload AbortMultipartUpload PutObjectAcl
+        PutObjectRetention""",
     reads="""GetObject HeadObject GetObjectAttributes GetObjectTagging ListObjects ListObjectsV2 ListObjectVersions
         ListMultipartUploads ListParts""",
     other_writes="""CreateBucket DeleteBucket PutBucketEncryption DeleteBucketEncryption PutBucketLifecycleConfiguration
         DeleteBucketLifecycle PutBucketNotificationConfiguration PutBucketOwnershipControls
         DeleteBucketOwnershipControls PutBucketTagging DeleteBucketTagging PutBucketVersioning DeleteBucketCors
-        DeleteBucketPolicy DeletePublicAccessBlock DeleteBucketReplication DeleteBucketWebsite""",
+        DeleteBucketPolicy DeletePublicAccessBlock DeleteBucketReplication DeleteBucketWebsite PutBucketAcl
+        PutBucketCors PutBucketPolicy PutPublicAccessBlock PutObjectLockConfiguration PutObjectLegalHold
+        PutBucketAccelerateConfiguration PutBucketLogging PutBucketReplication PutBucketRequestPayment
+        PutBucketWebsite""",
     other_reads="""ListBuckets HeadBucket GetBucketLocation GetBucketEncryption GetBucketLifecycleConfiguration
         GetBucketNotificationConfiguration GetBucketOwnershipControls GetBucketTagging GetBucketVersioning
         GetBucketAccelerateConfiguration GetBucketAcl GetObjectAcl GetBucketLogging GetBucketRequestPayment

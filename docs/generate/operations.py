@@ -23,8 +23,8 @@ from tenfold.node.protocols.kafka.endpoint import build_apis
 from tenfold.node.protocols.kafka.server import KafkaServer
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
 from tenfold.node.protocols.redis.server_commands import support_table
-from tenfold.node.protocols.s3 import buckets
 from tenfold.node.protocols.s3 import operations as s3
+from tenfold.node.protocols.s3 import stored_settings
 from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 
 S3_EXPRESS = "ListDirectoryBuckets"
@@ -72,12 +72,12 @@ def _s3_operation(model: Any) -> s3.Operation | None:
 def _s3() -> Iterator[str]:
     service = get_session().get_service_model("s3")
     served = {name: _s3_operation(service.operation_model(name)) for name in service.operation_names}
-    fixed_settings = {*buckets.CONSTANT, *buckets.NEVER_SET}
+    fixed_settings = set(stored_settings.SETTINGS)
     fixed = {name for name, operation in served.items() if operation and fixed_settings & set(operation.selectors)}
     yield "## S3"
     yield _listed("Supported", (name for name, operation in served.items() if operation and name not in fixed))
     yield "Browser uploads with a presigned POST form are also supported."
-    yield _listed("Accepted, but the setting always has its default value or is absent", fixed)
+    yield _listed("Stored and returned, but without effect", fixed)
     yield _listed("Not supported", (name for name, operation in served.items() if operation is None))
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Mapping
 
 from tenfold.cluster.access.credential import Credential
@@ -35,6 +36,11 @@ BUCKET_OPERATIONS = frozenset((BlobOp.MAKE, BlobOp.SET, BlobOp.EMPTY))
 OBJECT_OPERATIONS = frozenset(
     (BlobOp.PUT, BlobOp.COPY, BlobOp.DESCRIBE, BlobOp.BEGIN, BlobOp.PART, BlobOp.COMPLETE, BlobOp.ABORT)
 )
+S3_ONLY_FIELDS = frozenset(("acl", "lock", "customer_key", "policy", "public_access_block", "object_lock", "cors"))
+"""The fields of descriptions and bucket settings that only the S3 endpoint validates and authorizes."""
+TIMED_OPERATIONS = frozenset((BlobOp.PUT, BlobOp.COPY, BlobOp.COMPLETE, BlobOp.DELETE))
+"""Their time starts a default retention period, or decides whether a period has ended."""
+CLOCK_SKEW_MS_MAX = 900_000
 MEMBER_OPERATIONS = frozenset((GroupOp.BEAT, GroupOp.COMMIT, GroupOp.LEAVE, GroupOp.GIVEN))
 TABLE_DESCRIPTIONS = "#tables"
 TABLE_ID = re.compile(r"[0-9a-f]+")
@@ -100,6 +106,7 @@ def _check_blob_op(credential: Credential, op: BlobOp) -> None:
         credential.require_some(Right.WRITE, "blob", _object_name(credential, op.bucket))
     else:
         credential.require_admin(f"the blob operation {op.kind}")
+    _check_object_protection(credential, op)
     for target in op.targets:
         credential.require(Right.WRITE, "blob", _object_name(credential, op.bucket, target.key))
     if op.kind == BlobOp.COPY or op.HasField("source"):
@@ -109,6 +116,17 @@ def _check_blob_op(credential: Credential, op: BlobOp) -> None:
             credential.require(Right.WRITE, "queue", notification.queue)
         if notification.topic or not notification.queue:
             credential.require(Right.WRITE, "stream", notification.topic)
+
+
+def _check_object_protection(credential: Credential, op: BlobOp) -> None:
+    """Refuse an operation that could publish an object, or get around Object Lock."""
+    set_fields = [field.name for message in (op.about, op.settings) for field, _ in message.ListFields()]
+    if protected := sorted(S3_ONLY_FIELDS.intersection([*set_fields, *op.fields])):
+        credential.require_admin(f"changing {protected[0]} without an S3 client")
+    if op.bypass_governance:
+        credential.require_admin("bypassing a retention period without an S3 client")
+    if op.kind in TIMED_OPERATIONS and abs(op.ms - time.time() * 1000) > CLOCK_SKEW_MS_MAX:
+        credential.require_admin("a write from a host whose clock is wrong by over 15 minutes")
 
 
 def _check_blob_query(credential: Credential, query: BlobQuery) -> None:

@@ -35,6 +35,8 @@ FEATURE_INDEX_OPTIONS = "search index options"
 """Feature flag: the node supports changing index settings, all date formats, more analyzers and scrolls by score."""
 FEATURE_MULTI_ATTRIBUTE_KEYS = "multi-attribute index keys"
 """Feature flag: the node maintains indexes of items whose partition key or sort key has several attributes."""
+FEATURE_OBJECT_PROTECTION = "object protection"
+"""Feature flag: the node enforces bucket policies, ACLs, Object Lock and customer keys, and stores all S3 settings."""
 FEATURE_READ_LEASES = "leases of readers"
 """Feature flag: as a new leader, the node waits out the read leases that the previous leader may have granted."""
 

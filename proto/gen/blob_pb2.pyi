@@ -42,6 +42,84 @@ class BlobPair(_message.Message):
 Global___BlobPair: _TypeAlias = BlobPair  # noqa: Y015
 
 @_typing.final
+class BlobAcl(_message.Message):
+    """An S3 access control list. If it is absent, only the owner has access."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GRANTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def grants(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPair]:
+        """the owner's id or a group's URI, and a permission"""
+
+    def __init__(
+        self,
+        *,
+        grants: _abc.Iterable[Global___BlobPair] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobAcl: _TypeAlias = BlobAcl  # noqa: Y015
+
+@_typing.final
+class BlobLock(_message.Message):
+    """What prevents the deletion of a version (S3 Object Lock)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MODE_FIELD_NUMBER: _builtins.int
+    UNTIL_MS_FIELD_NUMBER: _builtins.int
+    LEGAL_HOLD_FIELD_NUMBER: _builtins.int
+    mode: _builtins.str
+    """GOVERNANCE, COMPLIANCE, or empty without a retention period"""
+    until_ms: _builtins.int
+    """the end of the retention period, since 1970"""
+    legal_hold: _builtins.str
+    """ON, OFF, or empty if it was never set"""
+    def __init__(
+        self,
+        *,
+        mode: _builtins.str = ...,
+        until_ms: _builtins.int = ...,
+        legal_hold: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["legal_hold", b"legal_hold", "mode", b"mode", "until_ms", b"until_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobLock: _TypeAlias = BlobLock  # noqa: Y015
+
+@_typing.final
+class BlobKeyCheck(_message.Message):
+    """Recognises the key with which a client has encrypted an object (SSE-C). The key itself is not stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SALT_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    salt: _builtins.bytes
+    digest: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        salt: _builtins.bytes = ...,
+        digest: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "salt", b"salt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobKeyCheck: _TypeAlias = BlobKeyCheck  # noqa: Y015
+
+@_typing.final
 class BlobAbout(_message.Message):
     """The description that is stored with an object."""
 
@@ -51,6 +129,9 @@ class BlobAbout(_message.Message):
     META_FIELD_NUMBER: _builtins.int
     TAGS_FIELD_NUMBER: _builtins.int
     CHECKSUMS_FIELD_NUMBER: _builtins.int
+    ACL_FIELD_NUMBER: _builtins.int
+    LOCK_FIELD_NUMBER: _builtins.int
+    CUSTOMER_KEY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def headers(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPair]:
         """content-type and similar headers, with names in lower case"""
@@ -63,6 +144,14 @@ class BlobAbout(_message.Message):
     def checksums(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPair]:
         """by algorithm, such as crc32, as the client supplied them"""
 
+    @_builtins.property
+    def acl(self) -> Global___BlobAcl:
+        """a copy inherits neither this nor the lock"""
+
+    @_builtins.property
+    def lock(self) -> Global___BlobLock: ...
+    @_builtins.property
+    def customer_key(self) -> Global___BlobKeyCheck: ...
     def __init__(
         self,
         *,
@@ -70,10 +159,13 @@ class BlobAbout(_message.Message):
         meta: _abc.Iterable[Global___BlobPair] | None = ...,
         tags: _abc.Iterable[Global___BlobPair] | None = ...,
         checksums: _abc.Iterable[Global___BlobPair] | None = ...,
+        acl: Global___BlobAcl | None = ...,
+        lock: Global___BlobLock | None = ...,
+        customer_key: Global___BlobKeyCheck | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl", "customer_key", b"customer_key", "lock", b"lock"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checksums", b"checksums", "headers", b"headers", "meta", b"meta", "tags", b"tags"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl", "checksums", b"checksums", "customer_key", b"customer_key", "headers", b"headers", "lock", b"lock", "meta", b"meta", "tags", b"tags"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -92,6 +184,7 @@ class BlobBody(_message.Message):
     KEY_FIELD_NUMBER: _builtins.int
     MASTER_FIELD_NUMBER: _builtins.int
     CHECKSUMS_FIELD_NUMBER: _builtins.int
+    CUSTOMER_SALT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     size: _builtins.int
     small: _builtins.bytes
@@ -102,6 +195,8 @@ class BlobBody(_message.Message):
     """the body's encryption key, itself encrypted with a master key"""
     master: _builtins.str
     """the name of that master key"""
+    customer_salt: _builtins.bytes
+    """if set, the data is encrypted with this and a customer's key"""
     @_builtins.property
     def checksums(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPair]:
         """of the part of a multipart upload that this body was"""
@@ -116,10 +211,11 @@ class BlobBody(_message.Message):
         key: _builtins.bytes = ...,
         master: _builtins.str = ...,
         checksums: _abc.Iterable[Global___BlobPair] | None = ...,
+        customer_salt: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checksums", b"checksums", "coding", b"coding", "key", b"key", "master", b"master", "name", b"name", "size", b"size", "small", b"small"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checksums", b"checksums", "coding", b"coding", "customer_salt", b"customer_salt", "key", b"key", "master", b"master", "name", b"name", "size", b"size", "small", b"small"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -296,6 +392,102 @@ class BlobNotice(_message.Message):
 Global___BlobNotice: _TypeAlias = BlobNotice  # noqa: Y015
 
 @_typing.final
+class BlobLockSettings(_message.Message):
+    """Object Lock is enabled if this is present. With a mode, each new version is retained for the days or the years."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MODE_FIELD_NUMBER: _builtins.int
+    DAYS_FIELD_NUMBER: _builtins.int
+    YEARS_FIELD_NUMBER: _builtins.int
+    mode: _builtins.str
+    days: _builtins.int
+    years: _builtins.int
+    def __init__(
+        self,
+        *,
+        mode: _builtins.str = ...,
+        days: _builtins.int = ...,
+        years: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["days", b"days", "mode", b"mode", "years", b"years"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobLockSettings: _TypeAlias = BlobLockSettings  # noqa: Y015
+
+@_typing.final
+class BlobPublicAccessBlock(_message.Message):
+    """S3's PublicAccessBlockConfiguration."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BLOCK_ACLS_FIELD_NUMBER: _builtins.int
+    IGNORE_ACLS_FIELD_NUMBER: _builtins.int
+    BLOCK_POLICY_FIELD_NUMBER: _builtins.int
+    RESTRICT_BUCKETS_FIELD_NUMBER: _builtins.int
+    block_acls: _builtins.bool
+    ignore_acls: _builtins.bool
+    block_policy: _builtins.bool
+    restrict_buckets: _builtins.bool
+    def __init__(
+        self,
+        *,
+        block_acls: _builtins.bool = ...,
+        ignore_acls: _builtins.bool = ...,
+        block_policy: _builtins.bool = ...,
+        restrict_buckets: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_acls", b"block_acls", "block_policy", b"block_policy", "ignore_acls", b"ignore_acls", "restrict_buckets", b"restrict_buckets"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobPublicAccessBlock: _TypeAlias = BlobPublicAccessBlock  # noqa: Y015
+
+@_typing.final
+class BlobCorsRule(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ORIGINS_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
+    HEADERS_FIELD_NUMBER: _builtins.int
+    EXPOSED_HEADERS_FIELD_NUMBER: _builtins.int
+    MAX_AGE_S_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    max_age_s: _builtins.str
+    """empty if it was not set"""
+    @_builtins.property
+    def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def exposed_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        origins: _abc.Iterable[_builtins.str] | None = ...,
+        methods: _abc.Iterable[_builtins.str] | None = ...,
+        headers: _abc.Iterable[_builtins.str] | None = ...,
+        exposed_headers: _abc.Iterable[_builtins.str] | None = ...,
+        max_age_s: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exposed_headers", b"exposed_headers", "headers", b"headers", "id", b"id", "max_age_s", b"max_age_s", "methods", b"methods", "origins", b"origins"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlobCorsRule: _TypeAlias = BlobCorsRule  # noqa: Y015
+
+@_typing.final
 class BlobSettings(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -305,31 +497,70 @@ class BlobSettings(_message.Message):
     RULES_FIELD_NUMBER: _builtins.int
     NOTICES_FIELD_NUMBER: _builtins.int
     TAGS_FIELD_NUMBER: _builtins.int
-    LOCATION_FIELD_NUMBER: _builtins.int
     OWNERSHIP_FIELD_NUMBER: _builtins.int
+    ACL_FIELD_NUMBER: _builtins.int
+    POLICY_FIELD_NUMBER: _builtins.int
+    PUBLIC_ACCESS_BLOCK_FIELD_NUMBER: _builtins.int
+    CORS_FIELD_NUMBER: _builtins.int
+    BLOCKED_ENCRYPTION_FIELD_NUMBER: _builtins.int
+    OBJECT_LOCK_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
     BUCKET_KEY_FIELD_NUMBER: _builtins.int
     TRANSITION_MINIMUM_FIELD_NUMBER: _builtins.int
+    KMS_ALGORITHM_FIELD_NUMBER: _builtins.int
+    KMS_KEY_FIELD_NUMBER: _builtins.int
+    ACCELERATE_FIELD_NUMBER: _builtins.int
+    LOGGING_FIELD_NUMBER: _builtins.int
+    REPLICATION_FIELD_NUMBER: _builtins.int
+    REQUEST_PAYMENT_FIELD_NUMBER: _builtins.int
+    WEBSITE_FIELD_NUMBER: _builtins.int
     versioning: _builtins.str
     """Enabled, Suspended, or empty if it was never enabled"""
     encrypted: _builtins.bool
     coding: _builtins.str
     """the erasure coding of large bodies; see BlobBody"""
+    ownership: _builtins.str
+    """What the S3 endpoint enforces.
+    ObjectOwnership; BucketOwnerEnforced disables ACLs
+    """
+    policy: _builtins.str
+    """JSON"""
+    blocked_encryption: _builtins.str
+    """SSE-C, NONE or empty"""
     location: _builtins.str
     """S3 settings that change nothing here. They are stored and returned; empty if they were never set.
     LocationConstraint
     """
-    ownership: _builtins.str
-    """ObjectOwnership"""
     bucket_key: _builtins.str
     """BucketKeyEnabled"""
     transition_minimum: _builtins.str
     """TransitionDefaultMinimumObjectSize"""
+    kms_algorithm: _builtins.str
+    """the SSEAlgorithm, unless it is AES256"""
+    kms_key: _builtins.str
+    """KMSMasterKeyID"""
+    accelerate: _builtins.str
+    """These are XML documents."""
+    logging: _builtins.str
+    replication: _builtins.str
+    request_payment: _builtins.str
+    website: _builtins.str
     @_builtins.property
     def rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobRule]: ...
     @_builtins.property
     def notices(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobNotice]: ...
     @_builtins.property
     def tags(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPair]: ...
+    @_builtins.property
+    def acl(self) -> Global___BlobAcl: ...
+    @_builtins.property
+    def public_access_block(self) -> Global___BlobPublicAccessBlock: ...
+    @_builtins.property
+    def cors(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobCorsRule]: ...
+    @_builtins.property
+    def object_lock(self) -> Global___BlobLockSettings:
+        """the store enforces this one, for every client"""
+
     def __init__(
         self,
         *,
@@ -339,14 +570,27 @@ class BlobSettings(_message.Message):
         rules: _abc.Iterable[Global___BlobRule] | None = ...,
         notices: _abc.Iterable[Global___BlobNotice] | None = ...,
         tags: _abc.Iterable[Global___BlobPair] | None = ...,
-        location: _builtins.str = ...,
         ownership: _builtins.str = ...,
+        acl: Global___BlobAcl | None = ...,
+        policy: _builtins.str = ...,
+        public_access_block: Global___BlobPublicAccessBlock | None = ...,
+        cors: _abc.Iterable[Global___BlobCorsRule] | None = ...,
+        blocked_encryption: _builtins.str = ...,
+        object_lock: Global___BlobLockSettings | None = ...,
+        location: _builtins.str = ...,
         bucket_key: _builtins.str = ...,
         transition_minimum: _builtins.str = ...,
+        kms_algorithm: _builtins.str = ...,
+        kms_key: _builtins.str = ...,
+        accelerate: _builtins.str = ...,
+        logging: _builtins.str = ...,
+        replication: _builtins.str = ...,
+        request_payment: _builtins.str = ...,
+        website: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acl", b"acl", "object_lock", b"object_lock", "public_access_block", b"public_access_block"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bucket_key", b"bucket_key", "coding", b"coding", "encrypted", b"encrypted", "location", b"location", "notices", b"notices", "ownership", b"ownership", "rules", b"rules", "tags", b"tags", "transition_minimum", b"transition_minimum", "versioning", b"versioning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accelerate", b"accelerate", "acl", b"acl", "blocked_encryption", b"blocked_encryption", "bucket_key", b"bucket_key", "coding", b"coding", "cors", b"cors", "encrypted", b"encrypted", "kms_algorithm", b"kms_algorithm", "kms_key", b"kms_key", "location", b"location", "logging", b"logging", "notices", b"notices", "object_lock", b"object_lock", "ownership", b"ownership", "policy", b"policy", "public_access_block", b"public_access_block", "replication", b"replication", "request_payment", b"request_payment", "rules", b"rules", "tags", b"tags", "transition_minimum", b"transition_minimum", "versioning", b"versioning", "website", b"website"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -573,6 +817,7 @@ class BlobOp(_message.Message):
     REQUEST_FIELD_NUMBER: _builtins.int
     TEST_EVENT_FIELD_NUMBER: _builtins.int
     IF_SETTINGS_FIELD_NUMBER: _builtins.int
+    BYPASS_GOVERNANCE_FIELD_NUMBER: _builtins.int
     kind: Global___BlobOp.Kind.ValueType
     bucket: _builtins.str
     key: _builtins.str
@@ -588,6 +833,8 @@ class BlobOp(_message.Message):
     origin: Global___BlobOp.Origin.ValueType
     test_event: _builtins.bool
     """SET: send s3:TestEvent to each destination of `settings.notices`"""
+    bypass_governance: _builtins.bool
+    """DELETE, DESCRIBE: ignore a retention period of the mode GOVERNANCE"""
     @_builtins.property
     def about(self) -> Global___BlobAbout: ...
     @_builtins.property
@@ -634,10 +881,11 @@ class BlobOp(_message.Message):
         request: Global___BlobRequest | None = ...,
         test_event: _builtins.bool = ...,
         if_settings: Global___BlobSettings | None = ...,
+        bypass_governance: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "if_settings", b"if_settings", "request", b"request", "settings", b"settings", "source", b"source"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "bodies", b"bodies", "bucket", b"bucket", "etag", b"etag", "fields", b"fields", "if_absent", b"if_absent", "if_etag", b"if_etag", "if_settings", b"if_settings", "key", b"key", "kind", b"kind", "ms", b"ms", "origin", b"origin", "parts", b"parts", "request", b"request", "settings", b"settings", "size", b"size", "source", b"source", "targets", b"targets", "test_event", b"test_event", "upload", b"upload", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "bodies", b"bodies", "bucket", b"bucket", "bypass_governance", b"bypass_governance", "etag", b"etag", "fields", b"fields", "if_absent", b"if_absent", "if_etag", b"if_etag", "if_settings", b"if_settings", "key", b"key", "kind", b"kind", "ms", b"ms", "origin", b"origin", "parts", b"parts", "request", b"request", "settings", b"settings", "size", b"size", "source", b"source", "targets", b"targets", "test_event", b"test_event", "upload", b"upload", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from hashlib import md5
 from typing import NamedTuple
 
+from tenfold.node.engines.blob import object_lock
 from tenfold.node.engines.blob.lifecycle import upload_expiration
 from tenfold.node.engines.blob.listing import read_page
 from tenfold.node.engines.blob.references import s3_error
@@ -52,7 +53,7 @@ class MultipartUploads(ObjectVersions):
 
     def begin(self, op: BlobOp, call: CallContext) -> BlobResult:
         """Start an upload and return its id. Ids sort by their start time."""
-        self._require_bucket(op.bucket)
+        object_lock.check_supported(self._bucket_settings(op.bucket), op.about)
         (random_hex,) = self._sql("SELECT hex(randomblob(8))").fetchone()
         upload_id = f"{call.now_ms:013x}{random_hex}"
         row = upload_id, op.bucket, op.key.encode(), op.ms, op.about.SerializeToString()

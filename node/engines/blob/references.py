@@ -73,7 +73,7 @@ class BodyReferences:
             self._sql("INSERT INTO small VALUES(?,?)", (body.name, body.small))
         if body.key:
             self._sql("INSERT INTO secret VALUES(?,?,?)", (body.name, body.key, body.master))
-        return BlobBody(name=body.name, size=body.size, coding=body.coding)
+        return BlobBody(name=body.name, size=body.size, coding=body.coding, customer_salt=body.customer_salt)
 
     def is_registered(self, body: str) -> bool:
         """Return whether a body has a count, which may be zero."""

@@ -20,6 +20,7 @@ from operator import itemgetter
 from google.protobuf.message import Message
 
 from tenfold.cluster.errors import invalid
+from tenfold.node.engines.blob import object_lock
 from tenfold.node.engines.blob.events import send_test_events
 from tenfold.node.engines.blob.lifecycle import expired_versions
 from tenfold.node.engines.blob.listing import Row, read_page
@@ -28,7 +29,6 @@ from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.blob.versions import AGE_MIN, NULL_VERSION, SELECT_VERSIONS, object_from_row, serialize_rest
 from tenfold.node.engines.database.base import BaseStore, CallContext
 from tenfold.proto.gen.blob_pb2 import (
-    BlobAbout,
     BlobAnswer,
     BlobObject,
     BlobOp,
@@ -41,6 +41,8 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 
 VERSIONS_PER_STEP = 200
 """How many versions one EXPIRE operation examines."""
+DESCRIPTIVE_FIELDS = ("headers", "meta", "tags", "checksums")
+"""What DESCRIBE replaces if it names no fields. The others protect the object."""
 SHARD_LOCK = b"blob\0"
 PUT_EVENTS = {
     BlobOp.UPLOAD: "ObjectCreated:Put",
@@ -98,6 +100,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         """Create the bucket. An existing one stays as it is, which is an error only with `if_absent`."""
         if op.if_absent and self._sql("SELECT 1 FROM bucket WHERE name=?", (op.bucket,)).fetchone():
             raise s3_error("BucketAlreadyOwnedByYou", f"bucket {op.bucket!r} already exists")
+        object_lock.check_settings(BlobSettings(), op.settings)
         row = op.bucket, op.ms, op.settings.SerializeToString()
         self._sql("INSERT OR IGNORE INTO bucket VALUES(?,?,?)", row)
         return BlobResult()
@@ -108,6 +111,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         if op.HasField("if_settings") and settings != op.if_settings:
             return BlobResult(left=True)
         _replace_fields(settings, op.settings, op.fields)
+        object_lock.check_settings(self._bucket_settings(op.bucket), settings)
         self._sql("UPDATE bucket SET settings=? WHERE name=?", (settings.SerializeToString(), op.bucket))
         if not op.test_event:
             return BlobResult()
@@ -156,7 +160,12 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         self.add_references(new.bodies)
         new.key = op.key
         if op.HasField("about"):
+            if op.about.customer_key != new.about.customer_key:
+                raise s3_error("PreconditionFailed", "the source is encrypted with another customer-provided key")
             new.about.CopyFrom(op.about)
+        else:
+            new.about.ClearField("acl")
+            new.about.ClearField("lock")
         result = self._insert_version(op, settings, new, "ObjectCreated:Copy", call)
         result.size = new.size
         return result
@@ -168,9 +177,17 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         return BlobResult(targets=results, told=any(result.told for result in results))
 
     def describe(self, op: BlobOp, call: CallContext) -> BlobResult:
-        """Replace the fields of an object's description that `op.fields` names, by default all of them."""
+        """Replace the fields of an object's description that `op.fields` names.
+
+        A lock in `op.about` changes either the legal hold or the retention period.
+        """
         stored = self._require_object(op.bucket, op.key, op.version, op.if_etag)
-        _replace_fields(stored.about, op.about, op.fields or BlobAbout.DESCRIPTOR.fields_by_name)
+        if "customer_key" in op.fields or op.about.HasField("customer_key"):
+            raise invalid("fields", "customer_key cannot be changed")
+        if "lock" in op.fields or op.about.HasField("lock"):
+            op.about.lock.CopyFrom(object_lock.merge(stored.about.lock, op.about.lock, op))
+            object_lock.check_supported(self._bucket_settings(op.bucket), op.about)
+        _replace_fields(stored.about, op.about, op.fields or DESCRIPTIVE_FIELDS)
         parameters = serialize_rest(stored), op.bucket, op.key.encode(), stored.age
         self._sql("UPDATE object SET rest=? WHERE bucket=? AND key=? AND age=?", parameters)
         return BlobResult(version=stored.version if stored.version != NULL_VERSION else "")
@@ -223,6 +240,8 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         for versions in batch.values():
             for expired in expired_versions(settings.rules, versions, op.ms):
                 is_current_object = expired is versions[0] and not expired.marker
+                if not is_current_object and object_lock.is_locked(expired, op):
+                    continue  # A current version only gets a delete marker, which a lock allows.
                 target = BlobTarget(key=expired.key, version="" if is_current_object else expired.version)
                 deletion = self._delete_target(op, target, settings, "LifecycleExpiration", call)
                 if deletion.told:

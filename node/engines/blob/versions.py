@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from tenfold.node.engines.blob import object_lock
 from tenfold.node.engines.blob.events import notify
 from tenfold.node.engines.blob.listing import Row
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
@@ -85,10 +86,12 @@ class ObjectVersions(BodyReferences):
 
         Unless versioning is enabled, it replaces the null version.
         """
+        object_lock.check_supported(settings, new.about)
+        object_lock.apply_default_retention(settings, new, op.ms)
         key = new.key.encode()
         is_versioned = settings.versioning == "Enabled"
         if not is_versioned:
-            self._delete_version(op.bucket, new.key, NULL_VERSION, call)
+            self._delete_version(op, new.key, NULL_VERSION, call)
         newest_age = "SELECT coalesce(min(age), 0) FROM object WHERE bucket=? AND key=?"
         age = self._sql(newest_age, (op.bucket, key)).fetchone()[0] - 1
         new.version = _version_id(call.now_ms, age) if is_versioned else NULL_VERSION
@@ -99,11 +102,12 @@ class ObjectVersions(BodyReferences):
         version = new.version if settings.versioning else ""
         return BlobResult(version=version, etag=new.etag, marker=new.marker, told=notified)
 
-    def _delete_version(self, bucket: str, key: str, version: str, call: CallContext) -> BlobObject | None:
-        """Delete a version permanently. Return it, or None if it did not exist."""
-        stored = self._find_version(bucket, key, version)
+    def _delete_version(self, op: BlobOp, key: str, version: str, call: CallContext) -> BlobObject | None:
+        """Delete a version permanently, and return it if it existed. Raises AccessDenied if it is locked."""
+        stored = self._find_version(op.bucket, key, version)
         if stored is not None:
-            self._sql("DELETE FROM object WHERE bucket=? AND key=? AND age=?", (bucket, key.encode(), stored.age))
+            object_lock.check_deletion(stored, op)
+            self._sql("DELETE FROM object WHERE bucket=? AND key=? AND age=?", (op.bucket, key.encode(), stored.age))
             self.drop_references(stored.bodies, call.now_ms)
         return stored
 
@@ -120,7 +124,7 @@ class ObjectVersions(BodyReferences):
         if settings.versioning and not target.version:
             marker = BlobObject(key=target.key, marker=True)
             return self._insert_version(op, settings, marker, f"{event_type}:DeleteMarkerCreated", call)
-        deleted = self._delete_version(op.bucket, target.key, target.version or NULL_VERSION, call)
+        deleted = self._delete_version(op, target.key, target.version or NULL_VERSION, call)
         if deleted is None:
             return BlobResult(version=target.version)
         notified = notify(call.database, op, settings, f"{event_type}:Delete", deleted)

@@ -6,9 +6,17 @@ from tenfold.node.protocols.http.server import Request
 
 
 def allows_any_origin(request: Request) -> bool:
+    """Return whether a page of any origin may send this request while authentication is on.
+
+    An S3 request is either signed or limited to what a bucket makes public. CORS rules decide who reads the reply.
+    """
+    return "x-amz-target" not in request.headers and "Action" not in request.arguments
+
+
+def is_presigned_or_form(request: Request) -> bool:
     """Return whether this is a presigned URL or a form upload, or the CORS preflight of one.
 
-    The signature limits what such a request can do, so a page of any origin may send it.
+    The signature limits what such a request can do, so it needs no CORS rule.
     """
     headers = request.headers
     is_form = headers.get("content-type", "").startswith("multipart/form-data") or (

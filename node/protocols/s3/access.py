@@ -1,30 +1,217 @@
-"""The rights that S3 requests need. An object has the name BUCKET/KEY, and a bucket the name BUCKET/.
+"""Decides whether an S3 request is allowed.
 
-A handler that learns of another resource, such as the source of a copy, checks it with `Call.require`.
+1. A Deny in the bucket's policy refuses it.
+2. The cluster's owner may do everything else, and a named credential what its grants allow. For grants, an object has
+   the name BUCKET/KEY, and a bucket the name BUCKET/.
+3. The bucket's policy and ACLs may allow more, also to anonymous requests, but only `actions.SHAREABLE_ACTIONS`.
+
+Invariant: only a credential with the right `admin` on a bucket or an object can share it, or let others share it.
+
+Step 1 uses settings that may be a few seconds old. Step 3 and every refusal use the current ones.
 """
 
 from __future__ import annotations
 
-from tenfold.cluster.access.credential import Credential
+import time
+from contextlib import suppress
+from typing import NamedTuple
+
+from tenfold.client.blob.operations import MISSING_OBJECT_ERRORS
+from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.access.grants import Right
-from tenfold.node.faults.hook import RequestHook
+from tenfold.cluster.access.operations import right_for
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.protocols import USER
+from tenfold.node.protocols.s3 import acls, actions
+from tenfold.node.protocols.s3.bucket_policy import ROOT_ARN, USER_ARN_PREFIX, Effect, Question, parse_policy
 from tenfold.node.protocols.s3.call import Call
+from tenfold.node.protocols.s3.errors import S3Error
+from tenfold.node.protocols.s3.policy_conditions import HEADER_KEYS, OBJECT_TAG, QUERY_KEYS
+from tenfold.node.protocols.s3.responses import ACCOUNT, bucket_arn
+from tenfold.proto.gen.blob_pb2 import BlobAcl, BlobObject, BlobSettings
 
-LISTINGS = frozenset(("ListObjects", "ListObjectsV2", "ListObjectVersions", "ListMultipartUploads"))
-OPEN_TO_USERS_OF_A_BUCKET = frozenset(("HeadBucket", "GetBucketLocation", "DeleteObjects"))
-"""Clients send the first two before anything else. DeleteObjects checks each of its keys."""
+OPEN_TO_USERS_OF_A_BUCKET = frozenset(("HeadBucket", "GetBucketLocation"))
+"""Clients send these before anything else, so a right on any key of the bucket suffices."""
+CHECKED_BY_HANDLER = frozenset(("PostObject", "DeleteObjects"))
+"""Their keys are in the body."""
 
 
-def authorize(hook: RequestHook, credential: Credential, call: Call) -> None:
-    """Raise PermissionDenied unless a credential may run the request's operation on what its URL names."""
+class Need(NamedTuple):
+    """An action on a bucket or an object, and the right with which a credential may perform it."""
+
+    action: str
+    right: Right
+    bucket: str
+    key: str = ""
+    version: str = ""
+
+
+async def authorize(call: Call) -> None:
+    """Refuse a request unless its sender may run its operation on what its URL names."""
     operation = call.request.operation
-    if not call.bucket:
-        hook.authorize(credential, operation, [])
-    elif operation in OPEN_TO_USERS_OF_A_BUCKET:
-        credential.require_some(hook.right_for(credential, operation), "blob", f"{call.bucket}/")
-    elif operation in LISTINGS:
-        hook.authorize(credential, operation, [f"{call.bucket}/{call.arguments.get('prefix', '')}"])
-    elif hook.right_for(credential, operation) is Right.ADMIN:
-        hook.authorize(credential, operation, [f"{call.bucket}/"])
+    if operation in CHECKED_BY_HANDLER:
+        return
+    action = actions.ACTION_OF_OPERATION[operation]
+    right = right_for("s3", operation) or Right.ADMIN
+    if operation in ("ListBuckets", "CreateBucket"):
+        call.require(right, "blob", f"{call.bucket}/" if call.bucket else "")
+    elif not call.key:
+        await require(call, Need(action, right, call.bucket))
     else:
-        hook.authorize(credential, operation, [f"{call.bucket}/{call.key}"])
+        call.authorized_object = await require_on_object(call, action, right)
+        if operation == "GetObjectAttributes" and call.bucket_settings.policy:
+            await require_on_object(call, operation, right)  # AWS requires both actions.
+
+
+async def require_on_object(call: Call, action: str, right: Right) -> BlobObject | None:
+    """Call `require` for the object or version that the request names."""
+    version = call.arguments.get("versionId", "")
+    return await require(call, Need(actions.for_version(action, version), right, call.bucket, call.key, version))
+
+
+async def require_to_set_acl(call: Call, acl: BlobAcl | None) -> None:
+    """Refuse a request that gives its object an ACL, unless the sender may. A public ACL needs the right `admin`."""
+    if acl is not None:
+        await require_on_object(call, "PutObjectAcl", Right.ADMIN if acls.is_public(acl) else Right.WRITE)
+
+
+async def bypasses_governance(call: Call, key: str) -> bool:
+    """Return whether the request asks to ignore a GOVERNANCE retention period on a key, and its sender may do so."""
+    if call.headers.get("x-amz-bypass-governance-retention", "").lower() != "true":
+        return False
+    need = Need(actions.BYPASS_GOVERNANCE, Right.ADMIN, call.bucket, key)
+    if _is_granted(call, need):
+        with suppress(S3Error):
+            await require(call, need)
+            return True
+    return False
+
+
+async def require(call: Call, need: Need) -> BlobObject | None:
+    """Raise AccessDenied or PermissionDenied unless the sender may perform an action.
+
+    If the decision depended on the object's ACL or tags, return that object. A read must then serve exactly this one.
+    """
+    is_granted = _is_granted(call, need)
+    if is_granted:
+        settings = await call.blob.cached_settings(need.bucket)
+        if need.bucket == call.bucket:
+            call.bucket_settings = settings
+        if not settings.policy or (_user(call) == USER and need.action in actions.POLICY_MANAGEMENT):
+            return None
+        policy = parse_policy(settings.policy, need.bucket)
+        if not policy.reads_object_tags and policy.decide(_question(call, need, None)) is not Effect.DENY:
+            return None
+    try:
+        settings = await call.read_settings(need.bucket)
+    except TenfoldError as error:
+        if s3_error_name(error) == "NoSuchBucket" and not (is_granted or call.is_anonymous):
+            raise _refusal(call, need) from None
+        raise
+    return await _decide(call, need, settings, is_granted=is_granted)
+
+
+async def _decide(call: Call, need: Need, settings: BlobSettings, *, is_granted: bool) -> BlobObject | None:
+    """Apply the policy, the bucket's ACL and the object's ACL, in this order. Returns and raises as `require`."""
+    policy = parse_policy(settings.policy, need.bucket)
+    reads_tags = bool(need.key) and policy.reads_object_tags
+    stored = await _find(call, need) if reads_tags else None
+    effect = policy.decide(_question(call, need, stored))
+    if effect is Effect.DENY:
+        raise S3Error("AccessDenied", f"The bucket policy denies s3:{need.action} on {_resource(need)}.")
+    is_restricted = call.is_anonymous and settings.public_access_block.restrict_buckets and policy.is_public
+    is_shared = effect is Effect.ALLOW and need.action in actions.SHAREABLE_ACTIONS and not is_restricted
+    if is_granted or is_shared or _bucket_acl_allows(call, need.action, settings):
+        return stored
+    permission = actions.OBJECT_PERMISSIONS.get(need.action)
+    if permission is None or not acls.are_in_force(settings):
+        raise _refusal(call, need)
+    if not reads_tags:
+        stored = await _find(call, need)
+    if stored is None and _bucket_acl_allows(call, "ListBucket", settings):  # A listing would reveal the absence too.
+        raise S3Error("NoSuchVersion" if need.version else "NoSuchKey", f"The bucket has no {need.key!r}.")
+    if stored is None or not acls.grants(stored.about.acl, permission, is_anonymous=call.is_anonymous):
+        raise _refusal(call, need)
+    return stored
+
+
+def _is_granted(call: Call, need: Need) -> bool:
+    """Return whether the sender is the owner, or a credential whose grants cover the need."""
+    credential = call.request.credential
+    if credential is None:
+        return not call.is_anonymous
+    if call.request.operation in OPEN_TO_USERS_OF_A_BUCKET:
+        with suppress(TenfoldError):
+            credential.require_some(need.right, "blob", f"{need.bucket}/")
+            return True
+    return credential.allows(need.right, "blob", _granted_name(call, need))
+
+
+def _granted_name(call: Call, need: Need) -> str:
+    """Return the name on which a credential needs its right. For a listing, that is the prefix."""
+    is_listing = need.action in actions.LISTING_ACTIONS
+    return f"{need.bucket}/{call.arguments.get('prefix', '') if is_listing else need.key}"
+
+
+def _bucket_acl_allows(call: Call, action: str, settings: BlobSettings) -> bool:
+    """Return whether the bucket's ACL allows an action. Whoever may create an object may choose its first ACL."""
+    if action == "PutObjectAcl" and call.request.operation != "PutObjectAcl":
+        action = "PutObject"
+    permission = actions.BUCKET_PERMISSIONS.get(action, "")
+    return acls.are_in_force(settings) and acls.grants(settings.acl, permission, is_anonymous=call.is_anonymous)
+
+
+async def _find(call: Call, need: Need) -> BlobObject | None:
+    """Return the object that a need names, or None if there is none."""
+    try:
+        return await call.blob.find(need.bucket, need.key, version=need.version)
+    except TenfoldError as error:
+        if s3_error_name(error) in (*MISSING_OBJECT_ERRORS, "NoSuchVersion"):
+            return None
+        raise
+
+
+def _refusal(call: Call, need: Need) -> Exception:
+    """Return the error for a sender whom nothing allows the action."""
+    if (credential := call.request.credential) is not None:
+        return credential.refusal(f"{need.right.label} on blob {_granted_name(call, need)[:200]!r}")
+    return S3Error("AccessDenied", f"The request is not signed, and s3:{need.action} is not public here.")
+
+
+def _user(call: Call) -> str:
+    """Return the name of the sender, or "" for an anonymous request."""
+    if call.request.credential is not None:
+        return call.request.credential.name
+    return "" if call.is_anonymous else USER
+
+
+def _resource(need: Need) -> str:
+    return bucket_arn(f"{need.bucket}/{need.key}" if need.key else need.bucket)
+
+
+def _question(call: Call, need: Need, stored: BlobObject | None) -> Question:
+    """Return what the policy is asked, with the value of every condition key that the request has."""
+    request = call.request
+    user = _user(call)
+    now_s = time.time()
+    values = {
+        "aws:currenttime": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s)),
+        "aws:epochtime": str(int(now_s)),
+        "aws:referer": request.headers.get("referer"),
+        "aws:securetransport": "true" if request.scheme == "https" else "false",
+        "aws:sourceip": request.remote,
+        "aws:useragent": request.headers.get("user-agent"),
+        "s3:versionid": need.version or None,
+        **{key: call.headers.get(header) for key, header in HEADER_KEYS.items()},
+    }
+    if need.action in actions.LISTING_ACTIONS:
+        values |= {key: call.arguments.get(parameter) for key, parameter in QUERY_KEYS.items()}
+    if user:
+        values["aws:principalaccount"] = ACCOUNT
+        values["aws:principalarn"] = ROOT_ARN if user == USER else USER_ARN_PREFIX + user
+        values["aws:principalisawsservice"] = "false"
+        values["aws:username"] = user
+    if stored is not None:
+        values |= {OBJECT_TAG + tag.name: tag.value for tag in stored.about.tags}
+    context = {key: value for key, value in values.items() if value is not None}
+    return Question(user, need.action, _resource(need), context)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from urllib.parse import quote
 from xml.etree.ElementTree import Element
@@ -16,49 +17,104 @@ from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.parameters import Schema, parse_number
 from tenfold.node.protocols.s3.payload import Payload
 from tenfold.node.protocols.s3.responses import last_modified
-from tenfold.proto.gen.blob_pb2 import BlobObject, BlobRequest
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobOp, BlobQuery, BlobRequest, BlobResult, BlobSettings
 
 KEY_BYTES_MAX = 1024
 PAGE_SIZE_MAX = 1000
 PARTS_MAX = 10_000
 INTEGER_MAX = 2**31 - 1
+RELEASED_SETTINGS = frozenset(
+    {"versioning", "encrypted", "coding", "rules", "notices", "tags"}
+    | {"location", "ownership", "bucket_key", "transition_minimum"}
+)
+"""The fields of BlobSettings that can be set while nodes without FEATURE_OBJECT_PROTECTION are running."""
 
 
 class Call:
     """An S3 request."""
 
     def __init__(
-        self, request: Request, request_id: str, bucket: str, key: str, client: Client, keys: SigningKeys
+        self,
+        request: Request,
+        request_id: str,
+        client: Client,
+        keys: SigningKeys,
+        all_nodes_upgraded: Callable[[], bool],
     ) -> None:
         self.request = request
-        self.bucket = bucket
-        self.key = key
+        self.bucket = ""
+        self.key = ""
+        """The bucket and the key are set once the path has been decoded."""
         self.signing_keys = keys
         self.client = client
         self.blob = client.blob
         self.headers = request.headers
         self.arguments = request.arguments
+        self._all_nodes_upgraded = all_nodes_upgraded
+        self.is_anonymous = keys.are_required
+        """True until a signature has been verified. With authentication off, every request is the owner's."""
+        self.bucket_settings = BlobSettings()
+        """The bucket's settings as this request has last seen them, which may be from a cache."""
+        self.authorized_object: BlobObject | None = None
+        """The requested object, if its own ACL or tags have allowed the request."""
         self.sender = BlobRequest(id=request_id, address=request.remote)
         """The request's id and client address, for event notifications."""
-        self.run = partial(self.blob.execute, bucket=bucket, request=self.sender)
+
+    @property
+    def run(self) -> partial[Coroutine[None, None, BlobResult]]:
         """Runs a BlobOp of the given kind on the request's bucket."""
-        self.query = partial(self.blob.run_query, bucket=bucket)
+        return partial(self.blob.execute, bucket=self.bucket, request=self.sender)
+
+    @property
+    def query(self) -> partial[Coroutine[None, None, BlobAnswer]]:
         """Runs a BlobQuery of the given kind on the request's bucket."""
+        return partial(self.blob.run_query, bucket=self.bucket)
 
     async def authenticate(self, verify: Verify) -> None:
         """Find out who has signed the request. Raises S3Error."""
         if code := await self.signing_keys.authenticate(self.request, verify):
             raise S3Error(code)
+        self.is_anonymous = False
 
     def require(self, right: Right, service: str, name: str) -> None:
-        """Raise PermissionDenied unless the sender has a right on a resource that the URL does not name."""
+        """Raise PermissionDenied unless the sender has a right that no bucket policy or ACL can give."""
+        if self.is_anonymous:
+            raise S3Error("AccessDenied", "The request is not signed.")
         if self.request.credential is not None:
             self.request.credential.require(right, service, name)
 
+    async def read_settings(self, bucket: str = "") -> BlobSettings:
+        """Return the current settings of a bucket, by default the request's."""
+        bucket = bucket or self.bucket
+        settings = (await self.blob.run_query(BlobQuery.SETTINGS, bucket)).settings
+        if bucket == self.bucket:
+            self.bucket_settings = settings
+        return settings
+
+    async def replace_settings(self, new: BlobSettings, fields: Sequence[str], *, test_event: bool = False) -> None:
+        """Replace some fields of the bucket's settings."""
+        self.check_nodes_support(new)
+        # An older leader refuses the name of a field that it lacks, even if that is only to be cleared.
+        if not self._all_nodes_upgraded():
+            in_use = {field.name for field, _ in (await self.read_settings()).ListFields()}
+            fields = [name for name in fields if name in RELEASED_SETTINGS | in_use]
+        await self.run(BlobOp.SET, settings=new, fields=fields, test_event=test_event)
+
+    def check_nodes_support(self, settings: BlobSettings) -> None:
+        """Refuse settings that a node of an older release would not enforce."""
+        for field, _ in settings.ListFields():
+            if field.name not in RELEASED_SETTINGS:
+                self.require_upgraded_nodes(f"The bucket setting {field.name}")
+
+    def require_upgraded_nodes(self, feature: str) -> None:
+        """Refuse a feature unless every node is known to have it."""
+        if not self._all_nodes_upgraded():
+            raise S3Error("SlowDown", f"{feature} needs every node to be upgraded, and to have been reachable since.")
+
     @property
     def secret(self) -> str:
-        """What the request is signed with, or "" if authentication is off."""
-        return self.signing_keys.secret_of(self.request)
+        """What the request is signed with, or "" if it needs no signature."""
+        return "" if self.is_anonymous else self.signing_keys.secret_of(self.request)
 
     @property
     def url(self) -> str:
@@ -92,6 +148,8 @@ class Call:
 
         With `brief`, the result describes the object, but lacks what is needed to read its data.
         """
+        if self.authorized_object is not None:
+            return self.authorized_object
         version = self.arguments.get("versionId", "")
         stored = await self.blob.find(self.bucket, self.key, version=version, markers=True, brief=brief)
         if not stored.marker:

@@ -6,21 +6,22 @@ written while versioning was off.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 from urllib.parse import unquote, unquote_to_bytes
 
-from tenfold.client.blob.state import from_pairs, s3_error_name, to_pairs
+from tenfold.client.blob.state import Object, from_pairs, s3_error_name, to_pairs
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.http_conditions import evaluate_preconditions
 from tenfold.node.protocols.aws.documents import format_timestamp
 from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.s3 import checksums, description
+from tenfold.node.protocols.s3 import access, actions, checksums, customer_keys, description
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.payload import BYTES_MAX, Payload
-from tenfold.node.protocols.s3.responses import ENCRYPTION, STORAGE_CLASS, xml
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject
+from tenfold.node.protocols.s3.responses import ENCRYPTION, STORAGE_CLASS, WEBSITE_REDIRECT, xml
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobOp
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +31,9 @@ class Source:
     bucket: str
     version: str
     stored: BlobObject
+    customer_key: bytes = field(repr=False)
+    is_pinned: bool
+    """Whether access was allowed for this very object, so that the copy must not take a newer one."""
 
     @property
     def headers(self) -> dict[str, str]:
@@ -45,8 +49,9 @@ async def read_source(call: Call) -> Source:
     parameter, _, version = map(unquote, query.partition("="))
     if not (bucket and key) or (query and (parameter != "versionId" or not version)):
         raise S3Error("InvalidArgument", "x-amz-copy-source must be BUCKET/KEY or BUCKET/KEY?versionId=ID.")
-    call.require(Right.READ, "blob", f"{bucket}/{key}")
-    stored = await call.blob.find(bucket, key, version=version, markers=bool(version))
+    need = access.Need(actions.for_version("GetObject", version), Right.READ, bucket, key, version)
+    authorized = await access.require(call, need)
+    stored = authorized or await call.blob.find(bucket, key, version=version, markers=bool(version))
     if stored.marker:
         raise S3Error("InvalidRequest", "x-amz-copy-source must not name a delete marker.")
 
@@ -55,7 +60,8 @@ async def read_source(call: Call) -> Source:
 
     if evaluate_preconditions(source_header, stored.etag, stored.made_ms // 1000):
         raise S3Error("PreconditionFailed")
-    return Source(bucket, version, stored)
+    customer_key = customer_keys.verified_key(call.headers, stored.about, customer_keys.SOURCE_PREFIX)
+    return Source(bucket, version, stored, customer_key, is_pinned=authorized is not None)
 
 
 async def copy_object(call: Call) -> Response:
@@ -67,25 +73,13 @@ async def copy_object(call: Call) -> Response:
     if stored.size > BYTES_MAX:
         raise S3Error("InvalidRequest", f"The source has over {BYTES_MAX} bytes. Use a multipart upload to copy it.")
     _check_changes_something(call, source, requested)
-    attributes = await _describe_copy(call, stored, requested)
-    encrypted = bool(description.encryption_header(attributes))
-    reference = {"bucket": source.bucket, "key": stored.key, "version": source.version}
-    if stored.version != "null":
-        reference["version"] = stored.version
-    # A plain copy takes whatever the source is when it commits. Any other is valid only for the source as it was read.
-    has_source_conditions = any(name.startswith("x-amz-copy-source-if") for name in call.headers)
-    if attributes != stored.about or encrypted or has_source_conditions:
-        reference["etag"] = stored.etag
-        conditions["about"] = attributes
-    try:
-        copy = await call.blob.copy_record(
-            reference, stored, call.bucket, call.key, encrypted=encrypted, request=call.sender, **conditions
-        )
-    except TenfoldError as error:
-        if s3_error_name(error) == "PreconditionFailed" and not (conditions["if_absent"] or conditions["if_etag"]):
-            raise S3Error("SlowDown", "The source changed while it was being copied. Try again.") from None
-        raise
-    sums = checksums.with_type(from_pairs(attributes.checksums)) if copy.etag == stored.etag else {}
+    attributes = await _describe_copy(call, source, requested)
+    if source.customer_key or attributes.HasField("customer_key"):
+        copy = await _copy_with_customer_keys(call, source, attributes, conditions)
+    else:
+        copy = await _copy_record(call, source, attributes, conditions)
+    is_expected_source = copy.etag == stored.etag or source.customer_key or attributes.HasField("customer_key")
+    sums = checksums.with_type(from_pairs(attributes.checksums)) if is_expected_source else {}
     result = [
         ("ETag", f'"{copy.etag}"'),
         ("LastModified", format_timestamp(call.blob.now_ms())),
@@ -95,12 +89,58 @@ async def copy_object(call: Call) -> Response:
     return xml("CopyObjectResult", result, headers)
 
 
+async def _copy_with_customer_keys(
+    call: Call, source: Source, attributes: BlobAbout, conditions: dict[str, Any]
+) -> Object:
+    """Read the source and store it again, since the copy has another key."""
+    algorithm = next((pair.name for pair in attributes.checksums if pair.name != "type"), "")
+    payload = Payload({}, call.blob.bytes_of(source.stored, customer_key=source.customer_key), algorithm=algorithm)
+    encrypted = bool(description.encryption_header(attributes))
+    body, etag = await customer_keys.upload(call, payload, customer_keys.parse_key(call.headers), encrypted=encrypted)
+    del attributes.checksums[:]  # The copy has one part, so a composite checksum does not apply to it.
+    attributes.checksums.extend(to_pairs(payload.checksums))
+    return await call.blob.commit(
+        call.bucket,
+        call.key,
+        body,
+        etag,
+        about=attributes,
+        origin=BlobOp.OTHER_OBJECT,
+        request=call.sender,
+        **conditions,
+    )
+
+
+async def _copy_record(call: Call, source: Source, attributes: BlobAbout, conditions: dict[str, Any]) -> Object:
+    """Copy through the blob client, which shares the source's data if it can."""
+    stored = source.stored
+    encrypted = bool(description.encryption_header(attributes))
+    reference = {"bucket": source.bucket, "key": stored.key, "version": source.version}
+    if stored.version != "null":
+        reference["version"] = stored.version
+    # A plain copy takes whatever the source is when it commits. Any other is valid only for the source as it was read.
+    has_source_conditions = any(name.startswith("x-amz-copy-source-if") for name in call.headers)
+    is_protected = source.is_pinned or attributes.HasField("acl") or attributes.HasField("lock")
+    if attributes != stored.about or encrypted or has_source_conditions or is_protected:
+        reference["etag"] = stored.etag
+        conditions["about"] = attributes
+    try:
+        return await call.blob.copy_record(
+            reference, stored, call.bucket, call.key, encrypted=encrypted, request=call.sender, **conditions
+        )
+    except TenfoldError as error:
+        if s3_error_name(error) == "PreconditionFailed" and not (conditions["if_absent"] or conditions["if_etag"]):
+            raise S3Error("SlowDown", "The source changed while it was being copied. Try again.") from None
+        raise
+
+
 def _check_changes_something(call: Call, source: Source, requested: BlobAbout) -> None:
     """Refuse a copy onto itself that changes nothing. Its sender has usually forgotten the metadata directive."""
     if (source.bucket, source.stored.key) != (call.bucket, call.key) or source.version:
         return
     encrypts = description.encryption_header(requested) and not description.is_encrypted(source.stored)
-    changes = not {STORAGE_CLASS, ENCRYPTION, checksums.ALGORITHM_HEADER}.isdisjoint(call.headers)
+    changing_headers = {STORAGE_CLASS, ENCRYPTION, WEBSITE_REDIRECT, checksums.ALGORITHM_HEADER, *customer_keys.HEADERS}
+    changes = source.customer_key or not changing_headers.isdisjoint(call.headers)
     if not (encrypts or changes or call.headers.get("x-amz-metadata-directive") == "REPLACE"):
         message = (
             "This copy request is illegal because it is trying to copy an object to itself without changing the "
@@ -109,23 +149,35 @@ def _check_changes_something(call: Call, source: Source, requested: BlobAbout) -
         raise S3Error("InvalidRequest", message)
 
 
-async def _describe_copy(call: Call, stored: BlobObject, requested: BlobAbout) -> BlobAbout:
+async def _describe_copy(call: Call, source: Source, requested: BlobAbout) -> BlobAbout:
     """Return the description of a copy, computing a new checksum if the request names an algorithm.
 
-    Metadata and tags follow their directives. The storage class is the request's, and encryption is never lost.
+    Metadata and tags follow their directives. The storage class, the ACL and the lock are the request's. Encryption
+    with the cluster's keys is never lost, unless a customer's key replaces it.
     """
+    stored = source.stored
     metadata_source = requested if call.headers.get("x-amz-metadata-directive") == "REPLACE" else stored.about
     tags_source = requested if call.headers.get("x-amz-tagging-directive") == "REPLACE" else stored.about
     headers = {pair.name: pair.value for pair in metadata_source.headers if pair.name in description.CONTENT_HEADERS}
-    headers |= {pair.name: pair.value for pair in requested.headers if pair.name in (STORAGE_CLASS, ENCRYPTION)}
-    if description.is_encrypted(stored):
+    headers |= {
+        pair.name: pair.value
+        for pair in requested.headers
+        if pair.name in (STORAGE_CLASS, ENCRYPTION, WEBSITE_REDIRECT)
+    }
+    if description.is_encrypted(stored) and not requested.HasField("customer_key"):
         headers[ENCRYPTION] = "AES256"
     sums = from_pairs(stored.about.checksums)
     if algorithm := call.headers.get(checksums.ALGORITHM_HEADER, "").lower():
-        payload = Payload({}, call.blob.bytes_of(stored), algorithm=algorithm)
+        payload = Payload({}, call.blob.bytes_of(stored, customer_key=source.customer_key), algorithm=algorithm)
         async for _ in payload.blocks():  # Reading the data computes the checksum.
             pass
         sums = payload.checksums
     return BlobAbout(
-        headers=to_pairs(headers), meta=metadata_source.meta, tags=tags_source.tags, checksums=to_pairs(sums)
+        headers=to_pairs(headers),
+        meta=metadata_source.meta,
+        tags=tags_source.tags,
+        checksums=to_pairs(sums),
+        acl=requested.acl if requested.HasField("acl") else None,
+        lock=requested.lock if requested.HasField("lock") else None,
+        customer_key=requested.customer_key if requested.HasField("customer_key") else None,
     )

@@ -10,6 +10,7 @@ from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.protocols.aws.documents import XmlElements
 from tenfold.node.protocols.http.server import Response
+from tenfold.node.protocols.s3 import access, actions
 from tenfold.node.protocols.s3.call import PAGE_SIZE_MAX, Call, check_key
 from tenfold.node.protocols.s3.description import required_etag
 from tenfold.node.protocols.s3.errors import S3Error, to_s3_error
@@ -27,7 +28,8 @@ async def delete_object(call: Call) -> Response:
     etag = required_etag(call.headers.get("if-match"))
     target = BlobTarget(key=call.key, version=call.arguments.get("versionId", ""), etag=etag)
     token = call.retry_token if etag else b""  # Otherwise the retry of a conditional delete would fail.
-    (result,) = (await call.run(BlobOp.DELETE, targets=[target], token=token)).targets
+    bypass = await access.bypasses_governance(call, call.key)
+    (result,) = (await call.run(BlobOp.DELETE, targets=[target], token=token, bypass_governance=bypass)).targets
     headers = {"x-amz-version-id": result.version} if result.version else {}
     if result.marker:
         headers["x-amz-delete-marker"] = "true"
@@ -37,7 +39,8 @@ async def delete_object(call: Call) -> Response:
 async def delete_objects(call: Call) -> Response:
     """Handle DeleteObjects.
 
-    An object with a condition is deleted in a commit of its own, so that its failure affects no other.
+    An object with a condition is deleted in a commit of its own, so that its failure affects no other. So is a
+    version in a bucket with Object Lock. If any key is not allowed, nothing is deleted.
     """
     root = await call.document(DELETE, needs_checksum=True)
     elements = root.findall("Object")
@@ -48,14 +51,20 @@ async def delete_objects(call: Call) -> Response:
     targets = []
     for element in elements:
         target = _parse_target(element)
-        call.require(Right.WRITE, "blob", f"{call.bucket}/{target.key}")
+        action = actions.for_version("DeleteObject", target.version)
+        await access.require(call, access.Need(action, Right.WRITE, call.bucket, target.key, target.version))
         if element.findtext("VersionId") == "":  # treating it as absent would delete the current version
             rows.append(_error_row(target, S3Error("NoSuchVersion", "VersionId is empty.")))
         else:
             targets.append(target)
-    unconditional = [target for target in targets if not target.etag]
+    has_locks = any(target.version for target in targets) and (await call.read_settings()).HasField("object_lock")
+
+    def may_fail(target: BlobTarget) -> bool:
+        return bool(target.etag or (has_locks and target.version))
+
+    unconditional = [target for target in targets if not may_fail(target)]
     batches = [unconditional[start : start + BATCH_SIZE] for start in range(0, len(unconditional), BATCH_SIZE)]
-    batches += [[target] for target in targets if target.etag]
+    batches += [[target] for target in targets if may_fail(target)]
     for batch in batches:
         rows += await _delete_batch(call, batch)
     if quiet:
@@ -73,12 +82,13 @@ def _parse_target(element: Element) -> BlobTarget:
 
 async def _delete_batch(call: Call, targets: Sequence[BlobTarget]) -> XmlElements:
     """Delete the targets in one commit, and return their elements for the response."""
+    is_alone = len(targets) == 1
+    bypass = is_alone and await access.bypasses_governance(call, targets[0].key)
     try:
-        results = (await call.run(BlobOp.DELETE, targets=targets)).targets
+        results = (await call.run(BlobOp.DELETE, targets=targets, bypass_governance=bypass)).targets
     except TenfoldError as error:
-        is_conditional = bool(targets[0].etag)  # Such a target is alone in its batch.
         concerns_target = s3_error_name(error) not in ("", "NoSuchBucket")
-        if not (is_conditional and concerns_target):
+        if not (is_alone and concerns_target):
             raise
         return [_error_row(targets[0], to_s3_error(error, call.request))]
     rows: XmlElements = []

@@ -12,13 +12,21 @@ from typing import Any
 from urllib.parse import parse_qsl, quote
 
 from tenfold.client.blob.state import DEFAULT_CONTENT_TYPE, from_pairs, to_pairs
+from tenfold.cluster.access.grants import Right
 from tenfold.node.engines.blob.lifecycle import object_expiration
+from tenfold.node.protocols.s3 import access, acls, customer_keys, locks
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.parameters import METADATA
-from tenfold.node.protocols.s3.responses import ENCRYPTION, STORAGE_CLASS, last_modified, version_header
+from tenfold.node.protocols.s3.responses import (
+    ENCRYPTION,
+    STORAGE_CLASS,
+    WEBSITE_REDIRECT,
+    last_modified,
+    version_header,
+)
 from tenfold.node.protocols.s3.tags import validated_tags
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobKeyCheck, BlobObject
 
 CONTENT_HEADERS = (
     "cache-control",
@@ -33,8 +41,11 @@ NEW_OBJECT_HEADERS = (
     STORAGE_CLASS,
     ENCRYPTION,
     f"{ENCRYPTION}-bucket-key-enabled",
-    "x-amz-acl",
     "x-amz-tagging",
+    WEBSITE_REDIRECT,
+    *acls.HEADERS,
+    *customer_keys.HEADERS,
+    *locks.HEADERS,
 )
 METADATA_BYTES_MAX = 2048
 YEAR_10000_MS = 253_402_300_800_000
@@ -55,7 +66,7 @@ def check_header(name: str, value: str) -> None:
 
 async def describe_new_object(call: Call) -> BlobAbout:
     """Return the description that the request gives its object. It records whether the object is to be encrypted."""
-    headers = {name: call.headers[name] for name in CONTENT_HEADERS if name in call.headers}
+    headers = {name: call.headers[name] for name in (*CONTENT_HEADERS, WEBSITE_REDIRECT) if name in call.headers}
     encodings = [name for name in headers.pop("content-encoding", "").split(",") if name.strip() != "aws-chunked"]
     if encoding := ",".join(encodings).strip():
         headers["content-encoding"] = encoding
@@ -69,9 +80,31 @@ async def describe_new_object(call: Call) -> BlobAbout:
     tags = validated_tags(parse_qsl(call.headers.get("x-amz-tagging", ""), keep_blank_values=True))
     if call.headers.get(STORAGE_CLASS, "STANDARD") != "STANDARD":
         headers[STORAGE_CLASS] = call.headers[STORAGE_CLASS]
-    if ENCRYPTION in call.headers or (await call.blob.cached_settings(call.bucket)).encrypted:
+    if tags:
+        await access.require_on_object(call, "PutObjectTagging", Right.WRITE)
+    acl = acls.from_headers(call.headers)
+    await access.require_to_set_acl(call, acl)
+    await acls.check_acceptable(call, acl)
+    key_check = _new_key_check(call)
+    if key_check is None and (ENCRYPTION in call.headers or call.bucket_settings.encrypted):
         headers[ENCRYPTION] = "AES256"
-    return BlobAbout(headers=to_pairs(headers), meta=to_pairs(metadata), tags=tags)
+    lock = await locks.from_headers(call)
+    return BlobAbout(
+        headers=to_pairs(headers), meta=to_pairs(metadata), tags=tags, acl=acl, lock=lock, customer_key=key_check
+    )
+
+
+def _new_key_check(call: Call) -> BlobKeyCheck | None:
+    """Return what a new object records about the request's customer-provided key, or None if there is no such key."""
+    key = customer_keys.parse_key(call.headers)
+    if not key:
+        return None
+    if ENCRYPTION in call.headers:
+        raise S3Error("InvalidArgument", f"{ENCRYPTION} cannot be combined with {customer_keys.PREFIX}key.")
+    if call.bucket_settings.blocked_encryption == "SSE-C":
+        raise S3Error("AccessDenied", "The bucket's BlockedEncryptionTypes forbids customer-provided keys.")
+    call.require_upgraded_nodes("A customer-provided key")
+    return customer_keys.new_check(key)
 
 
 def write_conditions(call: Call) -> dict[str, Any]:
@@ -104,7 +137,9 @@ def encryption_header(attributes: BlobAbout) -> dict[str, str]:
 
 
 def is_encrypted(stored: BlobObject) -> bool:
-    """Return whether an object's data is encrypted. An empty object has no data, so its description decides."""
+    """Return whether an object is encrypted with the cluster's keys. For an empty one, its description decides."""
+    if stored.about.HasField("customer_key"):
+        return False
     return bool(stored.bodies[0].key if stored.bodies else encryption_header(stored.about))
 
 
@@ -122,8 +157,8 @@ def object_headers(stored: BlobObject) -> dict[str, str]:
     headers |= metadata
     if missing := len(stored.about.meta) - len(metadata):
         headers["x-amz-missing-meta"] = str(missing)
-    if STORAGE_CLASS in stored_headers:
-        headers[STORAGE_CLASS] = stored_headers[STORAGE_CLASS]
+    headers |= {name: stored_headers[name] for name in (STORAGE_CLASS, WEBSITE_REDIRECT) if name in stored_headers}
+    headers |= locks.as_headers(stored.about.lock)
     if stored.about.tags:
         headers["x-amz-tagging-count"] = str(len(stored.about.tags))
     if is_encrypted(stored):
@@ -146,6 +181,7 @@ async def expiration_header(call: Call, size: int, attributes: BlobAbout, made_m
 async def written_headers(call: Call, version: str, size: int, attributes: BlobAbout) -> dict[str, str]:
     """Return the headers that every response to the creation of an object has."""
     headers = encryption_header(attributes) | await expiration_header(call, size, attributes, call.blob.now_ms())
+    headers |= customer_keys.response_headers(customer_keys.parse_key(call.headers))
     if version not in ("", "null"):
         headers["x-amz-version-id"] = version
     return headers

@@ -15,6 +15,7 @@ ERRORS = {
         code: (400 if code.startswith("Authorization") else 403, message)
         for code, message in SIGNATURE_ERROR_MESSAGES.items()
     },
+    "AccessForbidden": (403, ""),
     "BucketAlreadyOwnedByYou": (409, ""),
     "BucketNotEmpty": (409, ""),
     "IncompleteBody": (400, "The body ended early, or is not valid aws-chunked."),
@@ -24,6 +25,7 @@ ERRORS = {
         "A bucket name has 3 to 63 characters: a-z, 0-9, hyphens and dots. A dot stands between letters or digits. "
         "The name must not look like an IP address, or have a prefix or suffix that S3 reserves.",
     ),
+    "InvalidBucketState": (409, ""),
     "InvalidPartNumber": (416, "The object has no part with this partNumber."),
     "InvalidRange": (416, "The range starts after the end of the object."),
     "InvalidURI": (400, "The URL is not UTF-8."),
@@ -35,7 +37,7 @@ ERRORS = {
     "SlowDown": (503, "The cluster is unavailable, and the request may or may not have taken effect. Try again."),
     "XAmzContentSHA256Mismatch": (400, "x-amz-content-sha256 does not match the body."),
     **dict.fromkeys(("NoSuchBucket", "NoSuchKey", "NoSuchUpload", "NoSuchVersion"), (404, "")),
-    **dict.fromkeys(("EntityTooSmall", "InvalidPart", "InvalidPartOrder"), (400, "")),
+    **dict.fromkeys(("EntityTooSmall", "InvalidPart", "InvalidPartOrder", "InvalidRequest"), (400, "")),
 }
 """Status and default message by error code. Any other code has the status 404 if it reports an absence, or else 400."""
 

@@ -14,7 +14,7 @@ from tenfold.client.blob.state import from_pairs
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.formats.aws_signatures import verify_form
 from tenfold.node.protocols.http.server import Request, Response
-from tenfold.node.protocols.s3 import checksums, parameters, policy, tags
+from tenfold.node.protocols.s3 import access, checksums, parameters, policy, tags
 from tenfold.node.protocols.s3.call import Call, check_key
 from tenfold.node.protocols.s3.description import CONTENT_HEADERS, NEW_OBJECT_HEADERS, check_header
 from tenfold.node.protocols.s3.errors import S3Error
@@ -31,6 +31,8 @@ FORM_ONLY_FIELDS = frozenset(
     | policy.EXEMPT
     | parameters.SIGNATURE_PARAMETERS
 )
+SIGNATURE_FIELDS = policy.EXEMPT | parameters.SIGNATURE_PARAMETERS
+"""A form with none of these is anonymous."""
 HEADER_FIELDS = frozenset(
     {*CONTENT_HEADERS, *NEW_OBJECT_HEADERS, "content-md5", "if-match", "if-none-match", checksums.ALGORITHM_HEADER}
     | {checksums.PREFIX + algorithm for algorithm in checksums.ALGORITHMS}
@@ -51,7 +53,7 @@ async def post_object(call: Call) -> Response:
     fields, file = await _read_fields(parts)
     if not fields.get("key"):
         raise S3Error("InvalidArgument", "The form needs a field named key, before the file.")
-    if call.signing_keys.are_required:
+    if call.signing_keys.are_required and not SIGNATURE_FIELDS.isdisjoint(fields):
         await call.authenticate(partial(verify_form, fields))
     filename = re.split(r"[/\\]", file.filename or "")[-1]
     fields = {name: value.replace("${filename}", filename) for name, value in fields.items()}
@@ -64,8 +66,8 @@ async def post_object(call: Call) -> Response:
         raise S3Error("InvalidArgument", "The field key is empty, since the file has no name.")
     check_key(fields["key"])
     call.key = fields["key"]
-    call.require(Right.WRITE, "blob", f"{call.bucket}/{call.key}")
     call.headers = _as_headers(fields)
+    await access.require(call, access.Need("PutObject", Right.WRITE, call.bucket, call.key))
     algorithm = call.headers.get(checksums.ALGORITHM_HEADER, "").lower()
     payload = Payload(call.headers, _read_file(file, parts, allowed_size), algorithm=algorithm)
     return _respond(call, fields, await store_object(call, payload, BlobOp.FORM))

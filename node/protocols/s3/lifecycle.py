@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
-from xml.etree import ElementTree
 from xml.etree.ElementTree import Element
 
 from tenfold.node.protocols.aws.documents import XmlElements, format_timestamp
 from tenfold.node.protocols.s3.call import INTEGER_MAX, Call
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.parameters import Schema, parse_boolean, parse_number
+from tenfold.node.protocols.s3.responses import stored_elements, to_stored_document
 from tenfold.node.protocols.s3.tags import parse_tags, tag_elements
 from tenfold.proto.gen.blob_pb2 import BlobRule, BlobSettings
 
@@ -25,7 +25,10 @@ NEWER_VERSIONS_MAX = 100
 SIZE_MAX = 2**62
 TRANSITION_MINIMUM = "x-amz-transition-default-minimum-object-size"
 CONDITIONS = ("Prefix", "Tag*/Key", "Tag*/Value", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
-ACTIONS = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
+TRANSITIONS = ("Transition", "NoncurrentVersionTransition")
+"""These actions are stored and returned, but have no effect, since all storage classes are alike."""
+TRANSITION_CLASSES = ("STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE")
+ACTIONS = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload", *TRANSITIONS)
 SCHEMA = Schema(
     "LifecycleConfiguration",
     [
@@ -40,6 +43,11 @@ SCHEMA = Schema(
         "Rule*/NoncurrentVersionExpiration/NoncurrentDays",
         "Rule*/NoncurrentVersionExpiration/NewerNoncurrentVersions",
         "Rule*/AbortIncompleteMultipartUpload/DaysAfterInitiation",
+        *(f"Rule*/Transition*/{name}" for name in ("Date", "Days", "StorageClass")),
+        *(
+            f"Rule*/NoncurrentVersionTransition*/{name}"
+            for name in ("NoncurrentDays", "NewerNoncurrentVersions", "StorageClass")
+        ),
     ],
 )
 
@@ -64,10 +72,12 @@ def _parse_rule(element: Element, position: int) -> BlobRule:
         raise S3Error("InvalidArgument", f"A rule's ID may have at most {ID_CHARACTERS_MAX} characters.")
     _parse_actions(element, rule)
     _parse_filter(element, rule)
+    for action in element:
+        if action.tag in TRANSITIONS:
+            _check_transition(action)
     if rule.tags and rule.markers_gone:
         raise S3Error("InvalidRequest", "ExpiredObjectDeleteMarker cannot be combined with a Tag filter.")
-    # A parser reads a literal carriage return as a line feed.
-    rule.document = ElementTree.tostring(element, encoding="unicode").replace("\r", "&#13;")
+    rule.document = to_stored_document(element)
     return rule
 
 
@@ -111,6 +121,17 @@ def _parse_actions(element: Element, rule: BlobRule) -> None:
         rule.upload_gone_ms = _parse_days_ms(abort, "DaysAfterInitiation")
 
 
+def _check_transition(transition: Element) -> None:
+    """Refuse a transition that S3 would refuse."""
+    if transition.findtext("StorageClass") not in TRANSITION_CLASSES:
+        raise S3Error("MalformedXML", f"The StorageClass of a transition must be {' or '.join(TRANSITION_CLASSES)}.")
+    for element in transition:
+        if element.tag == "Date":
+            _parse_date_ms(element.text or "")
+        elif element.tag != "StorageClass":
+            parse_number(element.tag, element.text or "", 0, INTEGER_MAX)
+
+
 def _parse_days_ms(action: Element, name: str) -> int:
     """Return the child element `name`, a number of days, in milliseconds."""
     if (days := action.findtext(name)) is None:
@@ -142,11 +163,7 @@ def render(settings: BlobSettings) -> XmlElements:
 def _render_rule(rule: BlobRule) -> XmlElements:
     """Return a rule as it was sent. One from the Python client or an earlier release is built from its fields."""
     if rule.document:
-        return [
-            (name, value)
-            for name, value in _children_as_elements(ElementTree.fromstring(rule.document))
-            if name != "ID"
-        ]
+        return [(name, value) for name, value in stored_elements(rule.document) if name != "ID"]
     conditions = tag_elements(rule.tags) + _non_empty_elements(
         Prefix=rule.prefix,
         ObjectSizeGreaterThan=str(rule.size_min - 1) if rule.size_min else "",
@@ -168,11 +185,6 @@ def _render_rule(rule: BlobRule) -> XmlElements:
             Expiration=expiration, NoncurrentVersionExpiration=noncurrent, AbortIncompleteMultipartUpload=abort
         ),
     ]
-
-
-def _children_as_elements(parent: Element) -> XmlElements:
-    """Convert the children of a parsed element to the form that responses use."""
-    return [(child.tag, _children_as_elements(child) if len(child) else child.text or "") for child in parent]
 
 
 def _non_empty_elements(**elements: object) -> XmlElements:

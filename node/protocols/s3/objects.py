@@ -15,7 +15,7 @@ from tenfold.client.blob.state import from_pairs, to_pairs
 from tenfold.cluster.formats.http_conditions import evaluate_preconditions, http_date, resolve_byte_range
 from tenfold.node.protocols.aws.documents import XmlElements
 from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.s3 import checksums, description
+from tenfold.node.protocols.s3 import checksums, customer_keys, description
 from tenfold.node.protocols.s3.call import PAGE_SIZE_MAX, Call
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.payload import Payload
@@ -55,12 +55,11 @@ async def store_object(call: Call, payload: Payload, origin: BlobOp.Origin.Value
         raise S3Error("InvalidRequest", f"{checksums.TYPE_HEADER} can be COMPOSITE only in a multipart upload.")
     conditions = description.write_conditions(call)
     attributes = await description.describe_new_object(call)
-    body = await call.blob.upload_body(
-        call.bucket, payload.blocks(), encrypted=bool(description.encryption_header(attributes))
-    )
+    encrypted = bool(description.encryption_header(attributes))
+    body, etag = await customer_keys.upload(call, payload, customer_keys.parse_key(call.headers), encrypted=encrypted)
     attributes.checksums.extend(to_pairs(payload.checksums))
     created = await call.blob.commit(
-        call.bucket, call.key, body, payload.etag, about=attributes, origin=origin, request=call.sender, **conditions
+        call.bucket, call.key, body, etag, about=attributes, origin=origin, request=call.sender, **conditions
     )
     headers = {"ETag": f'"{created.etag}"'} | checksums.as_headers(checksums.with_type(payload.checksums))
     return headers | await description.written_headers(call, created.version, payload.size, attributes)
@@ -74,6 +73,9 @@ async def get_object(call: Call) -> Response:
         raise S3Error("InvalidRequest", "A request cannot have both a Range header and a partNumber.")
     stored = await call.find(brief=is_head and not by_part)
     headers = await _response_headers(call, stored)
+    customer_key = customer_keys.verified_key(call.headers, stored.about)
+    if customer_key:  # A cache must not give the plaintext to a request without the key.
+        headers |= customer_keys.response_headers(customer_key) | {"Vary": f"{customer_keys.PREFIX}key"}
     precondition_status = evaluate_preconditions(call.headers.get, stored.etag, stored.made_ms // 1000)
     if precondition_status == HTTPStatus.NOT_MODIFIED:
         return Response(precondition_status, headers)
@@ -88,7 +90,7 @@ async def get_object(call: Call) -> Response:
         selection = Selection(byte_range, _object_checksums(stored) if byte_range is None else {})
     if "x-amz-checksum-mode" in call.headers:
         headers |= checksums.as_headers(selection.checksums)
-    return await _respond_with_data(call, stored, selection.byte_range, headers)
+    return await _respond_with_data(call, stored, selection.byte_range, headers, customer_key)
 
 
 async def _response_headers(call: Call, stored: BlobObject) -> dict[str, str]:
@@ -102,7 +104,7 @@ async def _response_headers(call: Call, stored: BlobObject) -> dict[str, str]:
 
 
 async def _respond_with_data(
-    call: Call, stored: BlobObject, byte_range: ByteRange | None, headers: dict[str, str]
+    call: Call, stored: BlobObject, byte_range: ByteRange | None, headers: dict[str, str], customer_key: bytes
 ) -> Response:
     """Return the response that streams a range of an object, or all of it. For HEAD it only reports the length."""
     start, end = byte_range or (0, stored.size)
@@ -112,7 +114,7 @@ async def _respond_with_data(
         headers["Content-Range"] = f"bytes {start}-{end - 1}/{stored.size}"
     if call.request.method == "HEAD" or start == end:
         return Response(status, headers, b"", end - start)
-    blocks = call.blob.bytes_of(stored, start, end)
+    blocks = call.blob.bytes_of(stored, start, end, customer_key=customer_key)
     first_block = await anext(blocks)  # unreadable bytes must give an error, not a short response
     if len(first_block) == end - start <= SINGLE_WRITE_BYTES_MAX:
         await anext(blocks, None)  # This only lets the iterator finish.
@@ -125,6 +127,8 @@ def _response_overrides(call: Call) -> dict[str, str]:
     headers = {}
     for name in description.CONTENT_HEADERS:
         if (value := call.arguments.get(f"response-{name}")) is not None:
+            if call.is_anonymous:  # Anybody could otherwise have a public file served as a web page.
+                raise S3Error("InvalidRequest", f"response-{name} needs a signed request.")
             description.check_header(f"response-{name}", value)
             headers[name.title()] = value
     return headers
@@ -193,6 +197,7 @@ async def get_attributes(call: Call) -> Response:
         raise S3Error("InvalidRequest", "The header x-amz-object-attributes is missing.")
     names = {name.strip() for name in call.headers["x-amz-object-attributes"].split(",")}
     stored = await call.find()
+    customer_keys.verified_key(call.headers, stored.about)
     attributes: XmlElements = [
         ("ETag", stored.etag),
         ("Checksum", checksums.as_elements(_object_checksums(stored)) or None),

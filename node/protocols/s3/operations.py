@@ -8,10 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 
 from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.s3 import buckets, checksums, copies, deletes, listings, objects, settings, tags, uploads
+from tenfold.node.protocols.s3 import (
+    acls,
+    buckets,
+    checksums,
+    copies,
+    customer_keys,
+    deletes,
+    listings,
+    locks,
+    objects,
+    settings,
+    sharing,
+    tags,
+    uploads,
+)
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.description import CONTENT_HEADERS, NEW_OBJECT_HEADERS
 from tenfold.node.protocols.s3.errors import S3Error
@@ -62,9 +75,12 @@ SOURCE = (
     "x-amz-copy-source-if-none-match",
     "x-amz-copy-source-if-unmodified-since",
     "x-amz-source-expected-bucket-owner",
+    *customer_keys.SOURCE_HEADERS,
 )
 DIRECTIVES = ("x-amz-metadata-directive", "x-amz-object-annotation-directive", "x-amz-tagging-directive")
 BYPASS_RETENTION = "x-amz-bypass-governance-retention"
+CONFIRM_LOCKOUT = "x-amz-confirm-remove-self-bucket-access"
+READ_HEADERS = ("x-amz-checksum-mode", *customer_keys.HEADERS)
 LISTING = ("delimiter", "encoding-type", "prefix")
 LISTING_HEADERS = ("x-amz-optional-object-attributes",)
 VERSION = ("versionId",)
@@ -77,8 +93,11 @@ IRREGULAR_NAMES = {
     "GetBucketNotification": "GetBucketNotificationConfiguration",
     "GetBucketObjectLock": "GetObjectLockConfiguration",
     "GetBucketPublicAccessBlock": "GetPublicAccessBlock",
+    "PutBucketAccelerate": "PutBucketAccelerateConfiguration",
     "PutBucketLifecycle": "PutBucketLifecycleConfiguration",
     "PutBucketNotification": "PutBucketNotificationConfiguration",
+    "PutBucketObjectLock": "PutObjectLockConfiguration",
+    "PutBucketPublicAccessBlock": "PutPublicAccessBlock",
 }
 """The operations on subresources that are not simply named after their method, target and subresource."""
 
@@ -98,19 +117,24 @@ def _on_subresource(
 
 
 def _subresources() -> Iterator[Operation]:
-    """Yield the operations on the subresources, such as `?versioning`, that settings.py and buckets.py list."""
+    """Yield the operations on the subresources, such as `?versioning`."""
     for name, setting in settings.SETTINGS.items():
         yield _on_subresource("GET", BUCKET, name, setting.get)
         yield _on_subresource("PUT", BUCKET, name, setting.put, headers=(*BODY, *setting.headers))
-        if setting.missing:
+        if setting.missing and not setting.is_permanent:
             yield _on_subresource("DELETE", BUCKET, name, setting.delete)
-    for name in (*buckets.CONSTANT, *buckets.NEVER_SET):
-        if name in buckets.OF_OBJECTS:
-            yield _on_subresource("GET", OBJECT, name, partial(buckets.get_constant, name), query=VERSION)
-        if name in buckets.OF_BUCKETS:
-            yield _on_subresource("GET", BUCKET, name, partial(buckets.get_constant, name))
-    for name in buckets.DELETABLE:
-        yield _on_subresource("DELETE", BUCKET, name, buckets.delete_unset)
+    yield _on_subresource("GET", BUCKET, "acl", acls.get_bucket_acl)
+    yield _on_subresource("PUT", BUCKET, "acl", acls.put_bucket_acl, headers=(*BODY, *acls.HEADERS))
+    yield _on_subresource("GET", OBJECT, "acl", acls.get_object_acl, VERSION)
+    yield _on_subresource("PUT", OBJECT, "acl", sharing.put_object_acl, VERSION, (*BODY, *acls.HEADERS))
+    yield _on_subresource("GET", BUCKET, "policy", sharing.get_policy)
+    yield _on_subresource("PUT", BUCKET, "policy", sharing.put_policy, headers=(*BODY, CONFIRM_LOCKOUT))
+    yield _on_subresource("DELETE", BUCKET, "policy", sharing.delete_policy)
+    yield _on_subresource("GET", BUCKET, "policyStatus", sharing.get_policy_status)
+    yield _on_subresource("GET", OBJECT, "retention", locks.get_retention, VERSION)
+    yield _on_subresource("PUT", OBJECT, "retention", locks.put_retention, VERSION, (*BODY, BYPASS_RETENTION))
+    yield _on_subresource("GET", OBJECT, "legal-hold", locks.get_legal_hold, VERSION)
+    yield _on_subresource("PUT", OBJECT, "legal-hold", locks.put_legal_hold, VERSION, BODY)
 
 
 OPERATIONS = (
@@ -130,7 +154,7 @@ OPERATIONS = (
         buckets.create_bucket,
         headers=(
             *BODY,
-            "x-amz-acl",
+            *acls.HEADERS,
             "x-amz-bucket-namespace",
             "x-amz-bucket-object-lock-enabled",
             "x-amz-object-ownership",
@@ -177,8 +201,8 @@ OPERATIONS = (
         objects.put_object,
         headers=(*BODY, *NEW_OBJECT_HEADERS, *WRITE_CONDITIONS, *CHECKSUM_CHOICE),
     ),
-    Operation("GetObject", "GET", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
-    Operation("HeadObject", "HEAD", OBJECT, (), objects.get_object, READ, ("x-amz-checksum-mode",)),
+    Operation("GetObject", "GET", OBJECT, (), objects.get_object, READ, READ_HEADERS),
+    Operation("HeadObject", "HEAD", OBJECT, (), objects.get_object, READ, READ_HEADERS),
     Operation(
         "GetObjectAttributes",
         "GET",
@@ -186,7 +210,7 @@ OPERATIONS = (
         ("attributes",),
         objects.get_attributes,
         VERSION,
-        ("x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"),
+        ("x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker", *customer_keys.HEADERS),
     ),
     Operation("DeleteObject", "DELETE", OBJECT, (), deletes.delete_object, VERSION, ("if-match", BYPASS_RETENTION)),
     Operation(
@@ -210,7 +234,13 @@ OPERATIONS = (
         headers=(*NEW_OBJECT_HEADERS, *CHECKSUM_CHOICE, "x-amz-metadata-directive"),
     ),
     Operation(
-        "UploadPart", "PUT", OBJECT, ("uploadId",), uploads.upload_part, ("partNumber",), (*BODY, *CHECKSUM_CHOICE)
+        "UploadPart",
+        "PUT",
+        OBJECT,
+        ("uploadId",),
+        uploads.upload_part,
+        ("partNumber",),
+        (*BODY, *CHECKSUM_CHOICE, *customer_keys.HEADERS),
     ),
     Operation(
         "UploadPartCopy",
@@ -219,7 +249,7 @@ OPERATIONS = (
         ("uploadId", "x-amz-copy-source"),
         uploads.copy_part,
         ("partNumber",),
-        (*SOURCE, "x-amz-copy-source-range"),
+        (*SOURCE, "x-amz-copy-source-range", *customer_keys.HEADERS),
     ),
     Operation(
         "CompleteMultipartUpload",
@@ -233,10 +263,19 @@ OPERATIONS = (
             *WRITE_CONDITIONS,
             "x-amz-decoded-content-length",
             "x-amz-mp-object-size",
+            *customer_keys.HEADERS,
         ),
     ),
     Operation("AbortMultipartUpload", "DELETE", OBJECT, ("uploadId",), uploads.abort_upload),
-    Operation("ListParts", "GET", OBJECT, ("uploadId",), uploads.list_parts, ("max-parts", "part-number-marker")),
+    Operation(
+        "ListParts",
+        "GET",
+        OBJECT,
+        ("uploadId",),
+        uploads.list_parts,
+        ("max-parts", "part-number-marker"),
+        customer_keys.HEADERS,
+    ),
     *_subresources(),
 )
 QUERY_PARAMETERS = frozenset(name for operation in OPERATIONS for name in (*operation.selectors, *operation.query))

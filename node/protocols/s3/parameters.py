@@ -14,7 +14,7 @@ from xml.etree.ElementTree import Element
 from tenfold.node.protocols.aws.documents import parse_xml
 from tenfold.node.protocols.s3.checksums import ALGORITHM_HEADER, ALGORITHMS, PREFIX, TYPE_HEADER
 from tenfold.node.protocols.s3.errors import S3Error
-from tenfold.node.protocols.s3.responses import ACCOUNT, ENCRYPTION, STORAGE_CLASS
+from tenfold.node.protocols.s3.responses import ACCOUNT, ENCRYPTION, STORAGE_CLASS, WEBSITE_REDIRECT
 
 METADATA = "x-amz-meta-"
 COMMON_HEADERS = frozenset(
@@ -71,15 +71,13 @@ VALUES: Mapping[str, Values] = {
     "fetch-owner": BOOLEAN,
     "list-type": one_of("2"),
     "versionId": Values(".+", "a version id"),
-    "x-amz-acl": one_of(
-        "private", "bucket-owner-full-control", "bucket-owner-read", code="AccessControlListNotSupported"
-    ),
     "x-amz-bucket-namespace": one_of("global", code="NotImplemented"),
-    "x-amz-bucket-object-lock-enabled": Values("(?i)false", "false", "NotImplemented"),
+    "x-amz-bucket-object-lock-enabled": BOOLEAN,
     "x-amz-bypass-governance-retention": BOOLEAN,
     ALGORITHM_HEADER: ALGORITHM,
     "x-amz-checksum-mode": Values("(?i)ENABLED", "ENABLED"),
     TYPE_HEADER: one_of("COMPOSITE", "FULL_OBJECT", code="InvalidRequest"),
+    "x-amz-confirm-remove-self-bucket-access": BOOLEAN,
     "x-amz-content-sha256": Values(
         "[0-9a-fA-F]{64}|UNSIGNED-PAYLOAD|STREAMING-(UNSIGNED-PAYLOAD-TRAILER|AWS4-HMAC-SHA256-PAYLOAD(-TRAILER)?)",
         "a SHA-256, UNSIGNED-PAYLOAD or one of the STREAMING- values of Signature Version 4",
@@ -94,6 +92,8 @@ VALUES: Mapping[str, Values] = {
     "x-amz-object-attributes": Values(
         f"{ATTRIBUTE}( *, *{ATTRIBUTE})*", "a list of ETag, Checksum, ObjectParts, StorageClass and ObjectSize"
     ),
+    "x-amz-object-lock-legal-hold": one_of("ON", "OFF"),
+    "x-amz-object-lock-mode": one_of("GOVERNANCE", "COMPLIANCE"),
     "x-amz-object-ownership": one_of("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"),
     "x-amz-optional-object-attributes": one_of("RestoreStatus"),
     "x-amz-part-number-marker": NUMBER,
@@ -116,6 +116,7 @@ VALUES: Mapping[str, Values] = {
     "x-amz-tagging-directive": one_of("COPY", "REPLACE"),
     "x-amz-trailer": Values(f"(?i){PREFIX}({'|'.join(ALGORITHMS)})", f"the name of an {PREFIX} header"),
     "x-amz-transition-default-minimum-object-size": one_of("all_storage_classes_128K", "varies_by_storage_class"),
+    WEBSITE_REDIRECT: Values("(/|https?://).{0,2040}", "a path or a URL of at most 2 KiB", "InvalidRedirectLocation"),
 }
 
 

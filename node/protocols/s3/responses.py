@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from email.utils import formatdate
 from types import MappingProxyType
+from xml.etree import ElementTree
+from xml.sax.saxutils import quoteattr
 
 from tenfold.node.engines.blob.events import OWNER_ID
 from tenfold.node.protocols.aws import documents
@@ -17,6 +19,8 @@ ACCOUNT = "000000000000"
 OWNER = [("ID", OWNER_ID), ("DisplayName", OWNER_ID)]
 ENCRYPTION = "x-amz-server-side-encryption"
 STORAGE_CLASS = "x-amz-storage-class"
+WEBSITE_REDIRECT = "x-amz-website-redirect-location"
+XSI = "http://www.w3.org/2001/XMLSchema-instance"
 
 
 def xml(
@@ -24,6 +28,30 @@ def xml(
 ) -> Response:
     """Return an XML response. `content` is a list of elements, or the root's text."""
     return documents.xml_response(root, content, headers, namespace=XMLNS, status=status)
+
+
+def grantee_tag(kind: str) -> str:
+    """Return the tag of a Grantee element, whose kind is an attribute."""
+    return f'Grantee xmlns:xsi="{XSI}" xsi:type={quoteattr(kind)}'
+
+
+def to_stored_document(element: ElementTree.Element) -> str:
+    """Serialise a part of a request, so that `stored_elements` can return it as it was sent."""
+    # A parser reads a literal carriage return as a line feed.
+    return ElementTree.tostring(element, encoding="unicode").replace("\r", "&#13;")
+
+
+def stored_elements(document: str) -> XmlElements:
+    """Return the children of a stored document's root."""
+    return _children(ElementTree.fromstring(document))
+
+
+def _children(parent: ElementTree.Element) -> XmlElements:
+    elements: XmlElements = []
+    for child in parent:
+        tag = grantee_tag(child.get(f"{{{XSI}}}type", "CanonicalUser")) if child.tag == "Grantee" else child.tag
+        elements.append((tag, _children(child) if len(child) else child.text or ""))
+    return elements
 
 
 def bucket_arn(bucket: str) -> str:

@@ -10,38 +10,49 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from tenfold.client.client import Client
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.aws_signatures import verify_request
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.aws.cross_origin import allows_any_origin
+from tenfold.node.placement.local_shards import FEATURE_OBJECT_PROTECTION
 from tenfold.node.protocols.aws.signing_keys import SigningKeys
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response
-from tenfold.node.protocols.s3 import access, form, operations, parameters
+from tenfold.node.protocols.s3 import access, cors, form, operations, parameters
 from tenfold.node.protocols.s3.call import Call, check_key
 from tenfold.node.protocols.s3.errors import S3Error, error_response, to_s3_error
 from tenfold.node.protocols.s3.faults import run_under_faults
 
 TARGETS = ("",)
 """The prefixes of the `X-Amz-Target` header that select this service. S3 requests have no such header."""
+UNSIGNED_IN_V2 = ("legal-hold", "ownershipControls", "publicAccessBlock", "retention")
+"""The holder of a presigned URL could add these subresources without breaking a Version 2 signature."""
 EMPTY_CRC32 = ("x-amz-checksum-crc32", "AAAAAA==")
 """The JavaScript SDK puts this checksum of an empty body into every presigned PUT, whatever is uploaded later."""
 
 
 def open_service(endpoints: Endpoints, client: Client) -> S3Service:
     """Return the handler that aws/endpoint.py passes S3 requests to."""
-    return S3Service(client, endpoints.settings, endpoints.hook("s3"))
+
+    def all_nodes_upgraded() -> bool:
+        return endpoints.node.peers.all_support(FEATURE_OBJECT_PROTECTION)
+
+    return S3Service(client, endpoints.settings, endpoints.hook("s3"), all_nodes_upgraded)
 
 
 class S3Service:
     """Handles S3 requests."""
 
-    def __init__(self, client: Client, settings: ProtocolSettings, hook: RequestHook) -> None:
+    def __init__(
+        self, client: Client, settings: ProtocolSettings, hook: RequestHook, all_nodes_upgraded: Callable[[], bool]
+    ) -> None:
+        self._all_nodes_upgraded = all_nodes_upgraded
         self._hook = hook
         self._client = client
         self._keys = SigningKeys(settings, hook.credentials)
@@ -51,59 +62,78 @@ class S3Service:
         """Return the response to a request, with any exception turned into an S3 error."""
         started_at = time.perf_counter()
         request_id = f"{next(self._request_ids):016X}"
+        call = Call(request, request_id, self._client, self._keys, self._all_nodes_upgraded)
         try:
-            response = await self._dispatch(request, request_id)
+            response = await self._dispatch(call)
         except ConnectionError:
             raise  # the client is gone
         except Exception as failure:
             response = error_response(to_s3_error(failure, request), request.path, request_id)
-        if (origin := request.headers.get("origin")) and allows_any_origin(request):
-            response.headers["Access-Control-Allow-Origin"] = origin
-            response.headers |= {"Access-Control-Expose-Headers": "*", "Vary": "Origin"}
+        await _add_cors_headers(call, response)
         response.headers |= {"x-amz-request-id": request_id, "Server": "Tenfold"}
         failed = response.status in (500, 503) or request.loses_reply
         self._hook.count(request.operation, time.perf_counter() - started_at, failed=failed)
         return response
 
-    async def _dispatch(self, request: Request, request_id: str) -> Response:
-        """Authenticate and validate a request, then run its handler."""
-        if request.method == "OPTIONS" and allows_any_origin(request):
-            return _preflight(request)
+    async def _dispatch(self, call: Call) -> Response:
+        """Authenticate, authorize and validate a request, then run its handler."""
+        request = call.request
         path = _path_style(request)
         try:
-            bucket, _, key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
+            call.bucket, _, call.key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
         except UnicodeDecodeError:
             raise S3Error("InvalidURI") from None
-        call = Call(request, request_id, bucket, key, self._client, self._keys)
-        if bucket and not key and form.is_upload(request):
-            return await self._run("PostObject", form.post_object, call)
-        # Signature Version 2 signs the path with the bucket in front, and Version 4 the path as it was sent.
-        is_v2 = "Signature" in request.arguments or request.headers.get("authorization", "").startswith("AWS ")
-        signed_path = path if is_v2 else request.path
-        await call.authenticate(
-            partial(verify_request, request.method, signed_path, request.query, request.headers, now_s=time.time())
-        )
+        if request.method == "OPTIONS":
+            return await cors.preflight(call)
+        if call.bucket and not call.key and form.is_upload(request):
+            request.operation = "PostObject"  # Its handler authenticates and authorizes it.
+            return await self._run(form.post_object, call)
+        if _is_signed(request):
+            await _authenticate(call, path)
         _check_query_syntax(request.query)
         _move_query_to_headers(request)
-        check_key(key)
+        check_key(call.key)
         operation = operations.select(call)
+        request.operation = operation.name
+        await access.authorize(call)
         operation.check(call)
-        return await self._run(operation.name, operation.handler, call)
+        return await self._run(operation.handler, call)
 
-    def _run(self, operation: str, handler: Callable[[Call], Awaitable[Response]], call: Call) -> Awaitable[Response]:
-        call.request.operation = operation
-        if call.request.credential is not None:  # A form is not authenticated yet, and checks its key itself.
-            access.authorize(self._hook, call.request.credential, call)
+    def _run(self, handler: Callable[[Call], Awaitable[Response]], call: Call) -> Awaitable[Response]:
         return run_under_faults(self._hook, call, handler) if self._hook.has_rules else handler(call)
 
 
-def _preflight(request: Request) -> Response:
-    """Answer a CORS preflight request, allowing the method and the headers that it names."""
-    headers = {
-        "Access-Control-Allow-Methods": request.headers.get("access-control-request-method", ""),
-        "Access-Control-Allow-Headers": request.headers.get("access-control-request-headers", ""),
-    }
-    return Response(headers=headers)
+async def _authenticate(call: Call, path: str) -> None:
+    """Verify the signature in a request's headers or query. `path` has the bucket in front."""
+    request = call.request
+    if "Signature" in request.arguments and request.method != "GET":
+        for name in UNSIGNED_IN_V2:
+            if name in request.arguments:
+                raise S3Error("AccessDenied", f"Signature Version 2 does not cover ?{name}. Presign with Version 4.")
+    # Signature Version 2 signs the path with the bucket in front, and Version 4 the path as it was sent.
+    is_v2 = "Signature" in request.arguments or request.headers.get("authorization", "").startswith("AWS ")
+    signed_path = path if is_v2 else request.path
+    await call.authenticate(
+        partial(verify_request, request.method, signed_path, request.query, request.headers, now_s=time.time())
+    )
+
+
+def _is_signed(request: Request) -> bool:
+    """Return whether a request claims an identity. Any other is anonymous, and may do only what is public."""
+    signature_parameters = ("Signature", "AWSAccessKeyId", "X-Amz-Signature", "X-Amz-Credential")
+    return bool(request.headers.get("authorization")) or any(name in request.arguments for name in signature_parameters)
+
+
+async def _add_cors_headers(call: Call, response: Response) -> None:
+    """Let a page read the response if the bucket's rules allow that."""
+    rules = call.bucket_settings.cors
+    if response.status >= 400 and call.bucket and "origin" in call.request.headers and not rules:
+        with suppress(TenfoldError):  # The request may have failed before it had read the settings.
+            rules = (await call.blob.cached_settings(call.bucket)).cors
+    headers = cors.response_headers(rules, call.request)
+    if "Vary" in headers and "Vary" in response.headers:
+        headers["Vary"] += f", {response.headers['Vary']}"
+    response.headers |= headers
 
 
 def _path_style(request: Request) -> str:

@@ -1,58 +1,27 @@
-"""The bucket settings that can be read, replaced and deleted as subresources, such as `?versioning`."""
+"""The bucket settings that are XML subresources, such as `?versioning`."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping
 from xml.etree.ElementTree import Element
 
 from tenfold.node.protocols.aws.documents import XmlElements
-from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.s3 import lifecycle, notifications, tags
+from tenfold.node.protocols.s3 import acls, cors, lifecycle, locks, notifications, stored_settings, tags
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.parameters import VALUES, Schema, parse_boolean
-from tenfold.node.protocols.s3.responses import xml
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, BlobSettings
+from tenfold.node.protocols.s3.subresource import Setting
+from tenfold.proto.gen.blob_pb2 import BlobPublicAccessBlock, BlobSettings
 
-
-@dataclass(frozen=True, slots=True)
-class Setting:
-    """A subresource that is stored in some `fields` of BlobSettings. It is set if the first of them is.
-
-    `parse` converts its XML document to those fields, and `render` converts them back.
-    """
-
-    schema: Schema
-    fields: tuple[str, ...]
-    parse: Callable[[Call, Element], Awaitable[BlobSettings]]
-    render: Callable[[BlobSettings], XmlElements]
-    missing: str = ""
-    """The error code for a bucket without this setting. Only a setting that has such a code can be deleted."""
-    headers: tuple[str, ...] = ()
-    """The request headers that `parse` honours."""
-    response_headers: Callable[[BlobSettings], Mapping[str, str]] = lambda _: {}
-    needs_checksum: bool = False
-
-    async def get(self, call: Call) -> Response:
-        """Return the setting as an XML document."""
-        settings = (await call.query(BlobQuery.SETTINGS)).settings
-        if self.missing and not getattr(settings, self.fields[0]):
-            raise S3Error(self.missing, f"The bucket has no {self.schema.root}.")
-        return xml(self.schema.root, self.render(settings), self.response_headers(settings))
-
-    async def put(self, call: Call) -> Response:
-        """Replace the setting with the request's document."""
-        settings = await self.parse(call, await call.document(self.schema, needs_checksum=self.needs_checksum))
-        has_notification_rules = bool(settings.notices)
-        test_event = has_notification_rules and notifications.validates_destinations(call)
-        await call.run(BlobOp.SET, settings=settings, fields=self.fields, test_event=test_event)
-        return Response(headers=dict(self.response_headers(settings)))
-
-    async def delete(self, call: Call) -> Response:
-        """Remove the setting."""
-        await call.run(BlobOp.SET, fields=self.fields)
-        return Response(204)
+DEFAULT_ENCRYPTION = "Rule/ApplyServerSideEncryptionByDefault"
+BLOCKED_ENCRYPTION = "Rule/BlockedEncryptionTypes/EncryptionType"
+PUBLIC_ACCESS_FLAGS = {
+    "BlockPublicAcls": "block_acls",
+    "IgnorePublicAcls": "ignore_acls",
+    "BlockPublicPolicy": "block_policy",
+    "RestrictPublicBuckets": "restrict_buckets",
+}
+"""The field of BlobPublicAccessBlock for each XML element."""
 
 
 async def _parse_versioning(call: Call, root: Element) -> BlobSettings:
@@ -68,16 +37,38 @@ async def _parse_versioning(call: Call, root: Element) -> BlobSettings:
 
 async def _parse_encryption(call: Call, root: Element) -> BlobSettings:
     """Return the settings for a ServerSideEncryptionConfiguration document."""
-    if root.findtext("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm") != "AES256":
-        raise S3Error("NotImplemented", "SSEAlgorithm must be AES256. The cluster manages the keys itself.")
-    if root.find("Rule/BucketKeyEnabled") is None:
-        return BlobSettings(encrypted=True)
-    return BlobSettings(encrypted=True, bucket_key="true" if parse_boolean(root, "Rule/BucketKeyEnabled") else "false")
+    algorithm = root.findtext(f"{DEFAULT_ENCRYPTION}/SSEAlgorithm")
+    if algorithm not in ("AES256", "aws:kms", "aws:kms:dsse"):
+        raise S3Error("MalformedXML", "SSEAlgorithm must be AES256, aws:kms or aws:kms:dsse.")
+    settings = BlobSettings(
+        encrypted=True,
+        kms_algorithm="" if algorithm == "AES256" else algorithm,
+        kms_key=root.findtext(f"{DEFAULT_ENCRYPTION}/KMSMasterKeyID", ""),
+        blocked_encryption=root.findtext(BLOCKED_ENCRYPTION, ""),
+    )
+    if settings.kms_key and not settings.kms_algorithm:
+        raise S3Error("InvalidArgument", "KMSMasterKeyID cannot be combined with the SSEAlgorithm AES256.")
+    if settings.blocked_encryption not in ("", "NONE", "SSE-C"):
+        raise S3Error("MalformedXML", "EncryptionType must be SSE-C or NONE.")
+    if root.find("Rule/BucketKeyEnabled") is not None:
+        settings.bucket_key = "true" if parse_boolean(root, "Rule/BucketKeyEnabled") else "false"
+    return settings
 
 
 def _render_encryption(settings: BlobSettings) -> XmlElements:
-    default = ("ApplyServerSideEncryptionByDefault", [("SSEAlgorithm", "AES256")])
-    return [("Rule", [default, ("BucketKeyEnabled", settings.bucket_key or None)])]
+    default = [("SSEAlgorithm", settings.kms_algorithm or "AES256"), ("KMSMasterKeyID", settings.kms_key or None)]
+    blocked = [("EncryptionType", settings.blocked_encryption)] if settings.blocked_encryption else None
+    rule: XmlElements = [("ApplyServerSideEncryptionByDefault", default)]
+    return [("Rule", [*rule, ("BucketKeyEnabled", settings.bucket_key or None), ("BlockedEncryptionTypes", blocked)])]
+
+
+async def _parse_public_access_block(call: Call, root: Element) -> BlobSettings:
+    flags = {field: parse_boolean(root, name) for name, field in PUBLIC_ACCESS_FLAGS.items()}
+    return BlobSettings(public_access_block=BlobPublicAccessBlock(**flags))
+
+
+def _render_public_access_block(settings: BlobSettings) -> XmlElements:
+    return [(name, getattr(settings.public_access_block, field)) for name, field in PUBLIC_ACCESS_FLAGS.items()]
 
 
 async def _parse_ownership(call: Call, root: Element) -> BlobSettings:
@@ -86,6 +77,8 @@ async def _parse_ownership(call: Call, root: Element) -> BlobSettings:
     values = VALUES["x-amz-object-ownership"]
     if not values.accepts(ownership):
         raise S3Error("MalformedXML", f"ObjectOwnership must be {values.description}.")
+    if ownership == acls.ACLS_DISABLED and acls.is_public((await call.read_settings()).acl):
+        raise S3Error("InvalidBucketAclWithObjectOwnership", f"Make the bucket's ACL private before {ownership}.")
     return BlobSettings(ownership=ownership)
 
 
@@ -94,12 +87,19 @@ async def _parse_tags(call: Call, root: Element) -> BlobSettings:
 
 
 SETTINGS: Mapping[str, Setting] = {
+    **stored_settings.SETTINGS,
+    "cors": Setting(cors.SCHEMA, ("cors",), cors.parse, cors.render, missing="NoSuchCORSConfiguration"),
     "encryption": Setting(
         Schema(
             "ServerSideEncryptionConfiguration",
-            ["Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm", "Rule/BucketKeyEnabled"],
+            [
+                f"{DEFAULT_ENCRYPTION}/SSEAlgorithm",
+                f"{DEFAULT_ENCRYPTION}/KMSMasterKeyID",
+                "Rule/BucketKeyEnabled",
+                BLOCKED_ENCRYPTION,
+            ],
         ),
-        ("encrypted", "bucket_key"),
+        ("encrypted", "bucket_key", "kms_algorithm", "kms_key", "blocked_encryption"),
         _parse_encryption,
         _render_encryption,
         missing="ServerSideEncryptionConfigurationNotFoundError",
@@ -121,12 +121,27 @@ SETTINGS: Mapping[str, Setting] = {
         notifications.render,
         headers=(notifications.SKIP_VALIDATION,),
     ),
+    "object-lock": Setting(
+        locks.CONFIGURATION,
+        ("object_lock",),
+        locks.parse_configuration,
+        locks.render_configuration,
+        missing="ObjectLockConfigurationNotFoundError",
+        is_permanent=True,
+    ),
     "ownershipControls": Setting(
         Schema("OwnershipControls", ["Rule/ObjectOwnership"]),
         ("ownership",),
         _parse_ownership,
         lambda settings: [("Rule", [("ObjectOwnership", settings.ownership)])],
         missing="OwnershipControlsNotFoundError",
+    ),
+    "publicAccessBlock": Setting(
+        Schema("PublicAccessBlockConfiguration", PUBLIC_ACCESS_FLAGS),
+        ("public_access_block",),
+        _parse_public_access_block,
+        _render_public_access_block,
+        missing="NoSuchPublicAccessBlockConfiguration",
     ),
     "tagging": Setting(
         tags.TAGGING,

@@ -60,7 +60,8 @@ def tag_elements(tags: Iterable[BlobPair]) -> XmlElements:
 async def get_object_tags(call: Call) -> Response:
     """Handle GetObjectTagging."""
     stored = await call.find(brief=True)
-    return xml("Tagging", [("TagSet", tag_elements(stored.about.tags))], version_header(stored))
+    tags = sorted(stored.about.tags, key=lambda tag: tag.name)
+    return xml("Tagging", [("TagSet", tag_elements(tags))], version_header(stored))
 
 
 async def put_object_tags(call: Call) -> Response:

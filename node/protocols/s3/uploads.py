@@ -16,7 +16,7 @@ from tenfold.client.blob.state import from_pairs, to_pairs
 from tenfold.node.engines.blob.lifecycle import upload_expiration
 from tenfold.node.protocols.aws.documents import XmlElements, format_timestamp
 from tenfold.node.protocols.http.server import Response
-from tenfold.node.protocols.s3 import checksums, description
+from tenfold.node.protocols.s3 import checksums, customer_keys, description
 from tenfold.node.protocols.s3.call import INTEGER_MAX, PARTS_MAX, Call
 from tenfold.node.protocols.s3.checksums import ALGORITHM_HEADER, COMPOSITE, FULL_OBJECT, TYPE_HEADER
 from tenfold.node.protocols.s3.copies import read_source
@@ -51,12 +51,24 @@ async def create_upload(call: Call) -> Response:
     attributes.headers.extend(to_pairs({ALGORITHM_HEADER: algorithm, TYPE_HEADER: checksum_type}))
     await call.payload().document()  # The body is unused, but reading it verifies its checksums.
     upload_id = (await call.run(BlobOp.BEGIN, key=call.key, about=attributes)).upload
-    headers = description.encryption_header(attributes)
+    headers = _encryption_headers(call, attributes)
     headers |= await _abort_headers(call, BlobUpload(key=call.key, made_ms=call.blob.now_ms(), about=attributes))
     if algorithm:
         headers |= {ALGORITHM_HEADER: algorithm.upper(), TYPE_HEADER: checksum_type}
     result = [("Bucket", call.bucket), ("Key", call.key), ("UploadId", upload_id)]
     return xml("InitiateMultipartUploadResult", result, headers)
+
+
+def _encryption_headers(call: Call, attributes: BlobAbout) -> dict[str, str]:
+    """Return the headers that say how an upload is encrypted."""
+    customer_key = customer_keys.parse_key(call.headers)
+    return description.encryption_header(attributes) | customer_keys.response_headers(customer_key)
+
+
+def _check_optional_key(call: Call, upload: BlobUpload) -> None:
+    """Verify the customer-provided key of a request that transfers no data, and may therefore leave it out."""
+    if customer_keys.parse_key(call.headers):
+        customer_keys.verified_key(call.headers, upload.about)
 
 
 async def _abort_headers(call: Call, upload: BlobUpload) -> dict[str, str]:
@@ -124,9 +136,9 @@ async def upload_part(call: Call) -> Response:
     upload = _require_in_progress(await _read_upload(call))
     payload = call.payload(_checksum_choice(upload).algorithm or checksums.DEFAULT_ALGORITHM)
     _check_checksum_choice(call, upload, payload.claimed_algorithm)
-    sums = await _store_part(call, upload, part_number, payload)
-    headers = {"ETag": f'"{payload.etag}"'} | checksums.as_headers(sums)
-    return Response(headers=headers | description.encryption_header(upload.about))
+    etag, sums = await _store_part(call, upload, part_number, payload)
+    headers = {"ETag": f'"{etag}"'} | checksums.as_headers(sums)
+    return Response(headers=headers | _encryption_headers(call, upload.about))
 
 
 async def copy_part(call: Call) -> Response:
@@ -144,24 +156,26 @@ async def copy_part(call: Call) -> Response:
     if end - start > BYTES_MAX:
         raise S3Error("InvalidRequest", f"A part may have at most {BYTES_MAX} bytes.")
     algorithm = _checksum_choice(upload).algorithm or checksums.DEFAULT_ALGORITHM
-    payload = Payload({}, call.blob.bytes_of(source.stored, start, end), algorithm=algorithm)
-    sums = await _store_part(call, upload, part_number, payload)
+    blocks = call.blob.bytes_of(source.stored, start, end, customer_key=source.customer_key)
+    payload = Payload({}, blocks, algorithm=algorithm)
+    etag, sums = await _store_part(call, upload, part_number, payload)
     result = [
-        ("ETag", f'"{payload.etag}"'),
+        ("ETag", f'"{etag}"'),
         ("LastModified", format_timestamp(call.blob.now_ms())),
         *checksums.as_elements(sums),
     ]
-    return xml("CopyPartResult", result, source.headers | description.encryption_header(upload.about))
+    return xml("CopyPartResult", result, source.headers | _encryption_headers(call, upload.about))
 
 
-async def _store_part(call: Call, upload: BlobUpload, part_number: int, payload: Payload) -> dict[str, str]:
-    """Store the part, and return the checksums that the client sent or asked for."""
+async def _store_part(call: Call, upload: BlobUpload, part_number: int, payload: Payload) -> tuple[str, dict[str, str]]:
+    """Store the part, and return its ETag and the checksums that the client sent or asked for."""
     encrypted = bool(description.encryption_header(upload.about))
-    body = await call.blob.upload_body(call.bucket, payload.blocks(), encrypted=encrypted)
+    customer_key = customer_keys.verified_key(call.headers, upload.about)
+    body, etag = await customer_keys.upload(call, payload, customer_key, encrypted=encrypted)
     part = {"number": part_number, "checksums": to_pairs(payload.checksums)}
-    await call.blob.commit(call.bucket, call.key, body, payload.etag, part, upload=upload.id)
+    await call.blob.commit(call.bucket, call.key, body, etag, part, upload=upload.id)
     requested = (payload.claimed_algorithm, _checksum_choice(upload).algorithm)
-    return {algorithm: value for algorithm, value in payload.checksums.items() if algorithm in requested}
+    return etag, {algorithm: value for algorithm, value in payload.checksums.items() if algorithm in requested}
 
 
 async def list_parts(call: Call) -> Response:
@@ -170,6 +184,7 @@ async def list_parts(call: Call) -> Response:
     limit = call.page_size("max-parts")
     page = await _read_upload(call, after, limit)
     upload = _require_in_progress(page)
+    _check_optional_key(call, upload)
     result: XmlElements = [("Bucket", call.bucket), ("Key", call.key), *upload_elements(upload)]
     result += [("PartNumberMarker", after), ("NextPartNumberMarker", page.parts[-1].number if page.parts else after)]
     result += [("MaxParts", limit), ("IsTruncated", page.more and limit > 0)]
@@ -206,6 +221,7 @@ async def complete_upload(call: Call) -> Response:
     claims = checksums.from_headers(call.headers)
     page = await _read_upload(call, count=PARTS_MAX)
     (upload,) = page.uploads
+    _check_optional_key(call, upload)
     if len(claims) > 1:
         raise S3Error("InvalidRequest", f"Expected a single {checksums.PREFIX} header, but got {', '.join(claims)}.")
     _check_checksum_choice(call, upload, next(iter(claims), ""))

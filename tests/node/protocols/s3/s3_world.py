@@ -69,6 +69,7 @@ class S3World:
     def __init__(self, loop):
         self._loop = loop
         self._numbers = count()
+        self.is_upgraded = True
 
     async def start(self, stack, folder):
         nodes = Nodes(folder)
@@ -83,7 +84,8 @@ class S3World:
         urls = []
         for secret in (SECRET, ""):
             listener = socket.create_server(("127.0.0.1", 0))
-            node = SimpleNamespace(access=CredentialTable())
+            peers = SimpleNamespace(all_support=lambda feature: self.is_upgraded)
+            node = SimpleNamespace(access=CredentialTable(), peers=peers)
             endpoints = SimpleNamespace(
                 client=client, settings=ProtocolSettings(["s3"], secret), hook=RequestHook, node=node
             )

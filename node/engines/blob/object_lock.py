@@ -1,0 +1,76 @@
+"""S3 Object Lock: retention periods and legal holds, which prevent the deletion of a version.
+
+The store applies these rules in the commit, so they hold for S3, the Python client and lifecycle rules alike. Times are
+those of the operation's sender, because shard time stands still while the cluster is down.
+
+https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html
+"""
+
+from __future__ import annotations
+
+from time import gmtime, strftime
+
+from tenfold.node.engines.blob.references import s3_error
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobLock, BlobObject, BlobOp, BlobSettings
+
+GOVERNANCE = "GOVERNANCE"
+COMPLIANCE = "COMPLIANCE"
+DAY_MS = 86_400_000
+YEAR_MS = 31_557_600_000
+"""365.25 days."""
+
+
+def check_settings(old: BlobSettings, new: BlobSettings) -> None:
+    """Refuse new bucket settings under which a locked version could be overwritten."""
+    if old.HasField("object_lock") and not new.HasField("object_lock"):
+        raise s3_error("InvalidBucketState", "Object Lock cannot be disabled")
+    if new.HasField("object_lock") and new.versioning != "Enabled":
+        raise s3_error("InvalidBucketState", "a bucket with Object Lock must have versioning enabled")
+
+
+def check_supported(settings: BlobSettings, description: BlobAbout) -> None:
+    """Refuse a description with a lock in a bucket without Object Lock."""
+    if description.HasField("lock") and not settings.HasField("object_lock"):
+        raise s3_error("InvalidRequest", "the bucket has no Object Lock configuration")
+
+
+def apply_default_retention(settings: BlobSettings, new: BlobObject, now_ms: int) -> None:
+    """Give a new version the bucket's default retention period, unless it has its own."""
+    default = settings.object_lock
+    if default.mode and not new.marker and not new.about.lock.mode:
+        new.about.lock.mode = default.mode
+        new.about.lock.until_ms = now_ms + default.days * DAY_MS + default.years * YEAR_MS
+
+
+def is_locked(stored: BlobObject, op: BlobOp) -> bool:
+    """Return whether the operation must not delete a version."""
+    return stored.about.lock.legal_hold == "ON" or _is_retained(stored.about.lock, op)
+
+
+def check_deletion(stored: BlobObject, op: BlobOp) -> None:
+    """Raise AccessDenied if the version is locked."""
+    if is_locked(stored, op):
+        lock = stored.about.lock
+        reason = "has a legal hold" if lock.legal_hold == "ON" else f"is {_describe_retention(lock)}"
+        raise s3_error("AccessDenied", f"Object Lock: version {stored.version!r} of {stored.key!r} {reason}")
+
+
+def merge(old: BlobLock, change: BlobLock, op: BlobOp) -> BlobLock:
+    """Return a lock with the legal hold of `change` if that has one, and otherwise with its retention period.
+
+    Raises AccessDenied if a period that is in force would be shortened or get another mode.
+    """
+    if change.legal_hold:
+        return BlobLock(mode=old.mode, until_ms=old.until_ms, legal_hold=change.legal_hold)
+    if _is_retained(old, op) and (change.mode != old.mode or change.until_ms < old.until_ms):
+        raise s3_error("AccessDenied", f"Object Lock: {op.key!r} is {_describe_retention(old)}")
+    return BlobLock(mode=change.mode, until_ms=change.until_ms, legal_hold=old.legal_hold)
+
+
+def _is_retained(lock: BlobLock, op: BlobOp) -> bool:
+    """Return whether a retention period is in force, and the operation does not bypass it."""
+    return lock.until_ms > op.ms and not (lock.mode == GOVERNANCE and op.bypass_governance)
+
+
+def _describe_retention(lock: BlobLock) -> str:
+    return f"retained in {lock.mode} mode until {strftime('%Y-%m-%d %H:%M:%S', gmtime(lock.until_ms // 1000))} UTC"

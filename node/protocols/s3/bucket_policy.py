@@ -1,0 +1,213 @@
+"""Parses and evaluates bucket policies. An element that cannot be enforced is refused when the policy is set.
+
+https://docs.aws.amazon.com/AmazonS3/latest/userguide/access-policy-language-overview.html
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import Enum
+from functools import lru_cache
+from typing import NamedTuple
+
+from tenfold.cluster.protocols import USER
+from tenfold.node.protocols.s3.actions import POLICY_ACTIONS
+from tenfold.node.protocols.s3.policy_conditions import (
+    OBJECT_TAG,
+    Condition,
+    malformed,
+    matches_wildcard,
+    parse_conditions,
+    parse_strings,
+)
+from tenfold.node.protocols.s3.responses import ACCOUNT, bucket_arn
+
+POLICY_BYTES_MAX = 20 * 1024
+ROOT_ARN = f"arn:aws:iam::{ACCOUNT}:root"
+USER_ARN_PREFIX = f"arn:aws:iam::{ACCOUNT}:user/"
+EVERYONE = "*"
+PRINCIPAL = re.compile(r"\*|[0-9]{12}|arn:[a-z-]+:(iam|sts)::[^:*?]+:[^*?]+")
+STATEMENT_ELEMENTS = frozenset(
+    ("Sid", "Effect", "Principal", "NotPrincipal", "Action", "NotAction", "Resource", "NotResource", "Condition")
+)
+
+
+class Effect(Enum):
+    ALLOW = "Allow"
+    DENY = "Deny"
+
+
+class Selector(NamedTuple):
+    """The values of an element such as Action, and whether it was written as NotAction."""
+
+    values: frozenset[str]
+    is_negated: bool
+
+
+class Question(NamedTuple):
+    """What a policy is asked: may this user perform this action on this resource?"""
+
+    user: str
+    """The name of a credential, `USER` for the cluster's owner, or "" for an anonymous request."""
+    action: str
+    resource: str
+    context: Mapping[str, str]
+    """The values of the condition keys, by their names in lower case."""
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """One statement of a policy. The wildcards in its actions are already expanded."""
+
+    effect: Effect
+    principals: Selector
+    actions: Selector
+    resources: Selector
+    conditions: tuple[Condition, ...]
+
+    def applies_to(self, question: Question) -> bool:
+        has_resource = any(matches_wildcard(question.resource, pattern) for pattern in self.resources.values)
+        return (
+            (question.action in self.actions.values) != self.actions.is_negated
+            and has_resource != self.resources.is_negated
+            and self._names(question.user) != self.principals.is_negated
+            and all(condition.holds(question.context) for condition in self.conditions)
+        )
+
+    def _names(self, user: str) -> bool:
+        """Return whether the user is among the principals. As on AWS, denying the account denies all its users."""
+        names = {EVERYONE}
+        if user:
+            names.add(USER_ARN_PREFIX + user)
+        denies_account = self.effect is Effect.DENY and not self.principals.is_negated
+        if user == USER or (user and denies_account):
+            names |= {ACCOUNT, ROOT_ARN}
+        return not names.isdisjoint(self.principals.values)
+
+    @property
+    def is_public(self) -> bool:
+        """Whether it allows something to everyone, without a condition that limits who that is."""
+        is_limited = any(condition.limits_senders for condition in self.conditions)
+        return self.effect is Effect.ALLOW and EVERYONE in self.principals.values and not is_limited
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """A bucket's policy."""
+
+    statements: tuple[Statement, ...] = ()
+
+    def decide(self, question: Question) -> Effect | None:
+        """Return DENY if any statement denies, or else ALLOW if any allows, or else None."""
+        effects = {statement.effect for statement in self.statements if statement.applies_to(question)}
+        return Effect.DENY if Effect.DENY in effects else next(iter(effects), None)
+
+    @property
+    def is_public(self) -> bool:
+        return any(statement.is_public for statement in self.statements)
+
+    @property
+    def reads_object_tags(self) -> bool:
+        """Whether a decision may depend on the tags of the stored object."""
+        conditions = (condition for statement in self.statements for condition in statement.conditions)
+        return any(condition.key.startswith(OBJECT_TAG) for condition in conditions)
+
+
+@lru_cache(256)
+def parse_policy(text: str, bucket: str) -> Policy:
+    """Parse the policy of a bucket. The empty text has no statements. Raises MalformedPolicy."""
+    if not text:
+        return Policy()
+    try:
+        document = json.loads(text, object_pairs_hook=_without_duplicates)
+    except (ValueError, RecursionError) as error:
+        raise malformed(f"The policy is not valid JSON: {error}") from None
+    if not isinstance(document, dict):
+        raise malformed("The policy must be a JSON object.")
+    if unknown := sorted(document.keys() - {"Version", "Id", "Statement"}):
+        raise malformed(f"The element {unknown[0]!r} is not supported.")
+    if document.get("Version", "2008-10-17") not in ("2008-10-17", "2012-10-17"):
+        raise malformed("Version must be 2012-10-17 or 2008-10-17.")
+    statements = document.get("Statement")
+    if not statements:
+        raise malformed("The policy needs a Statement.")
+    statements = statements if isinstance(statements, list) else [statements]
+    return Policy(tuple(_parse_statement(statement, bucket) for statement in statements))
+
+
+def _without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Build a JSON object. A repeated name is an error, because it would silently replace a restriction."""
+    members: dict[str, object] = {}
+    for name, value in pairs:
+        if name in members:
+            raise ValueError(f"{name!r} appears twice in one object")
+        members[name] = value
+    return members
+
+
+def _parse_statement(statement: object, bucket: str) -> Statement:
+    if not isinstance(statement, dict):
+        raise malformed("Each Statement must be a JSON object.")
+    if unknown := sorted(statement.keys() - STATEMENT_ELEMENTS):
+        raise malformed(f"The element {unknown[0]!r} is not supported in a Statement.")
+    if statement.get("Effect") not in ("Allow", "Deny"):
+        raise malformed("Effect must be Allow or Deny.")
+    effect = Effect(statement["Effect"])
+    if effect is Effect.ALLOW and "NotPrincipal" in statement:
+        raise malformed("NotPrincipal can be used only with the Effect Deny.")
+    return Statement(
+        effect,
+        Selector(_parse_principals(_either(statement, "Principal")), "NotPrincipal" in statement),
+        Selector(_parse_actions(_either(statement, "Action")), "NotAction" in statement),
+        Selector(_parse_resources(_either(statement, "Resource"), bucket), "NotResource" in statement),
+        parse_conditions(statement.get("Condition", {})),
+    )
+
+
+def _either(statement: Mapping[str, object], name: str) -> object:
+    """Return the value of an element or of its negation."""
+    if (name in statement) == (f"Not{name}" in statement):
+        raise malformed(f"A Statement needs either {name} or Not{name}.")
+    return statement.get(name, statement.get(f"Not{name}"))
+
+
+def _parse_principals(element: object) -> frozenset[str]:
+    """Return the AWS principals. No AWS service sends requests here, so a Service principal matches nothing."""
+    if element == EVERYONE:
+        return frozenset({EVERYONE})
+    if not isinstance(element, dict) or not element:
+        raise malformed('Principal must be "*" or an object with AWS or Service.')
+    if unknown := sorted(element.keys() - {"AWS", "Service"}):
+        raise malformed(f"The kind of Principal {unknown[0]!r} is not supported. Use AWS or Service.")
+    by_kind = {kind: parse_strings("Principal", value) for kind, value in element.items()}
+    for principal in by_kind.get("AWS", ()):
+        if not PRINCIPAL.fullmatch(principal):
+            raise malformed(
+                f"The Principal {principal!r} must be *, an account, or an ARN such as {USER_ARN_PREFIX}NAME."
+            )
+    return frozenset(by_kind.get("AWS", ()))
+
+
+def _parse_actions(element: object) -> frozenset[str]:
+    """Return the actions that the patterns match. One that matches none is refused, since it may be a misspelt Deny."""
+    actions: set[str] = set()
+    for pattern in parse_strings("Action", element):
+        matching = {action for action in POLICY_ACTIONS if matches_wildcard(f"s3:{action.lower()}", pattern.lower())}
+        if not matching:
+            raise malformed(f"The Action {pattern!r} is not supported.")
+        actions |= matching
+    return frozenset(actions)
+
+
+def _parse_resources(element: object, bucket: str) -> frozenset[str]:
+    """Return the resource patterns, all of which must be within the bucket."""
+    arn = bucket_arn(bucket)
+    patterns = parse_strings("Resource", element)
+    for pattern in patterns:
+        bucket_pattern = pattern.partition("/")[0]
+        if not (bucket_pattern.startswith(bucket_arn("")) and matches_wildcard(arn, bucket_pattern)):
+            raise malformed(f"The Resource {pattern!r} must be {arn} or start with {arn}/.")
+    return frozenset(patterns)

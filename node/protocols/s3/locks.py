@@ -1,0 +1,157 @@
+"""The requests of Object Lock. The store enforces the locks; see node/engines/blob/object_lock.py."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from xml.etree.ElementTree import Element
+
+from tenfold.cluster.access.grants import Right
+from tenfold.node.engines.blob.object_lock import COMPLIANCE, GOVERNANCE
+from tenfold.node.protocols.aws.documents import XmlElements, format_timestamp
+from tenfold.node.protocols.http.server import Response
+from tenfold.node.protocols.s3 import access
+from tenfold.node.protocols.s3.call import Call
+from tenfold.node.protocols.s3.errors import S3Error
+from tenfold.node.protocols.s3.parameters import Schema, parse_number
+from tenfold.node.protocols.s3.responses import xml
+from tenfold.proto.gen.blob_pb2 import BlobLock, BlobLockSettings, BlobOp, BlobSettings
+
+MODE_HEADER = "x-amz-object-lock-mode"
+UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
+HOLD_HEADER = "x-amz-object-lock-legal-hold"
+HEADERS = (MODE_HEADER, UNTIL_HEADER, HOLD_HEADER)
+YEARS_MAX = 100
+DAYS_MAX = 36_500
+CONFIGURATION = Schema(
+    "ObjectLockConfiguration",
+    ["ObjectLockEnabled", *(f"Rule/DefaultRetention/{name}" for name in ("Mode", "Days", "Years"))],
+)
+RETENTION = Schema("Retention", ["Mode", "RetainUntilDate"])
+LEGAL_HOLD = Schema("LegalHold", ["Status"])
+
+
+async def parse_configuration(call: Call, root: Element) -> BlobSettings:
+    """Return the settings for an ObjectLockConfiguration document."""
+    if root.findtext("ObjectLockEnabled") != "Enabled":
+        raise S3Error("MalformedXML", "ObjectLockEnabled must be Enabled.")
+    if root.find("Rule") is None:
+        return BlobSettings(object_lock=BlobLockSettings())
+    default = BlobLockSettings(mode=_parse_mode(root.findtext("Rule/DefaultRetention/Mode", "")))
+    days = root.findtext("Rule/DefaultRetention/Days")
+    years = root.findtext("Rule/DefaultRetention/Years")
+    if days is not None and years is None:
+        default.days = parse_number("Days", days, 1, DAYS_MAX, "InvalidRetentionPeriod")
+    elif years is not None and days is None:
+        default.years = parse_number("Years", years, 1, YEARS_MAX, "InvalidRetentionPeriod")
+    else:
+        raise S3Error("MalformedXML", "DefaultRetention needs either Days or Years.")
+    return BlobSettings(object_lock=default)
+
+
+def render_configuration(settings: BlobSettings) -> XmlElements:
+    """Return the content of an ObjectLockConfiguration document."""
+    default = settings.object_lock
+    retention = [("Mode", default.mode), ("Days", default.days or None), ("Years", default.years or None)]
+    return [("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", retention)] if default.mode else None)]
+
+
+def _parse_mode(text: str) -> str:
+    if text not in (GOVERNANCE, COMPLIANCE):
+        raise S3Error("MalformedXML", f"Mode is {text[:100]!r}, but must be {GOVERNANCE} or {COMPLIANCE}.")
+    return text
+
+
+def _parse_until_ms(call: Call, name: str, text: str) -> int:
+    """Parse the end of a retention period, which must be in the future."""
+    try:
+        moment = datetime.fromisoformat(text.strip())
+        until_ms = int(moment.replace(tzinfo=moment.tzinfo or UTC).astimezone(UTC).timestamp() * 1000)
+        format_timestamp(until_ms)  # Rounding may lead past the last date that can be returned.
+    except (ValueError, OverflowError):
+        raise S3Error("InvalidArgument", f"{name} is {text[:100]!r}, but must be in ISO 8601 format.") from None
+    if until_ms <= call.blob.now_ms():
+        raise S3Error("InvalidArgument", f"{name} must be in the future.")
+    return until_ms
+
+
+async def from_headers(call: Call) -> BlobLock | None:
+    """Return the lock that a request asks for its new object, if any, provided that the sender may set it."""
+    if not any(name in call.headers for name in HEADERS):
+        return None
+    if (MODE_HEADER in call.headers) != (UNTIL_HEADER in call.headers):
+        raise S3Error("InvalidArgument", f"{MODE_HEADER} and {UNTIL_HEADER} must be sent together.")
+    await _require_object_lock(call)
+    lock = BlobLock(mode=call.headers.get(MODE_HEADER, ""), legal_hold=call.headers.get(HOLD_HEADER, ""))
+    if lock.mode:
+        await access.require_on_object(call, "PutObjectRetention", Right.WRITE)
+        lock.until_ms = _parse_until_ms(call, UNTIL_HEADER, call.headers[UNTIL_HEADER])
+    if lock.legal_hold == "ON":
+        await access.require_on_object(call, "PutObjectLegalHold", Right.ADMIN)
+    return lock
+
+
+def as_headers(lock: BlobLock) -> dict[str, str]:
+    """Return the headers that describe a lock in a GET or HEAD response."""
+    headers = {HOLD_HEADER: lock.legal_hold} if lock.legal_hold else {}
+    if lock.mode:
+        headers |= {MODE_HEADER: lock.mode, UNTIL_HEADER: format_timestamp(lock.until_ms)}
+    return headers
+
+
+async def _require_object_lock(call: Call) -> None:
+    """Refuse a request about a lock in a bucket without Object Lock."""
+    if not call.bucket_settings.HasField("object_lock") and not (await call.read_settings()).HasField("object_lock"):
+        raise S3Error("InvalidRequest", "The bucket has no Object Lock configuration.")
+
+
+async def _read_lock(call: Call) -> BlobLock:
+    await _require_object_lock(call)
+    return (await call.find(brief=True)).about.lock
+
+
+async def _change_lock(call: Call, change: BlobLock) -> Response:
+    """Replace either the retention period or the legal hold of the requested version."""
+    await _require_object_lock(call)
+    result = await call.run(
+        BlobOp.DESCRIBE,
+        key=call.key,
+        version=call.arguments.get("versionId", ""),
+        about={"lock": change},
+        fields=["lock"],
+        bypass_governance=await access.bypasses_governance(call, call.key),
+    )
+    return Response(headers={"x-amz-version-id": result.version} if result.version else {})
+
+
+async def get_retention(call: Call) -> Response:
+    """Handle GetObjectRetention."""
+    lock = await _read_lock(call)
+    if not lock.mode:
+        raise S3Error("NoSuchObjectLockConfiguration", "The object has no retention period.")
+    return xml(RETENTION.root, [("Mode", lock.mode), ("RetainUntilDate", format_timestamp(lock.until_ms))])
+
+
+async def put_retention(call: Call) -> Response:
+    """Handle PutObjectRetention. An empty document removes the retention period."""
+    root = await call.document(RETENTION)
+    change = BlobLock()
+    if len(root):
+        change.mode = _parse_mode(root.findtext("Mode", ""))
+        change.until_ms = _parse_until_ms(call, "RetainUntilDate", root.findtext("RetainUntilDate", ""))
+    return await _change_lock(call, change)
+
+
+async def get_legal_hold(call: Call) -> Response:
+    """Handle GetObjectLegalHold."""
+    lock = await _read_lock(call)
+    if not lock.legal_hold:
+        raise S3Error("NoSuchObjectLockConfiguration", "The object has never had a legal hold.")
+    return xml(LEGAL_HOLD.root, [("Status", lock.legal_hold)])
+
+
+async def put_legal_hold(call: Call) -> Response:
+    """Handle PutObjectLegalHold."""
+    status = (await call.document(LEGAL_HOLD)).findtext("Status", "")
+    if status not in ("ON", "OFF"):
+        raise S3Error("MalformedXML", "Status must be ON or OFF.")
+    return await _change_lock(call, BlobLock(legal_hold=status))

@@ -1,0 +1,208 @@
+"""The Condition element of a bucket policy: its operators, and the keys that have a known value here.
+
+https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_condition_operators.html
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from fnmatch import fnmatchcase
+from ipaddress import IPv6Address, ip_address, ip_network
+from typing import NamedTuple
+
+from tenfold.node.protocols.s3.errors import S3Error
+
+OBJECT_TAG = "s3:existingobjecttag/"
+HEADER_KEYS = {
+    f"s3:{header}": header
+    for header in (
+        "if-match",
+        "if-none-match",
+        "x-amz-acl",
+        "x-amz-content-sha256",
+        "x-amz-copy-source",
+        "x-amz-grant-full-control",
+        "x-amz-grant-read",
+        "x-amz-grant-read-acp",
+        "x-amz-grant-write",
+        "x-amz-grant-write-acp",
+        "x-amz-metadata-directive",
+        "x-amz-server-side-encryption",
+        "x-amz-server-side-encryption-aws-kms-key-id",
+        "x-amz-server-side-encryption-customer-algorithm",
+        "x-amz-storage-class",
+        "x-amz-website-redirect-location",
+    )
+}
+"""The keys whose value is a request header."""
+QUERY_KEYS = {"s3:delimiter": "delimiter", "s3:max-keys": "max-keys", "s3:prefix": "prefix"}
+SENDER_KEYS = frozenset(
+    {"aws:principalaccount", "aws:principalarn", "aws:sourceip", "aws:username"}
+    # No request has these, because none comes from an AWS service, an organization or a VPC.
+    | {"aws:principalorgid", "aws:sourceaccount", "aws:sourcearn", "aws:sourcevpc", "aws:sourcevpce"}
+)
+"""The keys that identify who has sent a request."""
+OTHER_KEYS = frozenset(
+    {"aws:currenttime", "aws:epochtime", "aws:principalisawsservice", "aws:referer", "aws:securetransport"}
+    | {"aws:useragent", "s3:versionid"}
+)
+KEYS = frozenset({*HEADER_KEYS, *QUERY_KEYS, *SENDER_KEYS, *OTHER_KEYS})
+PRIVATE_PREFIX_BITS_MIN = {4: 8, 6: 32}
+"""By IP version. S3 regards a wider range of addresses as the public."""
+
+
+def malformed(message: str) -> S3Error:
+    return S3Error("MalformedPolicy", message[:1000])
+
+
+def matches_wildcard(text: str, pattern: str) -> bool:
+    """Return whether a pattern matches, in which `*` stands for any characters and `?` for one."""
+    return fnmatchcase(text, pattern.replace("[", "[[]"))
+
+
+def _as_number(text: str) -> float:
+    number = float(text)
+    if not math.isfinite(number):
+        raise ValueError(text)
+    return number
+
+
+def _as_seconds(text: str) -> float:
+    """Parse a date in ISO 8601 format or in seconds since 1970."""
+    if text.isdigit():
+        return float(text)
+    moment = datetime.fromisoformat(text)
+    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+
+
+def _as_boolean(text: str) -> bool:
+    if text.lower() not in ("true", "false"):
+        raise ValueError(text)
+    return text.lower() == "true"
+
+
+def _is_in_network(address: str, network: str) -> bool:
+    parsed = ip_address(address)
+    if isinstance(parsed, IPv6Address):
+        parsed = parsed.ipv4_mapped or parsed
+    return parsed in ip_network(network, strict=False)
+
+
+class Operator(NamedTuple):
+    """How a request's value is compared with one of the policy's. `validate` raises ValueError for a wrong one."""
+
+    compare: Callable[[str, str], bool]
+    validate: Callable[[str], object] = str
+    is_negated: bool = False
+
+
+def _ordering_operators(family: str, convert: Callable[[str], float]) -> dict[str, Operator]:
+    """Return the operators such as NumericLessThan for one type of value."""
+
+    def build(compare: Callable[[float, float], bool]) -> Operator:
+        return Operator(lambda actual, expected: compare(convert(actual), convert(expected)), convert)
+
+    return {
+        f"{family}Equals": build(operator.eq),
+        f"{family}NotEquals": build(operator.eq)._replace(is_negated=True),
+        f"{family}LessThan": build(operator.lt),
+        f"{family}LessThanEquals": build(operator.le),
+        f"{family}GreaterThan": build(operator.gt),
+        f"{family}GreaterThanEquals": build(operator.ge),
+    }
+
+
+def _equals_ignoring_case(actual: str, expected: str) -> bool:
+    return actual.lower() == expected.lower()
+
+
+def _validate_network(text: str) -> object:
+    return ip_network(text, strict=False)
+
+
+OPERATORS: Mapping[str, Operator] = {
+    "StringEquals": Operator(operator.eq),
+    "StringNotEquals": Operator(operator.eq, is_negated=True),
+    "StringEqualsIgnoreCase": Operator(_equals_ignoring_case),
+    "StringNotEqualsIgnoreCase": Operator(_equals_ignoring_case, is_negated=True),
+    **dict.fromkeys(("StringLike", "ArnLike", "ArnEquals"), Operator(matches_wildcard)),
+    **dict.fromkeys(("StringNotLike", "ArnNotLike", "ArnNotEquals"), Operator(matches_wildcard, is_negated=True)),
+    **dict.fromkeys(("Bool", "Null"), Operator(_equals_ignoring_case, _as_boolean)),
+    "IpAddress": Operator(_is_in_network, _validate_network),
+    "NotIpAddress": Operator(_is_in_network, _validate_network, is_negated=True),
+    **_ordering_operators("Numeric", _as_number),
+    **_ordering_operators("Date", _as_seconds),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """Compares one key with some values. `if_exists` makes it hold for a request without that key."""
+
+    operator_name: str
+    key: str
+    values: tuple[str, ...]
+    if_exists: bool
+
+    def holds(self, context: Mapping[str, str]) -> bool:
+        """Evaluate the condition. Raises AccessDenied if the request's value has the wrong type."""
+        comparison = OPERATORS[self.operator_name]
+        actual = str(self.key not in context) if self.operator_name == "Null" else context.get(self.key)
+        if actual is None:
+            return self.if_exists or comparison.is_negated
+        try:
+            return any(comparison.compare(actual, expected) for expected in self.values) != comparison.is_negated
+        except ValueError:
+            message = f"The bucket policy cannot apply {self.operator_name} to this request's {self.key}."
+            raise S3Error("AccessDenied", message) from None
+
+    @property
+    def limits_senders(self) -> bool:
+        """Whether it holds only for fixed senders, so that a statement with it is not public."""
+        if self.key not in SENDER_KEYS or self.if_exists:
+            return False
+        if self.operator_name == "IpAddress":
+            networks = [ip_network(value, strict=False) for value in self.values]
+            return all(network.prefixlen >= PRIVATE_PREFIX_BITS_MIN[network.version] for network in networks)
+        has_wildcard = any("*" in value or "?" in value for value in self.values)
+        return self.operator_name in ("StringEquals", "StringLike", "ArnEquals", "ArnLike") and not has_wildcard
+
+
+def parse_strings(name: str, element: object) -> tuple[str, ...]:
+    """Return the values of an element that is a scalar or a list of them."""
+    values = element if isinstance(element, list) else [element]
+    if not values or not all(isinstance(value, str | int | float) for value in values):
+        raise malformed(f"{name} must be a string, or a list of at least one.")
+    texts = tuple(str(value).lower() if isinstance(value, bool) else str(value) for value in values)
+    if any("${" in text for text in texts):
+        raise malformed(f"{name} contains a policy variable, and these are not supported.")
+    return texts
+
+
+def parse_conditions(element: object) -> tuple[Condition, ...]:
+    """Parse a Condition element. Raises MalformedPolicy."""
+    if not isinstance(element, dict) or not all(isinstance(keys, dict) and keys for keys in element.values()):
+        raise malformed("Condition must map operators to objects of keys and values.")
+    return tuple(_parse_condition(name, key, values) for name, keys in element.items() for key, values in keys.items())
+
+
+def _parse_condition(written_operator: str, written_key: str, element: object) -> Condition:
+    name = written_operator.removesuffix("IfExists")
+    if name not in OPERATORS or written_operator == "NullIfExists":
+        raise malformed(f"The condition operator {written_operator!r} is not supported.")
+    key = written_key.lower()
+    if key.startswith(OBJECT_TAG):
+        key = OBJECT_TAG + written_key[len(OBJECT_TAG) :]  # The names of tags are case-sensitive.
+    elif key not in KEYS:
+        raise malformed(f"The condition key {written_key!r} is not supported.")
+    values = parse_strings(written_key, element)
+    for value in values:
+        try:
+            OPERATORS[name].validate(value)
+        except ValueError:
+            raise malformed(f"{value!r} is not a valid value for {written_operator}.") from None
+    return Condition(name, key, values, if_exists=name != written_operator)

@@ -1,0 +1,96 @@
+"""The bucket settings that have no effect here. Tools such as Terraform set them, so they are stored and returned."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
+from xml.etree.ElementTree import Element
+
+from tenfold.node.protocols.aws.documents import XmlElements
+from tenfold.node.protocols.s3.call import Call
+from tenfold.node.protocols.s3.errors import S3Error
+from tenfold.node.protocols.s3.parameters import Schema
+from tenfold.node.protocols.s3.responses import stored_elements, to_stored_document
+from tenfold.node.protocols.s3.subresource import Setting
+from tenfold.proto.gen.blob_pb2 import BlobSettings
+
+DOCUMENT_CHARACTERS_MAX = 64 * 1024
+"""Every write to a bucket reads all its settings."""
+
+
+def _below(parent: str, paths: str) -> list[str]:
+    """Return the space-separated paths with their parent in front."""
+    return [f"{parent}/{path}" for path in paths.split()]
+
+
+def _stored(
+    field: str,
+    schema: Schema,
+    *,
+    choices: Mapping[str, Sequence[str]] = MappingProxyType({}),
+    default: Iterable[tuple[str, str]] = (),
+    missing: str = "",
+) -> Setting:
+    """Return a setting whose document is kept in one field. `choices` are the valid texts of some elements."""
+
+    async def parse(call: Call, root: Element) -> BlobSettings:
+        for path, valid in choices.items():
+            if any(element.text not in valid for element in root.findall(path)):
+                raise S3Error("MalformedXML", f"{path} must be {' or '.join(valid)}.")
+        if missing and not len(root):
+            raise S3Error("MalformedXML", f"{schema.root} must not be empty.")
+        document = to_stored_document(root) if len(root) else ""
+        if len(document) > DOCUMENT_CHARACTERS_MAX:
+            raise S3Error("InvalidRequest", f"{schema.root} may have at most {DOCUMENT_CHARACTERS_MAX} characters.")
+        settings = BlobSettings()
+        setattr(settings, field, document)
+        return settings
+
+    def render(settings: BlobSettings) -> XmlElements:
+        document = getattr(settings, field)
+        return stored_elements(document) if document else list(default)
+
+    return Setting(schema, (field,), parse, render, missing=missing)
+
+
+LOGGING = [
+    *_below("LoggingEnabled", "TargetBucket TargetPrefix TargetGrants/Grant*/Permission"),
+    *_below("LoggingEnabled/TargetGrants/Grant*/Grantee", "ID DisplayName EmailAddress URI"),
+    *_below("LoggingEnabled/TargetObjectKeyFormat", "SimplePrefix PartitionedPrefix/PartitionDateSource"),
+]
+REPLICATION = [
+    "Role",
+    *_below("Rule*", "ID Priority Prefix Status DeleteMarkerReplication/Status ExistingObjectReplication/Status"),
+    *_below("Rule*/Filter", "Prefix Tag/Key Tag/Value And/Prefix And/Tag*/Key And/Tag*/Value"),
+    *_below("Rule*/SourceSelectionCriteria", "SseKmsEncryptedObjects/Status ReplicaModifications/Status"),
+    *_below("Rule*/Destination", "Bucket Account StorageClass AccessControlTranslation/Owner"),
+    *_below("Rule*/Destination", "EncryptionConfiguration/ReplicaKmsKeyID Metrics/Status"),
+    *_below("Rule*/Destination", "Metrics/EventThreshold/Minutes ReplicationTime/Status ReplicationTime/Time/Minutes"),
+]
+WEBSITE = [
+    "ErrorDocument/Key",
+    "IndexDocument/Suffix",
+    *_below("RedirectAllRequestsTo", "HostName Protocol"),
+    *_below("RoutingRules/RoutingRule*/Condition", "HttpErrorCodeReturnedEquals KeyPrefixEquals"),
+    *_below("RoutingRules/RoutingRule*/Redirect", "HostName HttpRedirectCode Protocol"),
+    *_below("RoutingRules/RoutingRule*/Redirect", "ReplaceKeyPrefixWith ReplaceKeyWith"),
+]
+SETTINGS: Mapping[str, Setting] = {
+    "accelerate": _stored(
+        "accelerate", Schema("AccelerateConfiguration", ["Status"]), choices={"Status": ("Enabled", "Suspended")}
+    ),
+    "logging": _stored("logging", Schema("BucketLoggingStatus", LOGGING)),
+    "replication": _stored(
+        "replication",
+        Schema("ReplicationConfiguration", REPLICATION, required="Rule"),
+        choices={"Rule/Status": ("Enabled", "Disabled")},
+        missing="ReplicationConfigurationNotFoundError",
+    ),
+    "requestPayment": _stored(
+        "request_payment",
+        Schema("RequestPaymentConfiguration", ["Payer"], required="Payer"),
+        choices={"Payer": ("BucketOwner", "Requester")},
+        default=[("Payer", "BucketOwner")],
+    ),
+    "website": _stored("website", Schema("WebsiteConfiguration", WEBSITE), missing="NoSuchWebsiteConfiguration"),
+}

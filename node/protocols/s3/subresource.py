@@ -1,0 +1,57 @@
+"""A bucket setting that can be read, replaced and deleted as a subresource, such as `?versioning`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from xml.etree.ElementTree import Element
+
+from tenfold.node.protocols.aws.documents import XmlElements
+from tenfold.node.protocols.http.server import Response
+from tenfold.node.protocols.s3 import notifications
+from tenfold.node.protocols.s3.call import Call
+from tenfold.node.protocols.s3.errors import S3Error
+from tenfold.node.protocols.s3.parameters import Schema
+from tenfold.node.protocols.s3.responses import xml
+from tenfold.proto.gen.blob_pb2 import BlobSettings
+
+
+@dataclass(frozen=True, slots=True)
+class Setting:
+    """A subresource that is stored in some `fields` of BlobSettings. It is set if the first of them is.
+
+    `parse` converts its XML document to those fields, and `render` converts them back.
+    """
+
+    schema: Schema
+    fields: tuple[str, ...]
+    parse: Callable[[Call, Element], Awaitable[BlobSettings]]
+    render: Callable[[BlobSettings], XmlElements]
+    missing: str = ""
+    """The error code for a bucket without this setting. Only a setting that has such a code can be deleted."""
+    headers: tuple[str, ...] = ()
+    """The request headers that `parse` honours."""
+    response_headers: Callable[[BlobSettings], Mapping[str, str]] = lambda _: {}
+    needs_checksum: bool = False
+    is_permanent: bool = False
+    """Whether it cannot be deleted although it has a `missing` code."""
+
+    async def get(self, call: Call) -> Response:
+        """Return the setting as an XML document."""
+        settings = await call.read_settings()
+        if self.missing and all(field.name != self.fields[0] for field, _ in settings.ListFields()):
+            raise S3Error(self.missing, f"The bucket has no {self.schema.root}.")
+        return xml(self.schema.root, self.render(settings), self.response_headers(settings))
+
+    async def put(self, call: Call) -> Response:
+        """Replace the setting with the request's document."""
+        settings = await self.parse(call, await call.document(self.schema, needs_checksum=self.needs_checksum))
+        has_notification_rules = bool(settings.notices)
+        test_event = has_notification_rules and notifications.validates_destinations(call)
+        await call.replace_settings(settings, self.fields, test_event=test_event)
+        return Response(headers=dict(self.response_headers(settings)))
+
+    async def delete(self, call: Call) -> Response:
+        """Remove the setting."""
+        await call.replace_settings(BlobSettings(), self.fields)
+        return Response(204)
