@@ -15,7 +15,7 @@ from tenfold.node.protocols.http.server import Response
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.parameters import Schema
-from tenfold.node.protocols.s3.responses import OWNER, grantee_tag, version_header, xml
+from tenfold.node.protocols.s3.responses import OWNER, XSI, grantee_tag, version_header, xml
 from tenfold.proto.gen.blob_pb2 import BlobAcl, BlobOp, BlobPair, BlobSettings
 
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
@@ -97,10 +97,18 @@ def _from_document(root: Element) -> BlobAcl | None:
     """Return the ACL in an AccessControlPolicy document, or None for the default ACL."""
     if root.findtext("Owner/ID", OWNER_ID) != OWNER_ID:
         raise S3Error("AccessDenied", f"The Owner's ID must be {OWNER_ID}.")
-    return _build(
-        (grant.findtext("Grantee/URI") or grant.findtext("Grantee/ID", ""), grant.findtext("Permission", ""))
-        for grant in root.iter("Grant")
-    )
+    return _build((_grantee_of(grant), grant.findtext("Permission", "")) for grant in root.iter("Grant"))
+
+
+def _grantee_of(grant: Element) -> str:
+    """Return the ID or the URI in a Grant element."""
+    grantee = grant.find("Grantee")
+    if grantee is None or (grantee.find("ID") is None) == (grantee.find("URI") is None):
+        raise S3Error("MalformedACLError", "A Grant needs a Grantee with either an ID or a URI.")
+    kind, name = ("CanonicalUser", "ID") if grantee.find("URI") is None else ("Group", "URI")
+    if grantee.get(f"{{{XSI}}}type", kind) != kind:
+        raise S3Error("MalformedACLError", f"The type of a Grantee with {name} must be {kind}.")
+    return grantee.findtext(name, "")
 
 
 def _build(requested: Iterable[Grant]) -> BlobAcl | None:

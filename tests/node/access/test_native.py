@@ -1,6 +1,7 @@
 """The guard of the node port, given low-level requests that no client method would build."""
 
 import json
+import time
 
 import pytest
 
@@ -48,6 +49,10 @@ def describe_table(name, table_id):
     return store_op("items", ItemOp(table="#tables", document=document), name)
 
 
+def blob_op(kind, *, clock_offset_s=0, **fields):
+    return store_op("blob", BlobOp(kind=kind, ms=int((time.time() + clock_offset_s) * 1000), **fields))
+
+
 def put(name):
     return KvCommand(ops=[KvOp(key=name.encode())])
 
@@ -86,8 +91,8 @@ REQUESTS = {
         "queue", QueueOp(kind=QueueOp.SET, queue="mine", about=QueueSettings(dead=name).SerializeToString())
     ),
     "peek": lambda name: store_query("queue", QueueQuery(queue=name, prefix="mine")),
-    "copy": lambda name: store_op("blob", BlobOp(kind=BlobOp.COPY, bucket="mine", source={"bucket": name})),
-    "delete objects": lambda name: store_op("blob", BlobOp(kind=BlobOp.DELETE, bucket=name, targets=[{"key": "a"}])),
+    "copy": lambda name: blob_op(BlobOp.COPY, bucket="mine", source={"bucket": name}),
+    "delete objects": lambda name: blob_op(BlobOp.DELETE, bucket=name, targets=[{"key": "a"}]),
     "notify a queue": lambda name: store_op("blob", BlobOp(bucket="mine", settings={"notices": [{"queue": name}]})),
     "notify a topic": lambda name: store_op("blob", BlobOp(bucket="mine", settings={"notices": [{"topic": name}]})),
     "list objects": lambda name: store_query("blob", BlobQuery(kind=BlobQuery.LIST, bucket=name)),
@@ -113,6 +118,20 @@ async def test_a_request_is_allowed_only_within_the_prefix(name):
     served, replies = await send(credential("admin:all:mine"), REQUESTS[name]("other"), REQUESTS[name]("mine"))
     assert [reply.code for reply in replies] == [Code.PERMISSION_DENIED, Code.OK]
     assert len(served) == 1
+
+
+async def test_objects_cannot_be_published_or_unlocked_through_the_node_port():
+    served, _ = await send(
+        credential("admin:blob"),
+        blob_op(BlobOp.PUT, about={"acl": {}}),
+        blob_op(BlobOp.DESCRIBE, fields=["lock"]),
+        blob_op(BlobOp.SET, settings={"policy": "{}"}, fields=["tags"]),
+        blob_op(BlobOp.SET, fields=["public_access_block"]),
+        blob_op(BlobOp.DELETE, bypass_governance=True),
+        blob_op(BlobOp.DELETE, clock_offset_s=86_400),
+        blob_op(BlobOp.PUT, clock_offset_s=-86_400),
+    )
+    assert not served
 
 
 async def test_reading_everything_allows_no_change():

@@ -21,6 +21,8 @@ from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
 from tenfold.client.queue import Queue
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import parse_grant
 from tenfold.cluster.protocols import USER, ProtocolSettings
 from tenfold.node.access.table import CredentialTable
 from tenfold.node.faults.hook import RequestHook
@@ -52,6 +54,17 @@ class Topics:
         return SimpleNamespace(partition=1)
 
 
+class FixedCredentials(CredentialTable):
+    """The named credentials that the tests have created."""
+
+    def __init__(self):
+        super().__init__()
+        self.by_name = {}
+
+    async def find(self, name):
+        return self.by_name.get(name)
+
+
 class Signer(S3SigV4Auth):
     """Signs with the x-amz-content-sha256 that the request already has, if any."""
 
@@ -69,6 +82,7 @@ class S3World:
     def __init__(self, loop):
         self._loop = loop
         self._numbers = count()
+        self._credentials = FixedCredentials()
         self.is_upgraded = True
 
     async def start(self, stack, folder):
@@ -81,14 +95,15 @@ class S3World:
         async def client():
             return SimpleNamespace(blob=self.blob, queue=self.queue, stream=Topics())
 
+        def hook(protocol):
+            return RequestHook(protocol, credentials=self._credentials)
+
         urls = []
         for secret in (SECRET, ""):
             listener = socket.create_server(("127.0.0.1", 0))
             peers = SimpleNamespace(all_support=lambda feature: self.is_upgraded)
-            node = SimpleNamespace(access=CredentialTable(), peers=peers)
-            endpoints = SimpleNamespace(
-                client=client, settings=ProtocolSettings(["s3"], secret), hook=RequestHook, node=node
-            )
+            node = SimpleNamespace(access=self._credentials, peers=peers)
+            endpoints = SimpleNamespace(client=client, settings=ProtocolSettings(["s3"], secret), hook=hook, node=node)
             stack.push_async_callback(await open_endpoint(endpoints, [listener]))
             urls.append(f"http://127.0.0.1:{listener.getsockname()[1]}")
         self.url, self.open_url = urls
@@ -99,9 +114,16 @@ class S3World:
     def run(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(60)
 
-    def client(self, **config):
+    def user(self, *grants):
+        """Create a named credential, and return its ARN and a client that signs with it."""
+        name = self.name("user")
+        self._credentials.by_name[name] = Credential(name, "secret", map(parse_grant, grants))
+        keys = {"aws_access_key_id": name, "aws_secret_access_key": "secret"}
+        return f"arn:aws:iam::000000000000:user/{name}", self.client(keys, signature_version="s3v4")
+
+    def client(self, keys=KEYS, **config):
         settings = Config(retries={"total_max_attempts": 1}, parameter_validation=False, **config)
-        return BOTOCORE.create_client("s3", "us-east-1", endpoint_url=self.url, config=settings, **KEYS)
+        return BOTOCORE.create_client("s3", "us-east-1", endpoint_url=self.url, config=settings, **keys)
 
     def name(self, prefix="near"):
         return f"{prefix}-{next(self._numbers):05}"

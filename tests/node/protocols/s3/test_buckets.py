@@ -209,3 +209,17 @@ def test_notifications_that_s3_refuses(s3, bucket):
     ):
         assert error_of(lambda both=subscriptions: subscribe(s3, bucket, *both)) == "InvalidArgument", subscriptions
     subscribe(s3, bucket, subscription(created, suffix=".jpg"), subscription(put, suffix=".png"))
+
+
+def test_settings_without_effect_are_returned_as_they_were_set(s3, bucket):
+    group = {"Type": "Group", "URI": "http://acs.amazonaws.com/groups/s3/LogDelivery"}
+    logging = {"TargetBucket": "logs", "TargetPrefix": "", "TargetGrants": [{"Grantee": group, "Permission": "READ"}]}
+    s3.put_bucket_logging(Bucket=bucket, BucketLoggingStatus={"LoggingEnabled": logging})
+    assert s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"] == logging
+    rule = {"ID": "r", "Status": "Enabled", "Filter": {}, "Transitions": [{"Days": 0, "StorageClass": "GLACIER"}]}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [rule]
+    s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "<index>"}})
+    assert s3.get_bucket_website(Bucket=bucket)["IndexDocument"] == {"Suffix": "<index>"}
+    s3.delete_bucket_website(Bucket=bucket)
+    assert error_of(s3.get_bucket_website, Bucket=bucket) == "NoSuchWebsiteConfiguration"

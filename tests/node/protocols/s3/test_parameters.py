@@ -5,6 +5,7 @@ identical bucket. The response or the stored state must then differ, or the erro
 later botocore adds is tried automatically.
 """
 
+import json
 import re
 from copy import deepcopy
 from datetime import UTC, datetime
@@ -28,6 +29,9 @@ ETAG = md5(b"data").hexdigest()
 TAG = {"Key": "a", "Value": "b"}
 RULE = {"ID": "r", "Status": "Enabled", "Expiration": {"Days": 1}}
 EVENTS = {"Id": "n", "Events": ["s3:ObjectCreated:Put"]}
+ACL = {"Grants": [{"Grantee": {"Type": "CanonicalUser", "ID": "tenfold"}, "Permission": "READ"}]}
+STATEMENT = {"Effect": "Allow", "Principal": "*", "Action": "*", "Resource": "arn:aws:s3:::BUCKET"}
+REPLICATION = {"Role": "r", "Rules": [{"Status": "Enabled", "Destination": {"Bucket": "b"}}]}
 OLD_VERSION, UPLOAD = "OLD_VERSION", "UPLOAD"  # replaced by the ids in the prepared bucket
 
 BASELINES = {
@@ -42,6 +46,15 @@ BASELINES = {
     "GetObjectAttributes": {"Key": "parts", "ObjectAttributes": ["ObjectParts"]},
     "ListMultipartUploads": {"KeyMarker": "k"},
     "ListObjectVersions": {"KeyMarker": "k"},
+    "PutBucketAcl": {"AccessControlPolicy": ACL},
+    "PutBucketCors": {"CORSConfiguration": {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}},
+    "PutBucketPolicy": {"Policy": json.dumps({"Statement": STATEMENT})},
+    "PutBucketReplication": {"ReplicationConfiguration": REPLICATION},
+    "PutBucketWebsite": {"WebsiteConfiguration": {"IndexDocument": {"Suffix": "index.html"}}},
+    "PutObjectAcl": {"AccessControlPolicy": ACL},
+    "PutObjectLegalHold": {"LegalHold": {"Status": "ON"}},
+    "PutObjectLockConfiguration": {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}},
+    "PutObjectRetention": {"Retention": {"Mode": "COMPLIANCE", "RetainUntilDate": FUTURE}},
     "PutBucketEncryption": {
         "ServerSideEncryptionConfiguration": {
             "Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]
@@ -66,6 +79,7 @@ SIBLINGS = {
     "TopicConfigurations": {"Id": "t", "Events": ["s3:ObjectRemoved:*"], "TopicArn": TOPIC_ARN},
     "FilterRules": {"Name": "prefix", "Value": "p"},
     "NoncurrentVersionExpiration": {"NoncurrentDays": 9},
+    "DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1},
     "Tag": TAG,
     "Tags": TAG,
 }
@@ -96,8 +110,10 @@ VALUES = {
 }
 """Values that make a difference, where the one that `sample` derives from the type would not."""
 NO_EFFECT = {
+    "DisplayName": "in an ACL it only repeats the ID",
     "RequestPayer": "the requester is always the bucket's owner",
-    "BypassGovernanceRetention": "no object can be locked",
+    "BypassGovernanceRetention": "it matters only for a locked version; see test_protection.py",
+    "ConfirmRemoveSelfBucketAccess": "no policy can keep the owner from changing it",
     "OptionalObjectAttributes": "RestoreStatus is reported only for archived objects, and there are none",
     "AnnotationDirective": "no object has annotations",
 }
@@ -152,9 +168,9 @@ def variants(parameters, path):
     return unchanged, changed
 
 
-async def prepare(blob, bucket):
+async def prepare(blob, bucket, *, lockable):
     """Create a bucket with two versions of "k", a multipart object and an upload. Return the placeholders."""
-    await blob.create(bucket, versions=True)
+    await blob.execute(BlobOp.MAKE, bucket, settings={"versioning": "Enabled", "object_lock": {} if lockable else None})
     description = {"checksums": [{"name": "md5", "value": "jXd/OF09/siBXSD3SWAm3A=="}]}
     old, _ = [
         await blob.upload_and_commit(bucket, "k", lambda: single_block(b"data"), ETAG, about=description)
@@ -201,6 +217,7 @@ class Prober:
         self._world = world
         self._outcomes = {}
         self._placeholders = None
+        self._is_lockable = False
         self._s3 = world.client(signature_version="s3v4", response_checksum_validation="when_required")
 
     def outcome(self, operation, parameters):
@@ -213,9 +230,13 @@ class Prober:
     def _call(self, operation, parameters):
         world = self._world
         creates = operation == "CreateBucket"
-        if self._placeholders is None or creates != (self._state is None):
+        lockable = operation.endswith(("Retention", "LegalHold"))
+        if self._placeholders is None or creates != (self._state is None) or lockable != self._is_lockable:
+            self._is_lockable = lockable
             name = world.name()
-            self._placeholders = {"BUCKET": name} if creates else world.run(prepare(world.blob, name))
+            self._placeholders = (
+                {"BUCKET": name} if creates else world.run(prepare(world.blob, name, lockable=lockable))
+            )
             self._state = world.run(stored_state(world.blob, name))
         bucket = self._placeholders["BUCKET"]
         error = None
@@ -261,6 +282,8 @@ def test_every_input_member_has_an_effect_or_is_refused_by_name(prober, name):
     assert error is None or re.search("NoSuch(?!Key|Upload|Bucket$)|NotFound|NotEmpty", error["Code"]), error
     ignored = []
     for path in leaves(operation.input_shape):
+        if any(step.removesuffix("s").endswith("Transition") for step, _ in path):
+            continue  # Transitions are only stored and returned; see test_buckets.py.
         member = path[-1][0]
         (_, before), (error, after) = (prober.outcome(name, variant) for variant in variants(parameters, path))
         wire_names = [shape.serialization.get("name", step) for step, shape in path]

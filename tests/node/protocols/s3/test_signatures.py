@@ -170,8 +170,8 @@ def test_a_form_stores_its_fields_and_returns_the_url(world, s3, bucket, version
         ("InvalidArgument", [], {"bucket": "other"}),
         ("InvalidArgument", [["starts-with", "$x-amz-meta-a", ""]], {"x-amz-meta-a": "two\nlines"}),
         ("InvalidArgument", [["starts-with", "$redirect", ""]], {"redirect": "/\r\nSet-Cookie: a"}),
-        ("NotImplemented", [{"x-amz-website-redirect-location": "/"}], {"x-amz-website-redirect-location": "/"}),
-        ("AccessControlListNotSupported", [{"acl": "public-read"}], {"acl": "public-read"}),
+        ("NotImplemented", [{"x-amz-novel": "/"}], {"x-amz-novel": "/"}),
+        ("InvalidArgument", [{"acl": "novel"}], {"acl": "novel"}),
         ("BadDigest", [{"x-amz-checksum-md5": "AAAA"}], {"x-amz-checksum-md5": "AAAA"}),
     ],
 )
