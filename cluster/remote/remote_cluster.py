@@ -22,8 +22,7 @@ from tenfold.cluster.remote.target import RemoteTarget
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.security.addresses import join_address, split_address
 from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token
-from tenfold.cluster.wire import channel
-from tenfold.cluster.wire.secure import TokenDial
+from tenfold.cluster.wire.secure import TokenDial, dial_without_token
 from tenfold.proto.gen import meta_pb2, node_pb2
 from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
 
@@ -64,7 +63,7 @@ class RemoteCluster(ClusterHandle):
 
     def __init__(self, target: RemoteTarget) -> None:
         self.target = target
-        self.dial = TokenDial(target.token) if target.token else channel.dial
+        self.dial = TokenDial(target.token) if target.token else dial_without_token
         super().__init__(NodeClient(self.dial), self._responsive_addresses)
         self.faults = _RemoteFaults(self)
         self._control = control_command()

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from typing import NoReturn
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
@@ -65,7 +68,7 @@ async def gather_founders(node_directory: Path, founding: Founding, options: Ser
         security = create_security(config, node_directory)
         assert isinstance(security, HostSecurity)
         service = _GatheringService(founding, security, node_directory)
-        server = create_server([("Trust", service)], config, security, DEFAULT)
+        server = create_server([(name, service) for name in ("Trust", "Node", "Cluster")], config, security, DEFAULT)
         await server.start()
         renewal = asyncio.create_task(security.certificate.renew_forever())
         try:
@@ -78,7 +81,7 @@ async def gather_founders(node_directory: Path, founding: Founding, options: Ser
 
 
 class _GatheringService:
-    """The `Trust` service before the cluster has started."""
+    """Enrolls hosts before the cluster has started. Every other method reports how many are missing."""
 
     def __init__(self, founding: Founding, security: HostSecurity, node_directory: Path) -> None:
         self._founding = founding
@@ -89,16 +92,14 @@ class _GatheringService:
         self._all_answered = asyncio.Event()
 
     def describe_progress(self) -> str:
-        return f"{len(self._founding.founders)} of {self._founding.expect} hosts are here; the cluster starts with all"
+        return f"{len(self._founding.founders)} of {self._founding.expect} hosts are there; waiting for the rest"
 
     async def wait_until_answered(self) -> None:
         """Return when the list is complete, and the founders have it or have had some time to ask."""
         await self._complete.wait()
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 await self._all_answered.wait()
-        except TimeoutError:
-            pass
 
     async def enroll(self, request: EnrollRequest, _context: object) -> EnrollReply:
         founding = self._founding
@@ -106,7 +107,7 @@ class _GatheringService:
         founder = founding.find(request.enrollment)
         if not founding.is_complete and (founder is None or founder.address != request.address):
             founding.add(request)
-            report(f"{request.address} has enrolled; {self.describe_progress()}")
+            report(f"{request.address} has enrolled as host {len(founding.founders)} of {founding.expect}")
             founder = founding.find(request.enrollment)
         write_founding(self._security.files, founding)  # This does nothing if the file is up to date.
         if founder is None or not founding.is_complete:
@@ -117,10 +118,10 @@ class _GatheringService:
             self._all_answered.set()
         return enrollment_reply(founding.config_of(founder), self._security, self._node_directory)
 
-    async def read_secrets(self, _request: object, _context: object) -> None:
-        raise self._not_started()
+    def __getattr__(self, _method: str) -> Callable[[object, object], NoReturn]:
+        return self._refuse
 
-    async def rotate(self, _request: object, _context: object) -> None:
+    def _refuse(self, _request: object, _context: object) -> NoReturn:
         raise self._not_started()
 
     def _not_started(self) -> TenfoldError:

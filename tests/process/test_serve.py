@@ -10,7 +10,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psutil
 import pytest
@@ -18,11 +18,12 @@ import pytest
 from tenfold import Code, LocalCluster, SyncClient
 from tenfold.client.client import Client
 from tenfold.cluster.local.free_ports import PortClaims, free_ports
-from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
 from tenfold.cluster.security.token import Token
 from tenfold.cluster.wire.secure import TokenDial
+from tenfold.proto.gen.node_pb2 import StatusRequest
 from tests.process.command import LIMIT_S, REPOSITORY, TENFOLD, run_text, tenfold, wait_until
 from tests.refused import refused
 
@@ -80,15 +81,17 @@ class Host:
     def secrets(self):
         return TrustFiles(HostDirectory(self.directory).node_directory).read_secrets()
 
-    def status(self):
-        async def ask():
-            nodes = NodeClient(TokenDial(HostDirectory(self.directory).token()))
-            try:
-                return await nodes.status(self.address, DEADLINE_S)
-            finally:
-                await nodes.close()
+    async def call_status(self):
+        channel = TokenDial(HostDirectory(self.directory).token())(self.address)
+        try:
+            return await channel.call("Node", "Status", StatusRequest(), timeout_s=DEADLINE_S)
+        finally:
+            await channel.close()
 
-        return asyncio.run(ask())
+    def status(self):
+        """Return the node's status, or None if it does not answer."""
+        with suppress(ChannelBroken):
+            return asyncio.run(self.call_status())
 
     def votes_in_all_shards(self):
         status = self.status()
@@ -125,6 +128,8 @@ def test_three_hosts_survive_a_kill_and_a_rotation_and_reveal_no_secret(hosts):
     first.wait_for_log("1 of 3 hosts")
     assert (first.probe("/livez")[0], first.probe("/readyz")[0]) == (200, 503)
     token = run_text(first.directory, "token")
+    with refused(Code.UNAVAILABLE, "1 of 3 hosts"):
+        asyncio.run(first.call_status())
     second.start("--join", first.address, "--token", token)
     third.start("--join", first.address, token=token)
     for host in hosts:
