@@ -23,7 +23,7 @@ from typing import NamedTuple
 import uvloop
 
 from tenfold.bench.cluster import SHARDS, RandomData
-from tenfold.bench.load import LoadGenerator, Operation, Phase, ProcessUsage
+from tenfold.bench.load import Operation, Phase, ProcessUsage, measure_window
 from tenfold.client.client import Client
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.local.free_ports import PortClaims, free_ports
@@ -34,7 +34,6 @@ NODES = 3
 START_DEADLINE_S = 60.0
 BUCKET = "bench"
 BLOB = os.urandom(4 * MIB)
-WARMUP_S = 0.2
 
 
 class System(NamedTuple):
@@ -113,14 +112,7 @@ async def tls_cluster() -> AsyncIterator[System]:
 
 
 async def _measure_window(system: System, workload: Workload, seconds: float) -> Phase:
-    generator = LoadGenerator(workload.operation_of(system.client), workload.callers, system.usage)
-    try:
-        await generator.start_phase("warm-up", WARMUP_S)
-        window = await generator.start_phase("", seconds)
-    finally:
-        await generator.stop()
-    assert window.operations and not window.failures, f"{workload.name}: {dict(window.failures) or 'no reply'}"
-    return window
+    return await measure_window(workload.operation_of(system.client), workload.callers, system.usage, seconds)
 
 
 async def compare(plain: System, tls: System, workload: Workload, rounds: int, seconds: float) -> dict[str, float]:
