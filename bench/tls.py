@@ -103,6 +103,7 @@ async def tls_cluster() -> AsyncIterator[System]:
                 *("--init", "--join", addresses[0], "--expect", str(NODES), "--shards", str(SHARDS)),
                 env={**os.environ, TOKEN_VARIABLE: token},
                 stderr=subprocess.DEVNULL,
+                start_new_session=True,  # like the nodes of a local cluster, since Linux shares the CPU out by session
             )
             stack.push_async_callback(process.wait)
             stack.callback(process.kill)
