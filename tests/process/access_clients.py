@@ -72,9 +72,14 @@ class Clients(ExitStack):
         return settings | {"log_level": 0}
 
     def produce(self, topic, **settings):
-        """Send a record, and return the name of the first error, or None."""
+        """Send a record, and return the name of the error that fails it or the login, or None."""
         outcomes = []
-        producer = Producer(self.kafka | settings | {"error_cb": outcomes.append})
+
+        def on_error(error):
+            if error.name() == "_AUTHENTICATION":  # The producer recovers from the others.
+                outcomes.append(error)
+
+        producer = Producer(self.kafka | settings | {"error_cb": on_error, "message.timeout.ms": TIMEOUT_S * 1000})
         producer.produce(topic, b"value", on_delivery=lambda error, _: outcomes.append(error))
         while not outcomes:
             producer.poll(0.01)
