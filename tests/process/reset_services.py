@@ -162,6 +162,11 @@ def redis_databases(clients):
         assert database.dbsize() == 0
         assert [database.incr(f"counter {number}") for number in range(6)] == [1] * 6
         assert database.rpush("list", *range(500)) == 500
+        assert database.xgroup_create("stream", "group", mkstream=True)
+    library = "#!lua name=library\nredis.register_function('one', function() return 1 end)"
+    assert not clients.redis[0].function_list() and clients.redis[0].function_load(library)
+    assert clients.redis[0].config_get("notify-keyspace-events") == {"notify-keyspace-events": ""}
+    clients.redis[0].config_set("notify-keyspace-events", "Ex")
     assert clients.native.cache.settings()[3].write == "none"
     clients.native.cache.set(3, write="durable")
 
