@@ -5,15 +5,24 @@ import os
 
 from channels_redis.core import RedisChannelLayer
 from channels_redis.pubsub import RedisPubSubChannelLayer
+from redis.asyncio import Redis
 
 HOSTS = [os.environ["REDIS_URL"]]
 MESSAGE = {"type": "chat.message", "text": "hello"}
 
 
+async def wait_for_subscribers(*names):
+    """The Pub/Sub layer does not wait until Redis has confirmed a subscription."""
+    async with Redis.from_url(HOSTS[0]) as redis:
+        while not all(count for _, count in await redis.pubsub_numsub(*names)):
+            pass
+
+
 async def check_delivery(layer):
     channel = await layer.new_channel()
     await layer.group_add("room", channel)
-    await asyncio.sleep(0.5)  # The Pub/Sub layer does not wait until Redis has confirmed a subscription.
+    if isinstance(layer, RedisPubSubChannelLayer):
+        await wait_for_subscribers(channel, "asgi__group__room")
     await layer.send(channel, MESSAGE)
     assert await layer.receive(channel) == MESSAGE
     await layer.group_send("room", MESSAGE)
