@@ -46,10 +46,13 @@ log = structlog.get_logger("redis")
 class LinkOwner(Protocol):
     """The part of the leader table that a link uses."""
 
-    secret: bytes
     links: dict[str, PeerLink]
     network: Network
     peer_streams: PeerStreams | None
+
+    @property
+    def secret(self) -> bytes:
+        """The cluster's current secret."""
 
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint."""
