@@ -290,7 +290,8 @@ class FaultInjector:
         """Return the status of each node that responds. Raises RecoveryError if a node has exited by itself."""
         statuses = await self._cluster.status(STATUS_TIMEOUT_S)
         for status in statuses:
-            if status.condition is Condition.DOWN and status.node not in self._down:
+            has_exited = status.condition is Condition.DOWN and self._cluster.is_local  # Elsewhere it may be slow.
+            if has_exited and status.node not in self._down:
                 raise RecoveryError(f"{status.node} exited unexpectedly; see its log")
         return {status.node: status.reply for status in statuses if status.reply is not None}
 

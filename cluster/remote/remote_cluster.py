@@ -76,6 +76,7 @@ class RemoteCluster(ClusterHandle):
         self._contacted_address = ""
         self._map = meta_pb2.ShardMap()
         self._members: list[meta_pb2.Member] = []
+        self._metrics_urls: dict[tuple[str, int], str] = {}  # By node and incarnation.
         self._silent: set[str] = set()  # The nodes that missed the last status request.
         self._ca_pem: bytes | None = None
 
@@ -270,13 +271,15 @@ class RemoteCluster(ClusterHandle):
         node, zone, address = member.node, member.zone, member.address
         if self.halted.get(node) is Action.RESUME:
             return NodeStatus(node, zone, address, Condition.PAUSED, None, None)
-        reply, description = await asyncio.gather(
-            self._node_client.status(address, timeout_s), self._try_describe(address, timeout_s)
-        )
-        self._learn_map(description.map)
+        reply = await self._node_client.status(address, timeout_s)
         if reply is None or reply.node != node:
             return NodeStatus(node, zone, address, Condition.DOWN, None, None, NO_RESPONSE)
-        return NodeStatus(node, zone, address, Condition.RUNNING, reply.pid, reply, "", description.metrics_url)
+        process = (node, reply.incarnation)
+        if not self._metrics_urls.get(process) or reply.epoch > self._map.epoch:
+            description = await self._try_describe(address, timeout_s)
+            self._learn_map(description.map)
+            self._metrics_urls[process] = description.metrics_url
+        return NodeStatus(node, zone, address, Condition.RUNNING, reply.pid, reply, "", self._metrics_urls[process])
 
     async def _responds(self, address: str) -> bool:
         return await self._node_client.status(address, STATUS_TIMEOUT_S) is not None

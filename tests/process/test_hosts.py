@@ -117,6 +117,7 @@ def test_unchanged_clients_keep_working_after_a_kill_and_a_cut(cluster):
     to_cut, survivor = [node for node in cluster.hosts if node != primary]
     variables = cluster.variables(survivor) | {"TENFOLD_DIR": str(cluster.hosts[survivor].directory)}
     variables["SSL_CERT_FILE"] = variables["TENFOLD_CA_FILE"]  # for urllib
+    variables["KAFKA_BOOTSTRAP_SERVERS"] = variables["KAFKA_BOOTSTRAP_SERVERS"].split(",")[0]  # It names the others.
     run_programs(cluster, CLIENTS, "before()", variables)
 
     cluster.hosts[primary].kill()
@@ -163,8 +164,9 @@ def test_the_dashboard_faults_and_experiments_work_from_another_machine(cluster)
     ui.terminate()
 
     cluster.run("fault", "partition", "n3")
-    cluster.wait_until_healthy(without="n3")
+    cluster.wait_for_json(["fault", "list"], lambda document: document["faults"][0]["hits"])
     assert len(cluster.json("heal")["removed"]) == 1
+    cluster.wait_until_healthy()
     refused = cluster.attempt("chaos", "run", "--faults", "partition", "--out", cluster.root / "run")
     assert "needs an empty cluster" in refused.stderr
     options = ["--faults", "lose-reply:native", "--out", cluster.root / "test", "--json"]

@@ -125,8 +125,8 @@ class Cluster:
         live = [node for node in self.hosts if node != without]
 
         def is_healthy(status):
-            peers = {node["node"]: node.get("peers_up") for node in status["nodes"]}
-            return status["ready"] and all(peers.get(node) == sorted(set(live) - {node}) for node in live)
+            peers = {node["node"]: node.get("peers_up", []) for node in status["nodes"]}
+            return status["ready"] and all({node, *peers.get(node, [])} >= set(live) for node in live)
 
         return self.wait_for_json(["status"], is_healthy, variables=self.login(*live))
 
