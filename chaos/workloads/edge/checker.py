@@ -170,15 +170,18 @@ def _find_stale_routing(
 ) -> Iterator[Witness]:
     """Report each GET that was answered by a service which no recent version of the route lists.
 
-    A version is recent if it was current at any time from PROPAGATION_NS before the GET until its end. A fault on any
-    node in that time excuses the GET.
+    A version is recent if it may have been current at any time from PROPAGATION_NS before the GET until its end. Only
+    a change that succeeded replaces the earlier ones. A fault on any node in that time excuses the GET.
     """
-    completed_ns = [change.done_ns for change in route_changes]
+    route_changes = [change for change in route_changes if change.type != "fail"]
+    successes = [position for position, change in enumerate(route_changes) if change.type == "ok"]
+    completed_ns = [route_changes[position].done_ns for position in successes]
     for get in gets:
         if get.type != "ok" or get.value is None:
             continue
         propagated_ns = get.invoked_ns - PROPAGATION_NS
-        oldest_allowed = max(0, bisect(completed_ns, propagated_ns) - 1)
+        propagated_count = bisect(completed_ns, propagated_ns)
+        oldest_allowed = successes[propagated_count - 1] if propagated_count else 0
         listed = set()
         for change in route_changes[oldest_allowed:]:
             if change.invoked_ns < get.done_ns:
