@@ -17,6 +17,7 @@ class TunnelEnd(asyncio.Protocol):
     def __init__(self, transport: asyncio.Transport, opposite: asyncio.Transport) -> None:
         self.opposite = opposite
         self.has_seen_eof = False
+        self._is_encrypted = transport.get_extra_info("ssl_object") is not None
         transport.set_protocol(self)
 
     def data_received(self, data: bytes) -> None:
@@ -25,7 +26,7 @@ class TunnelEnd(asyncio.Protocol):
     def eof_received(self) -> bool:
         """Pass a half-close on. Return False, which closes the transport, once both directions have ended."""
         self.has_seen_eof = True
-        if not self.opposite.can_write_eof():  # TLS has no half-close.
+        if self._is_encrypted or not self.opposite.can_write_eof():  # TLS has no half-close.
             return False
         if self.opposite.is_closing() or cast(TunnelEnd, self.opposite.get_protocol()).has_seen_eof:
             return False

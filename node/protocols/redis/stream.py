@@ -161,10 +161,10 @@ class RespStream(asyncio.Protocol):
             self._process_input(data)
 
     def eof_received(self) -> bool:
-        """A client that has shut down its sending side still gets its replies."""
+        """A client that has shut down its sending side still gets its replies. TLS has no such half-close."""
         self.closing = True
         self.schedule_flush()
-        return True
+        return self.transport.get_extra_info("ssl_object") is None
 
     def pause_writing(self) -> None:
         self.write_paused = True

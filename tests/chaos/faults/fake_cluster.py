@@ -32,6 +32,8 @@ class FakeCluster:
     A paused node counts as dead. `most_down` lists the dead and lagging nodes after each kill.
     """
 
+    is_local = True
+
     def __init__(self, replicas=3, shards=6, lag_looks=2):
         self.nodes = [f"n{i}" for i in range(1, 6)]
         self.map = first_map(b"0" * 16, [(name, f"{name}:1", "") for name in self.nodes], shards, replicas)

@@ -29,6 +29,10 @@ def successful_get(start_s, end_s, service, tries):
     return ("get", "1", start_s, end_s, "ok", {"value": f"service-{service}", "version": tries})
 
 
+def route_change(at_s, type, services):
+    return ("route", "/shop", at_s, at_s + 1, type, {"value": services})
+
+
 POST = ("post", "1", 1, 2, "ok", {})
 SERVED = ("serve", "1", 1.5, 1.5, "ok", {})
 
@@ -39,6 +43,9 @@ SERVED = ("serve", "1", 1.5, 1.5, "ok", {})
         ([successful_get(1, 2, 1, 1)], ""),
         ([successful_get(4.5, 5, 1, 1)], ""),
         ([successful_get(7, 8, 1, 1)], "answered by service-1, which had left the route"),
+        ([route_change(10, "fail", "service-4"), successful_get(30, 31, 3, 1)], ""),
+        ([route_change(10, "fail", "service-4"), successful_get(30, 31, 4, 1)], "service-4, which had left the route"),
+        ([route_change(10, "info", "service-4"), successful_get(30, 31, 3, 1), successful_get(32, 33, 4, 1)], ""),
         ([successful_get(11, 12, 3, 2)], ""),
         ([successful_get(6, 7, 3, 2)], "was sent 2 times; 2900 ms after change 2"),
         ([interrupted("get", "1", 12)], "12.00 s: get 1 failed: cut"),

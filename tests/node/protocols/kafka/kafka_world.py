@@ -29,9 +29,9 @@ class Kafka:
         self.world = world
         self.client = client
         self.stream = client.stream
-        self.broker = Broker(
-            SimpleNamespace(node=node, port=lambda *_: 9092, responsive_peers=list, client=get_client), client.stream
-        )
+        endpoints = SimpleNamespace(node=node, port=lambda *_: 9092, responsive_peers=list, client=get_client)
+        endpoints.security = SimpleNamespace(is_local_cluster=True)
+        self.broker = Broker(endpoints, client.stream)
         self.coordinator = GroupCoordinator(self.broker)
         self.apis = build_apis(self.broker, self.coordinator)
         self.server = KafkaServer(self.apis)
