@@ -14,12 +14,12 @@ RUN mkdir -p /etc/postgresql-common/createcluster.d \
     && apt-get update \
     && apt-get install --yes --no-install-recommends postgresql \
     && rm -rf /var/lib/apt/lists/* \
-    && useradd --uid 10001 --create-home tenfold \
+    && useradd --uid 10001 --create-home --home-dir /var/lib/tenfold tenfold \
     && install --directory --owner tenfold --group tenfold /data
 COPY --from=build /opt/tenfold /opt/tenfold
 ENV PATH=/opt/tenfold/bin:$PATH
 USER 10001
-WORKDIR /home/tenfold
+WORKDIR /var/lib/tenfold
 VOLUME /data
 
 # gRPC, metrics and health, AWS, Postgres, Redis, the edge, Kafka, Elasticsearch

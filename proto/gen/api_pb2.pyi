@@ -1346,7 +1346,7 @@ class ObjectInfo(_message.Message):
     size: _builtins.int
     etag: _builtins.str
     modified_ms: _builtins.int
-    """Unix time"""
+    """Unix time; 0 in the response to Upload"""
     content_type: _builtins.str
     """not in listings"""
     @_builtins.property

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 
@@ -22,6 +22,7 @@ from tenfold.client.core.request import Request
 from tenfold.client.core.shard_stream import follow_changes
 from tenfold.client.lock.calls import Fields, LockCalls, Reply, parse_event
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.proto.gen.entry_pb2 import Fence
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockEvent, LockResult
 
 HOLDER_EVENT_KEYS = (b"n", b"o")
@@ -82,7 +83,9 @@ class RecordingLockCalls(LockCalls):
         request.future.add_done_callback(partial(_record_outcome, complete))
         return request
 
-    async def command(self, shard: int, command: LockCommand, deadline_s: float | None = None) -> LockResult:
+    async def command(
+        self, shard: int, command: LockCommand, deadline_s: float | None = None, *, fences: Sequence[Fence] = ()
+    ) -> LockResult:
         """Send an unbatched command and record it as the operation `end`, `force` or `release`."""
         kind = str(command.WhichOneof("command"))
         body = getattr(command, kind)
@@ -91,7 +94,7 @@ class RecordingLockCalls(LockCalls):
         operation, _, _ = kind.partition("_")  # the history uses the first word of the command
         complete = self._record_invocation(operation, key, shard, ids)
         try:
-            result = await super().command(shard, command, deadline_s)
+            result = await super().command(shard, command, deadline_s, fences=fences)
         except TenfoldError as error:
             complete("fail" if error.definite else "info", error=error.code.name)
             raise

@@ -75,9 +75,9 @@ async def list_objects(client: Client, request: api.ListObjectsRequest) -> api.L
 def _object_info(stored: Object) -> api.ObjectInfo:
     return api.ObjectInfo(
         key=stored.key,
-        size=stored.size,
+        size=stored.size or 0,
         etag=stored.etag,
-        modified_ms=None if stored.modified is None else round(stored.modified.timestamp() * 1000),
+        modified_ms=0 if stored.modified is None else round(stored.modified.timestamp() * 1000),
         content_type=stored.content_type,
         metadata=stored.meta,
     )
