@@ -20,6 +20,7 @@ from tenfold.bench.peers.redis import RedisServers, describe_missing
 from tenfold.bench.peers.servers import HOST, capture_stdout, enter_temporary_directory
 from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.cache import CACHE_DATABASE, pack
+from tenfold.client.cache.settings import MAIN_DATABASE
 from tenfold.cluster.protocols import USER
 
 CPU_RATIO_MAX_BY_PIPELINE = {1: 5.0, 16: 8.0}
@@ -30,7 +31,6 @@ PROBE_COMMANDS = 1000
 """The number of commands that are sent to find the node that owns the key."""
 
 DURABLE_RATIO_MIN = 0.1
-DURABLE_DATABASE = 1
 WRITERS = 16
 SETS_PER_PIPELINE = 100
 PREPARED_PIPELINES = 64
@@ -155,7 +155,7 @@ async def _connect(endpoint: Endpoint) -> tuple[asyncio.StreamReader, asyncio.St
     reader, writer = await asyncio.open_connection(HOST, endpoint.port)
     if endpoint.secret:
         login = pack((b"AUTH", USER.encode(), endpoint.secret.encode()))
-        writer.write(login + pack((b"SELECT", b"%d" % DURABLE_DATABASE)))
+        writer.write(login + pack((b"SELECT", b"%d" % MAIN_DATABASE)))
         await reader.readexactly(2 * len(OK_REPLY))
     return reader, writer
 
@@ -203,7 +203,7 @@ async def _measure_redis_py_sets(
 
     def create_client(endpoint: Endpoint) -> Redis:
         if endpoint.secret:
-            return Redis(host=HOST, port=endpoint.port, username=USER, password=endpoint.secret, db=DURABLE_DATABASE)
+            return Redis(host=HOST, port=endpoint.port, username=USER, password=endpoint.secret, db=MAIN_DATABASE)
         return Redis(host=HOST, port=endpoint.port)
 
     data = RandomData(seed=18)
