@@ -40,9 +40,18 @@ SQS = _operations(
         ChangeMessageVisibilityBatch""",
     reads="",
     other_writes="""CreateQueue DeleteQueue PurgeQueue SetQueueAttributes TagQueue UntagQueue StartMessageMoveTask
-        CancelMessageMoveTask""",
+        CancelMessageMoveTask AddPermission RemovePermission""",
     other_reads="""GetQueueUrl ListQueues GetQueueAttributes ListQueueTags ListDeadLetterSourceQueues
         ListMessageMoveTasks""",
+)
+
+SNS = _operations(
+    writes="Publish PublishBatch",
+    reads="",
+    other_writes="""CreateTopic DeleteTopic SetTopicAttributes TagResource UntagResource Subscribe Unsubscribe
+        SetSubscriptionAttributes""",
+    other_reads="""ListTopics GetTopicAttributes ListTagsForResource ListSubscriptions ListSubscriptionsByTopic
+        GetSubscriptionAttributes""",
 )
 
 DYNAMODB = _operations(

@@ -48,6 +48,7 @@ _S3_OPERATIONS_WITH_EVENTS = (
 TARGETS: Mapping[str, Target] = MappingProxyType(
     {
         "sqs": Target(operations.SQS, {Kind.DUPLICATE: ("ReceiveMessage",)}),
+        "sns": Target(operations.SNS),
         "s3": Target(operations.S3, {Kind.DUPLICATE: _S3_OPERATIONS_WITH_EVENTS}),
         "dynamodb": Target(operations.DYNAMODB, {Kind.STALE_READS: ("GetItem", "BatchGetItem", "Query", "Scan")}),
         "kafka": Target(operations.KAFKA),

@@ -25,6 +25,7 @@ from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
 from tenfold.node.protocols.redis.server_commands import support_table
 from tenfold.node.protocols.s3 import operations as s3
 from tenfold.node.protocols.s3 import stored_settings
+from tenfold.node.protocols.sns.shapes import SHAPES as SNS_SHAPES
 from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 
 S3_EXPRESS = "ListDirectoryBuckets"
@@ -37,11 +38,12 @@ def blocks() -> Iterator[str]:
     yield "# Supported operations"
     yield paragraph(
         """This page lists the operations that Tenfold accepts from the clients of [S3](#s3), [SQS](#sqs),
-        [DynamoDB](#dynamodb), [Kafka](#kafka), [Redis](#redis) and [Elasticsearch](#elasticsearch). Any other
-        operation returns an error. The page of each service describes how its behaviour differs from the original."""
+        [SNS](#sns), [DynamoDB](#dynamodb), [Kafka](#kafka), [Redis](#redis) and [Elasticsearch](#elasticsearch).
+        Any other operation returns an error. The page of each service describes how it differs from the original."""
     )
     yield from _s3()
     yield from _aws_json("SQS", SQS_SHAPES, "sqs")
+    yield from _aws_json("SNS", SNS_SHAPES, "sns")
     yield from _aws_json("DynamoDB", DYNAMODB_SHAPES, "dynamodb", "dynamodbstreams")
     yield from _kafka()
     yield from _redis()

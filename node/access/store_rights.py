@@ -86,7 +86,7 @@ def _check_queue_op(credential: Credential, op: QueueOp) -> None:
         return
     credential.require(QUEUE_RIGHTS[op.kind], "queue", op.queue)
     dead_letter_queue = QueueSettings.FromString(op.about).dead if op.kind == QueueOp.SET else ""
-    for target in filter(None, (op.other, op.history.source, dead_letter_queue)):
+    for target in filter(None, (op.other, op.fallback_queue, op.history.source, dead_letter_queue)):
         credential.require(Right.WRITE, "queue", target)
 
 

@@ -99,6 +99,8 @@ class QueueOp(_message.Message):
     HIDDEN_MS_MAX_FIELD_NUMBER: _builtins.int
     EXPECTED_FIELD_NUMBER: _builtins.int
     REDELIVER_FIELD_NUMBER: _builtins.int
+    ONLY_IF_CREATED_FIELD_NUMBER: _builtins.int
+    FALLBACK_QUEUE_FIELD_NUMBER: _builtins.int
     kind: Global___QueueOp.Kind.ValueType
     queue: _builtins.str
     body: _builtins.bytes
@@ -149,6 +151,9 @@ class QueueOp(_message.Message):
     """SET: fail with VERSION_MISMATCH unless these are the current QueueSettings. If empty, there must be none."""
     redeliver: _builtins.bool
     """DELETE, DELETE_ALL under a duplicate fault: act as if the receipt were outdated, and deliver the messages again."""
+    only_if_created: _builtins.bool
+    """SEND from a topic: if the queue has not been created, send to `fallback_queue` instead, or drop the message."""
+    fallback_queue: _builtins.str
     @_builtins.property
     def bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -189,10 +194,12 @@ class QueueOp(_message.Message):
         hidden_ms_max: _builtins.int = ...,
         expected: _builtins.bytes | None = ...,
         redeliver: _builtins.bool = ...,
+        only_if_created: _builtins.bool = ...,
+        fallback_queue: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "expected", b"expected", "history", b"history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "about", b"about", "any_receipt", b"any_receipt", "back", b"back", "bodies", b"bodies", "body", b"body", "clock_ms", b"clock_ms", "count", b"count", "delay_ms", b"delay_ms", "expected", b"expected", "group", b"group", "hidden_ms_max", b"hidden_ms_max", "history", b"history", "id", b"id", "ids", b"ids", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "once", b"once", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "redeliver", b"redeliver", "several_groups", b"several_groups", "size", b"size", "untried", b"untried", "whole", b"whole"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "about", b"about", "any_receipt", b"any_receipt", "back", b"back", "bodies", b"bodies", "body", b"body", "clock_ms", b"clock_ms", "count", b"count", "delay_ms", b"delay_ms", "expected", b"expected", "fallback_queue", b"fallback_queue", "group", b"group", "hidden_ms_max", b"hidden_ms_max", "history", b"history", "id", b"id", "ids", b"ids", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "once", b"once", "only_if_created", b"only_if_created", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "redeliver", b"redeliver", "several_groups", b"several_groups", "size", b"size", "untried", b"untried", "whole", b"whole"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015

@@ -49,9 +49,9 @@ class Clients(ExitStack):
         self.env = env = cluster.env()
         self.native = self.enter_context(SyncClient.from_directory(cluster.layout.root, deadline_s=TIMEOUT_S))
         session = boto3.Session(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"], region_name=env["AWS_REGION"])
-        self.s3, self.sqs, self.dynamodb = (
+        self.s3, self.sqs, self.sns, self.dynamodb = (
             self.enter_context(closing(session.client(name, endpoint_url=env["AWS_ENDPOINT_URL"])))
-            for name in ("s3", "sqs", "dynamodb")
+            for name in ("s3", "sqs", "sns", "dynamodb")
         )
         self.redis = [self.enter_context(redis.Redis.from_url(f"{env['REDIS_URL']}/{db}")) for db in (0, 1, 15)]
         self.kafka = {"bootstrap.servers": env["KAFKA_BOOTSTRAP_SERVERS"], "log_level": 0}
@@ -102,6 +102,14 @@ def queues(clients):
     assert len(sqs.receive_message(QueueUrl=url, VisibilityTimeout=600)["Messages"]) == 1
     counts = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
     assert (counts["ApproximateNumberOfMessages"], counts["ApproximateNumberOfMessagesNotVisible"]) == ("1", "1")
+
+
+def topics(clients):
+    sns = clients.sns
+    assert sns.list_topics()["Topics"] == sns.list_subscriptions()["Subscriptions"] == []
+    arn = sns.create_topic(Name="events")["TopicArn"]
+    sns.subscribe(TopicArn=arn, Protocol="sqs", Endpoint="arn:aws:sqs:us-east-1:000000000000:absent")
+    sns.publish(TopicArn=arn, Message="dropped")
 
 
 def blobs(clients):
@@ -225,6 +233,7 @@ CHECKS = {
     "engines/cache": redis_databases,
     "engines/database": queues,
     "engines/edge": edge,
+    "engines/fanout": topics,
     "engines/items": items,
     "engines/kv": keys,
     "engines/lock": locks,
@@ -240,6 +249,7 @@ CHECKS = {
     "protocols/postgres": postgres,
     "protocols/redis": redis_databases,
     "protocols/s3": blobs,
+    "protocols/sns": topics,
     "protocols/sqs": queues,
 }
 """The check that covers each package under node/."""
@@ -251,4 +261,5 @@ WITHOUT_DATA = {
     "protocols/endpoints",
     "protocols/http",
     "protocols/metrics",
+    "protocols/sts",
 }

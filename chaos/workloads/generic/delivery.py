@@ -97,7 +97,7 @@ class DeliveryOptions(NamedTuple):
 DEFAULT_OPTIONS = DeliveryOptions()
 
 
-class _Lane:
+class Lane:
     """What the workload knows about one lane."""
 
     def __init__(self, name: str, shard: int) -> None:
@@ -108,10 +108,10 @@ class _Lane:
         self.acknowledged: set[str] = set()  # an acknowledgement was sent, whatever its outcome
 
 
-class _Client(NamedTuple):
+class LaneClient(NamedTuple):
     """A producer or consumer of one lane."""
 
-    lane: _Lane
+    lane: Lane
     channel: Channel
     process: LogicalProcess
     rng: Random
@@ -131,7 +131,7 @@ class DeliveryWorkload(BaseWorkload):
         self._seed = context.seed
         self._options = options
         self._channels = [create_channel(slot.client) for slot in context.slots]
-        self._lanes = _one_lane_per_shard(context, options)
+        self._lanes = one_lane_per_shard(context, options)
         self._mean_pause_s = context.shards * (options.producers + options.consumers) / context.rate_per_s
 
     async def open(self) -> None:
@@ -151,15 +151,15 @@ class DeliveryWorkload(BaseWorkload):
     async def read_back(self) -> None:
         await asyncio.gather(*(self._slots[0].start(self._drain(lane), "drain") for lane in self._lanes))
 
-    def _new_client(self, lane: _Lane, channel: Channel, name: int | str) -> _Client:
+    def _new_client(self, lane: Lane, channel: Channel, name: int | str) -> LaneClient:
         """Return a producer or consumer. `name` seeds its random generator and must be unique in the lane."""
-        return _Client(lane, channel, LogicalProcess(self), Random(f"{self._seed}/{lane.name}/{name}"))
+        return LaneClient(lane, channel, LogicalProcess(self), Random(f"{self._seed}/{lane.name}/{name}"))
 
     async def _stopped_during_pause(self, rng: Random) -> bool:
         """Sleep for a random time, and return whether the workload was stopped meanwhile."""
         return await self.stopped_within(rng.uniform(0, 2 * self._mean_pause_s))
 
-    async def _produce(self, lane: _Lane, number: int, channel: Channel) -> None:
+    async def _produce(self, lane: Lane, number: int, channel: Channel) -> None:
         """Send batches until the workload is stopped."""
         producer = self._new_client(lane, channel, number)
         item_numbers = itertools.count(1)
@@ -167,7 +167,7 @@ class DeliveryWorkload(BaseWorkload):
             if len(lane.outstanding) < self._options.outstanding_max:
                 await self._send_batch(producer, self._draw_batch(producer, number, item_numbers))
 
-    def _draw_batch(self, producer: _Client, producer_number: int, item_numbers: Iterator[int]) -> list[str]:
+    def _draw_batch(self, producer: LaneClient, producer_number: int, item_numbers: Iterator[int]) -> list[str]:
         """Return the names of the next items to send."""
         items = []
         for item_number in itertools.islice(item_numbers, producer.rng.choice(self._options.batch_sizes)):
@@ -175,7 +175,7 @@ class DeliveryWorkload(BaseWorkload):
             items.append(f"{producer_number}-{group}.{item_number}")
         return items
 
-    async def _send_batch(self, producer: _Client, items: list[str]) -> None:
+    async def _send_batch(self, producer: LaneClient, items: list[str]) -> None:
         """Send a batch. In an ordered lane, resend it while its outcome is unknown, and sometimes even after that."""
         lane = producer.lane
 
@@ -195,14 +195,14 @@ class DeliveryWorkload(BaseWorkload):
             if not is_in_doubt and producer.rng.random() >= RESEND_SHARE:
                 return
 
-    async def _consume(self, lane: _Lane, number: int, channel: Channel) -> None:
+    async def _consume(self, lane: Lane, number: int, channel: Channel) -> None:
         """Receive and acknowledge batches until the workload is stopped."""
         consumer = self._new_client(lane, channel, number)
         while not await self._stopped_during_pause(consumer.rng):
             dead_letters = lane.guarantees.has_dead_letters and consumer.rng.random() < DEAD_LETTER_SHARE
             await self._consume_batch(consumer, dead_letters=dead_letters, final=False)
 
-    async def _consume_batch(self, consumer: _Client, *, dead_letters: bool, final: bool) -> bool:
+    async def _consume_batch(self, consumer: LaneClient, *, dead_letters: bool, final: bool) -> bool:
         """Receive and acknowledge one batch. Return False if the lane was found empty.
 
         A `final` consumer acknowledges everything at once.
@@ -232,7 +232,7 @@ class DeliveryWorkload(BaseWorkload):
         await process.call(ACKNOWLEDGE, lane.name, ack, value=" ".join(items), shard=lane.shard, final=final)
         return True
 
-    async def _drain(self, lane: _Lane) -> None:
+    async def _drain(self, lane: Lane) -> None:
         """Consume until the lane is empty, and every accepted item has arrived or `DRAIN_TIMEOUT_S` has passed."""
         loop = asyncio.get_running_loop()
         consumer = self._new_client(lane, self._channels[0], "end")
@@ -246,18 +246,18 @@ class DeliveryWorkload(BaseWorkload):
             await asyncio.sleep(0 if has_more else DRAIN_POLL_S)
 
 
-def _one_lane_per_shard(context: WorkloadContext, options: DeliveryOptions) -> list[_Lane]:
+def one_lane_per_shard(context: WorkloadContext, options: DeliveryOptions) -> list[Lane]:
     """Try numbered names until each shard has a lane."""
-    lanes: dict[int, _Lane] = {}
+    lanes: dict[int, Lane] = {}
     numbers = itertools.count(1)
     while len(lanes) < context.shards:
         name = options.lane_name(context.seed, next(numbers))
         shard = shard_of(name.encode(), context.shards)
-        lanes.setdefault(shard, _Lane(name, shard))
+        lanes.setdefault(shard, Lane(name, shard))
     return list(lanes.values())
 
 
-def _choose_items_to_ack(consumer: _Client, items: list[str], *, dead_letters: bool) -> list[str]:
+def _choose_items_to_ack(consumer: LaneClient, items: list[str], *, dead_letters: bool) -> list[str]:
     """Return the received items without the poison ones, and sometimes only a part of those."""
     guarantees = consumer.lane.guarantees
     if guarantees.has_dead_letters and not dead_letters:

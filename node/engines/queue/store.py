@@ -111,6 +111,8 @@ class Store(BaseStore[QueueOp, QueueQuery]):
     def send(self, op: QueueOp, call: CallContext) -> QueueOpResult:
         """Store a message and return its id. For a duplicate, return the id of the original and set `found`."""
         settings = self._resolve_settings(op, call)
+        if op.only_if_created and settings is DEFAULT_SETTINGS:
+            return QueueOpResult(put_off=_forward_to_fallback_queue(op, call))
         if not call.database.must_apply:
             check_send(op, settings, max(op.size, len(op.body)))
         elif _forward_to_partition(op, call, settings):
@@ -401,6 +403,16 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         else:
             count = self._messages.count_visible(queue, now_ms, waiter_count, settings)
         return count, self._messages.next_due_in_ms(queue, now_ms)
+
+
+def _forward_to_fallback_queue(op: QueueOp, call: CallContext) -> bool:
+    """Forward a message whose queue does not exist, if its sender named another. Return whether it was."""
+    if not op.fallback_queue:
+        return False
+    op.queue = op.fallback_queue
+    op.fallback_queue = ""
+    call.database.enqueue_outbox(TxnOp(layer="queue", key=op.queue.encode(), body=op.SerializeToString()))
+    return True
 
 
 def _forward_to_partition(op: QueueOp, call: CallContext, settings: QueueSettings) -> bool:

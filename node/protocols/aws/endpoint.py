@@ -1,16 +1,16 @@
-"""One port for S3, SQS and DynamoDB.
+"""One port for S3, SQS, SNS, STS and DynamoDB.
 
-A request of a JSON protocol names its service in the `X-Amz-Target` header, and a request without that header is for
-S3. Each service is the module `node/protocols/NAME/service.py`, which defines `TARGETS` and `open_service`.
+A request of a JSON protocol names its service in the `X-Amz-Target` header. SNS and STS, which use the Query protocol,
+are recognised by the service that the request was signed for. Other requests are for S3. Each service that can be
+disabled is the module `node/protocols/NAME/service.py`, which defines `TARGETS` and `open_service`.
 
 Invariant: if the cluster has a secret, only requests that are signed with it or with a credential are served. This
-module verifies JSON requests. S3 verifies its own, because it streams their bodies.
+module verifies JSON and Query requests. S3 verifies its own, because it streams their bodies.
 """
 
 from __future__ import annotations
 
 import json
-import re
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -23,16 +23,19 @@ from tenfold.cluster.errors import Unavailable
 from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
 from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.node.protocols.aws.cross_origin import allows_any_origin
-from tenfold.node.protocols.aws.documents import xml_response
+from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.query import FORM_BYTES_MAX, error_response
+from tenfold.node.protocols.aws.regions import signed_scope
 from tenfold.node.protocols.aws.signing_keys import SigningKeys
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.http.server import Request, Response, serve
+from tenfold.node.protocols.sts import service as sts
 
 BODY_BYTES_MAX = 16 * 1024 * 1024
 """The size limit of a JSON request."""
 FORM_NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
 """The XML namespace of errors in the form-encoded Query protocol."""
-_SIGNED_SERVICE = re.compile(r"/\d{8}/[^/]*/([\w.-]{1,64})/aws4_request")
+QUERY_SERVICES = "sns", "sts"
 
 Service = Callable[[Request], Awaitable[Response]]
 
@@ -42,7 +45,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     client = await endpoints.client()
     keys = SigningKeys(endpoints.settings, endpoints.node.access)
     enabled = [name for name in PROTOCOLS["aws"].serves if endpoints.settings.serves(name)]
-    services: dict[str, Service] = {}
+    services: dict[str, Service] = {"sts": sts.handle_request}
     for name in enabled:
         module = import_module(f"tenfold.node.protocols.{name}.service")
         services |= dict.fromkeys(module.TARGETS, module.open_service(endpoints, client))
@@ -59,7 +62,7 @@ class _Router:
     """Passes each request to the service that it is meant for."""
 
     services: Mapping[str, Service]
-    """By the prefix of `X-Amz-Target`, which is empty for S3."""
+    """By the prefix of `X-Amz-Target`, which is empty for S3, or by the name of a Query service."""
     enabled_names: Sequence[str]
     keys: SigningKeys
 
@@ -67,7 +70,9 @@ class _Router:
         """Route a request by its target header or, without one, by the service that it was signed for."""
         target = request.headers.get("x-amz-target", "")
         prefix = target.partition(".")[0]
-        signed_for = _signed_service(request)
+        signed_for = signed_scope(request).service
+        if not target and signed_for in QUERY_SERVICES and signed_for in self.services:
+            return await self._handle_query(self.services[signed_for], request)
         if not target and not signed_for.startswith("s3"):
             if _is_form_encoded(request) and signed_for in ("", "sqs"):
                 message = "Form-encoded requests are not supported. Use an SDK of November 2023 or later."
@@ -75,25 +80,31 @@ class _Router:
             if signed_for:
                 return self._reject_unknown_service(request, signed_for)
         service = self.services.get(prefix)
-        if service is None:
+        if service is None or prefix in QUERY_SERVICES:
             return self._reject_unknown_service(request, signed_for or prefix or "s3")
         if target:
             return await self._handle_json(service, request)
         return await service(request)
 
     async def _handle_json(self, service: Service, request: Request) -> Response:
-        """Read the body of a JSON request and verify its signature before the service sees it."""
+        error = await self._read_and_verify(request, BODY_BYTES_MAX)
+        return _json_error(error.code, str(error), error.status) if error else await service(request)
+
+    async def _handle_query(self, service: Service, request: Request) -> Response:
+        error = await self._read_and_verify(request, FORM_BYTES_MAX)
+        return error_response(error, FORM_NAMESPACE) if error else await service(request)
+
+    async def _read_and_verify(self, request: Request, bytes_max: int) -> AwsError | None:
+        """Read the body of a request and verify its signature. Return the error if it must not be served."""
         try:
-            await request.read_body(BODY_BYTES_MAX)
+            await request.read_body(bytes_max)
         except ValueError as error:
-            return _json_error("RequestEntityTooLarge", str(error), 413)
+            return AwsError("RequestEntityTooLarge", str(error), 413)
         try:
-            code = await _verify_json_request(request, self.keys) if self.keys.are_required else ""
+            code = await _verify_with_body(request, self.keys) if self.keys.are_required else ""
         except Unavailable as error:
-            return _json_error("ServiceUnavailable", error.message, 503)
-        if code:
-            return _json_error(code, SIGNATURE_ERROR_MESSAGES.get(code, code))
-        return await service(request)
+            return AwsError("ServiceUnavailable", error.message, 503)
+        return AwsError(code, SIGNATURE_ERROR_MESSAGES.get(code, code)) if code else None
 
     def _reject_unknown_service(self, request: Request, name: str) -> Response:
         """Reject a request for another AWS service. AWS_ENDPOINT_URL sends all of an application's services here."""
@@ -107,21 +118,16 @@ class _Router:
         return _json_error("UnknownOperationException", message)
 
 
-def _signed_service(request: Request) -> str:
-    """Return the service in the credential scope of the request's SigV4 signature, or ""."""
-    credential = request.headers.get("authorization") or request.arguments.get("X-Amz-Credential", "")
-    match = _SIGNED_SERVICE.search(credential)
-    return match[1] if match else ""
-
-
 def _is_form_encoded(request: Request) -> bool:
     """Return whether the request uses the Query protocol, as STS, SNS and SQS clients before November 2023 do."""
     has_form_body = request.headers.get("content-type", "").startswith("application/x-www-form-urlencoded")
     return "Action" in request.arguments or (request.method == "POST" and has_form_body and not request.query)
 
 
-async def _verify_json_request(request: Request, keys: SigningKeys) -> str:
+async def _verify_with_body(request: Request, keys: SigningKeys) -> str:
     """Return an error code, or "" if the signature is valid. It must cover the hash of the body that arrived."""
+    if "AWSAccessKeyId" in request.arguments or request.headers.get("authorization", "").startswith("AWS "):
+        return "AccessDenied"  # Version 2 does not sign the body.
     try:
         headers = request.headers | {"x-amz-content-sha256": sha256(await request.read_body()).hexdigest()}
         verify = partial(verify_request, request.method, request.path, request.query, headers, now_s=time.time())
@@ -131,8 +137,7 @@ async def _verify_json_request(request: Request, keys: SigningKeys) -> str:
 
 
 def _form_error(code: str, message: str) -> Response:
-    error = [("Type", "Sender"), ("Code", code), ("Message", message)]
-    return xml_response("ErrorResponse", [("Error", error)], namespace=FORM_NAMESPACE, status=400)
+    return error_response(AwsError(code, message), FORM_NAMESPACE)
 
 
 def _json_error(code: str, message: str, status: int = 400) -> Response:

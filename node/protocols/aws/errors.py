@@ -1,10 +1,12 @@
-"""The base class of the errors that SQS and DynamoDB return."""
+"""The base class of the errors that SQS, SNS and DynamoDB return."""
 
 from __future__ import annotations
 
+THROTTLING_CODES = "RequestThrottled", "ProvisionedThroughputExceededException", "ThrottlingException", "Throttling"
+
 
 class AwsError(Exception):
-    """An error response of an AWS JSON protocol.
+    """An error response of an AWS service other than S3.
 
     `code` is the name by which SDKs identify it. `fields` are added to the response body next to the code and message.
     """
@@ -14,3 +16,8 @@ class AwsError(Exception):
         self.code = code
         self.status = status
         self.fields = fields
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the server could not serve the request. A client's own mistake is no failure."""
+        return self.status >= 500 or self.code in THROTTLING_CODES

@@ -21,6 +21,7 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.faults.hook import REJECTIONS, RequestHook
 from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.regions import signed_scope
 from tenfold.node.protocols.aws.shapes import Problem, ShapeError, Structure
 from tenfold.node.protocols.http.json_size import has_more_values
 from tenfold.node.protocols.http.server import Request, Response
@@ -32,7 +33,6 @@ INLINE_BODY_BYTES_MAX = 2 * 1024 * 1024
 VALUES_MAX = 100_000
 """The default limit on the JSON values in a request."""
 INVOCATION_HEADER = "amz-sdk-invocation-id"
-THROTTLING_CODES = "RequestThrottled", "ProvisionedThroughputExceededException", "ThrottlingException"
 log = structlog.get_logger("aws")
 
 
@@ -72,17 +72,22 @@ class JsonService:
             result = await self.dispatch(operation, await _parse_body(request, in_thread), request, in_thread)
             body = json.dumps(result, ensure_ascii=False).encode()
         except Exception as exception:
-            error = exception if isinstance(exception, AwsError) else self.translate_error(exception)
-            if error is None:
-                log.error("request failed", operation=operation, exc_info=exception)
-                error = AwsError(self.internal_error_code, type(exception).__name__, 500)
+            error = self.error_for(exception, operation)
             status = error.status
-            failed = status >= 500 or error.code in THROTTLING_CODES
+            failed = error.is_failure
             headers |= self.error_headers(error)
             fields = {"__type": f"{self.namespace}#{error.code}", "message": str(error), **error.fields}
             body = json.dumps(fields).encode()
         self.hook.count(operation, perf_counter() - started_at, failed=failed or request.loses_reply)
         return Response(status, headers | self.response_headers(body), body)
+
+    def error_for(self, exception: Exception, operation: str) -> AwsError:
+        """Return the error response for an exception. One that indicates a bug in the server is logged."""
+        error = exception if isinstance(exception, AwsError) else self.translate_error(exception)
+        if error is None:
+            log.error("request failed", operation=operation, exc_info=exception)
+            return AwsError(self.internal_error_code, type(exception).__name__, 500)
+        return error
 
     async def dispatch(self, operation: str, parameters: Json, request: Request, check_in_thread: bool = False) -> Json:
         """Check the parameters against the operation's shape, then run it."""
@@ -139,7 +144,7 @@ class JsonService:
 
     def request_context(self, request: Request) -> Json:
         """Return what operations need from the HTTP request, in addition to their parameters."""
-        return {"Invocation": request.headers.get(INVOCATION_HEADER, "")}
+        return {"Invocation": request.headers.get(INVOCATION_HEADER, ""), "Region": signed_scope(request).region}
 
     def translate_error(self, error: Exception) -> AwsError | None:
         """Return the service's error for an exception, or None if the exception indicates a bug in the server."""

@@ -1,4 +1,4 @@
-"""The rules for resource tags that SQS and DynamoDB share."""
+"""The rules for resource tags that SQS, SNS and DynamoDB share."""
 
 from __future__ import annotations
 

@@ -17,6 +17,7 @@ from tenfold.client.items.maintenance import GLOBAL_INDEXES
 from tenfold.client.items.schema import has_multi_attribute_key, key_names
 from tenfold.client.items.stream_settings import with_new_stream, without_stream
 from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.regions import format_arn
 from tenfold.node.protocols.aws.tags import merge_tags
 from tenfold.node.protocols.dynamodb.errors import DynamoDbError, invalid_values, not_found, validation_error
 from tenfold.node.protocols.dynamodb.validation import table_name
@@ -33,7 +34,6 @@ UPDATABLE_PARAMETERS = (
     *THROUGHPUT_PARAMETERS,
 )
 PROJECTED_ATTRIBUTES_MAX = 100
-KMS_ARN_PREFIX = "arn:aws:kms:us-east-1:000000000000:"
 DEFAULT_KMS_KEY = "alias/aws/dynamodb"
 
 
@@ -43,7 +43,9 @@ def build_table_description(request: Json) -> Json:
     if LOCAL_INDEXES in request and len(request["KeySchema"]) < 2:
         raise invalid_values("Table KeySchema does not have a range key, which a LocalSecondaryIndex requires")
     _check_indexes([*request.get(GLOBAL_INDEXES, ()), *request.get(LOCAL_INDEXES, ())])
-    table = _with_settings(describe_new_table(request | {"TableName": table_name(request["TableName"])}), request)
+    name = table_name(request["TableName"])
+    arn = format_arn("dynamodb", request["Region"], f"table/{name}")
+    table = _with_settings(describe_new_table(request | {"TableName": name}) | {"TableArn": arn}, request)
     on_demand = is_on_demand(table)
     table = _with_throughput(table, request, on_demand, "the table")
     if GLOBAL_INDEXES in table:
@@ -104,7 +106,7 @@ def _with_settings(table: Json, request: Json) -> Json:
         new["DeletionProtectionEnabled"] = request["DeletionProtectionEnabled"]
     if "SSESpecification" in request:
         new.pop("SSEDescription", None)
-        new |= _describe_encryption(request["SSESpecification"])
+        new |= _describe_encryption(request["SSESpecification"], request["Region"])
     if "TableClass" in request:
         new["TableClassSummary"] = {"TableClass": request["TableClass"]}
     mode = request.get("BillingMode")
@@ -115,7 +117,7 @@ def _with_settings(table: Json, request: Json) -> Json:
     return new
 
 
-def _describe_encryption(specification: Json) -> Json:
+def _describe_encryption(specification: Json, region: str) -> Json:
     """Return the SSEDescription field, which a table has only with a KMS key. Nothing is encrypted."""
     if not specification.get("Enabled"):
         if "SSEType" in specification or "KMSMasterKeyId" in specification:
@@ -125,7 +127,7 @@ def _describe_encryption(specification: Json) -> Json:
         raise invalid_values(f"SSEType {specification['SSEType']} is not supported")
     key = specification.get("KMSMasterKeyId", DEFAULT_KMS_KEY)
     if not key.startswith("arn:"):
-        key = KMS_ARN_PREFIX + (key if key.startswith("alias/") else f"key/{key}")
+        key = format_arn("kms", region, key if key.startswith("alias/") else f"key/{key}")
     return {"SSEDescription": {"Status": "ENABLED", "SSEType": "KMS", "KMSMasterKeyArn": key}}
 
 

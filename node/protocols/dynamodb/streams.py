@@ -21,7 +21,7 @@ from tenfold.node.protocols.dynamodb.tables import TableOperations
 from tenfold.node.protocols.dynamodb.validation import PAGE_MAX, name_in_arn, page_of_names
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemChange, ItemQuery
 
-RECORD_HEADER: Json = {"eventVersion": "1.1", "eventSource": "aws:dynamodb", "awsRegion": "us-east-1"}
+RECORD_HEADER: Json = {"eventVersion": "1.1", "eventSource": "aws:dynamodb"}
 TRIMMED_MESSAGE = "The operation attempted to read past the oldest stream record in a shard."
 RECORDS_MAX = 1000
 NUMBER_LIMIT = 1 << 63
@@ -211,7 +211,8 @@ def _format_record(change: ItemChange, table: Json, shard: int) -> Json:
         "SizeBytes": sum(map(item_size, images.values())),
     }
     event_id = f"{table['TableId'].replace('-', '')}{shard:04}{change.number:017}"  # change numbers are per shard
-    record = RECORD_HEADER | {"eventID": event_id, "eventName": change.event, "dynamodb": details}
+    region = table["TableArn"].split(":")[3]  # arn:PARTITION:SERVICE:REGION:...
+    record = RECORD_HEADER | {"awsRegion": region, "eventID": event_id, "eventName": change.event, "dynamodb": details}
     was_deleted_by_ttl = change.ended
     if was_deleted_by_ttl:
         record["userIdentity"] = {"Type": "Service", "PrincipalId": "dynamodb.amazonaws.com"}

@@ -1,7 +1,7 @@
 """The SQS protocol (JSON 1.0), implemented with the queue client. See docs/internals/queues.md.
 
 - `service`: the entry point and the operations on messages. `queues`: the operations on queues.
-- `redrive`: message move tasks.
+- `redrive`: message move tasks. `policy`: a queue's access policy, which is only stored.
 - `shapes`, `validation`, `attributes`, `errors`: what requests may contain, and the errors for what they may not.
 - `message`, `settings`: how SQS messages and queue attributes map to those of the queue engine.
 """

@@ -12,7 +12,8 @@ from tenfold.node.protocols.sqs.errors import (
     invalid_attribute_value,
     invalid_parameter_value,
 )
-from tenfold.node.protocols.sqs.validation import ARN, MESSAGE_BYTES_MAX, VISIBILITY_S_MAX, queue_name_in_arn
+from tenfold.node.protocols.sqs.policy import parse_policy
+from tenfold.node.protocols.sqs.validation import MESSAGE_BYTES_MAX, VISIBILITY_S_MAX, queue_arn, queue_name_in_arn
 
 RANGES: Mapping[str, tuple[int, int]] = MappingProxyType(
     {
@@ -32,9 +33,8 @@ CHOICES: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {"DeduplicationScope": ("queue", "messageGroup"), "FifoThroughputLimit": ("perQueue", "perMessageGroupId")}
     | dict.fromkeys(BOOLEANS, ("true", "false"))
 )
-UNSUPPORTED = "Policy", "KmsMasterKeyId"
-"""These restrict access on AWS. Only the empty string, which removes them, is accepted."""
-SETTABLE = frozenset({*RANGES, *CHOICES, *UNSUPPORTED, "RedrivePolicy", "RedriveAllowPolicy"})
+KMS_KEY_ID_MAX = 2048
+SETTABLE = frozenset({*RANGES, *CHOICES, "Policy", "KmsMasterKeyId", "RedrivePolicy", "RedriveAllowPolicy"})
 READ_ONLY = (
     "QueueArn",
     "CreatedTimestamp",
@@ -78,8 +78,10 @@ def _validate_value(name: str, value: str) -> str:
         value = value.lower()
     if name in CHOICES and value not in CHOICES[name]:
         raise invalid_attribute_value(name, f"Must be {' or '.join(CHOICES[name])}.")
-    if name in UNSUPPORTED and value:
-        raise invalid_attribute_value(name, "It is not supported.")
+    if name == "Policy" and value:
+        parse_policy(value)
+    if name == "KmsMasterKeyId" and len(value) > KMS_KEY_ID_MAX:
+        raise invalid_attribute_value(name, f"Must have at most {KMS_KEY_ID_MAX} characters.")
     if name == "RedrivePolicy":
         parse_redrive_policy(value)
     if name == "RedriveAllowPolicy" and value:
@@ -108,7 +110,8 @@ def parse_redrive_policy(text: str) -> RedrivePolicy:
         count = 0
         queue = ""
     if not (1 <= count <= RECEIVES_MAX and queue):
-        reason = f"It needs a maxReceiveCount of 1 to {RECEIVES_MAX} and a deadLetterTargetArn such as {ARN}NAME."
+        example = queue_arn("REGION", "NAME")
+        reason = f"It needs a maxReceiveCount of 1 to {RECEIVES_MAX} and a deadLetterTargetArn such as {example}."
         raise invalid_parameter_value("RedrivePolicy", text, reason)
     if unknown := policy.keys() - {"maxReceiveCount", "deadLetterTargetArn"}:
         raise invalid_parameter_value(

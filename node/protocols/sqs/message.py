@@ -20,11 +20,13 @@ from collections.abc import Collection
 from hashlib import md5
 
 from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.regions import ACCOUNT
+from tenfold.node.protocols.http.server import Request
 from tenfold.node.protocols.sqs.errors import (
     QUOTED_MAX,
     SqsError,
 )
-from tenfold.node.protocols.sqs.validation import ACCOUNT, ARN
+from tenfold.node.protocols.sqs.validation import TRACE_HEADER_MAX, queue_arn
 from tenfold.proto.gen.queue_pb2 import QueueMessage
 
 ID_DIGITS = 20
@@ -38,6 +40,12 @@ RECEIVES_LIMIT = 1 << 32
 _STRING_TRANSPORT = b"\x01"
 _BINARY_TRANSPORT = b"\x02"
 _RECEIPT = re.compile("([0-9]{1,64})-([0-9]{1,64})")
+
+
+def trace_header(request: Request) -> str:
+    """Return the X-Ray trace header that the messages of a request inherit, or ""."""
+    trace = request.headers.get("x-amzn-trace-id", "")
+    return trace if trace.isascii() and len(trace) <= TRACE_HEADER_MAX else ""
 
 
 def encode_metadata(message: Json, queue: str, **fields: str) -> bytes:
@@ -82,7 +90,9 @@ def checksum_fields(message: Json) -> Json:
     return fields
 
 
-def format_received_message(message: QueueMessage, queue: str, system_names: set[str], names: Collection[str]) -> Json:
+def format_received_message(
+    message: QueueMessage, queue: str, region: str, system_names: set[str], names: Collection[str]
+) -> Json:
     """Return a message with the requested system attributes and message attributes."""
     metadata = json.loads(message.about or b"{}")
     if message.history.redriven:  # SQS treats it as a new message
@@ -93,7 +103,7 @@ def format_received_message(message: QueueMessage, queue: str, system_names: set
         "Body": message.body.decode(errors="replace"),
         "MD5OfBody": md5(message.body, usedforsecurity=False).hexdigest(),
     }
-    system = _system_attributes(message, queue, metadata)
+    system = _system_attributes(message, queue, region, metadata)
     if "All" not in system_names:
         system = {name: value for name, value in system.items() if name in system_names}
     if system:
@@ -107,7 +117,7 @@ def format_received_message(message: QueueMessage, queue: str, system_names: set
     return result
 
 
-def _system_attributes(message: QueueMessage, queue: str, metadata: Json) -> dict[str, str]:
+def _system_attributes(message: QueueMessage, queue: str, region: str, metadata: Json) -> dict[str, str]:
     """Return all system attributes of a received message."""
     history = message.history  # empty if the shard's leader runs an earlier release
     system = {
@@ -123,7 +133,7 @@ def _system_attributes(message: QueueMessage, queue: str, metadata: Json) -> dic
     if trace := metadata.get("trace"):
         system["AWSTraceHeader"] = trace
     if (source := history.source or metadata.get("queue", queue)) != queue:
-        system["DeadLetterQueueSourceArn"] = ARN + source
+        system["DeadLetterQueueSourceArn"] = queue_arn(region, source)
     return system
 
 

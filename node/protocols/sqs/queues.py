@@ -6,12 +6,13 @@ whether that queue has been created. With `counted`, the state includes message 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from tenfold.client import queue as queues
 from tenfold.client.client import Client
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.operations import Json, JsonService
+from tenfold.node.protocols.aws.regions import ACCOUNT
 from tenfold.node.protocols.aws.tags import merge_tags
 from tenfold.node.protocols.sqs.attributes import (
     NAMES,
@@ -27,9 +28,10 @@ from tenfold.node.protocols.sqs.errors import (
     missing_parameter,
     no_such_queue,
 )
+from tenfold.node.protocols.sqs.policy import add_permission, remove_permission
 from tenfold.node.protocols.sqs.redrive import MoveTasks
 from tenfold.node.protocols.sqs.settings import DEFAULTS, queue_attributes, queue_metadata, save_settings
-from tenfold.node.protocols.sqs.validation import ACCOUNT, NAME, check_queue_name, queue_name
+from tenfold.node.protocols.sqs.validation import NAME, check_queue_name, queue_arn, queue_name
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueState
 
 PAGE_MAX = 1000
@@ -122,7 +124,8 @@ class QueueOperations(JsonService):
             # Counts are as of the shard's last log entry, so advance its time with a CHANGE of no message.
             await self._queue.run(queues.op(QueueOp.CHANGE, state.queue))
             state = await self._fetch_state(request, counted=True)
-        values = {name: value for name, value in queue_attributes(state).items() if "All" in names or name in names}
+        attributes = queue_attributes(state, request["Region"])
+        values = {name: value for name, value in attributes.items() if "All" in names or name in names}
         return {"Attributes": values} if values else {}
 
     async def do_SetQueueAttributes(self, request: Json) -> None:
@@ -133,6 +136,20 @@ class QueueOperations(JsonService):
                 raise invalid_attribute_value("FifoQueue", "Modifying queue type is not supported.")
             await self._check_changes(state, changes)
             if await save_settings(self._queue, state, changes):
+                return
+
+    async def do_AddPermission(self, request: Json) -> None:
+        arn = queue_arn(request["Region"], queue_name(request))
+        await self._change_policy(request, lambda policy: add_permission(policy, arn, request))
+
+    async def do_RemovePermission(self, request: Json) -> None:
+        await self._change_policy(request, lambda policy: remove_permission(policy, request["Label"]))
+
+    async def _change_policy(self, request: Json, change: Callable[[str], str]) -> None:
+        while True:
+            state = await self._fetch_state(request)
+            changes = {"Policy": change(queue_attributes(state).get("Policy", ""))}
+            if await save_settings(self._queue, state, validate_attributes(changes, fifo=state.settings.fifo)):
                 return
 
     async def do_ListQueueTags(self, request: Json) -> Json:

@@ -42,13 +42,13 @@ from tenfold.node.protocols.sqs.message import (
     message_id_from_number,
     message_size,
     parse_receipt_handle,
+    trace_header,
 )
 from tenfold.node.protocols.sqs.queues import QueueOperations
 from tenfold.node.protocols.sqs.settings import queue_attributes
 from tenfold.node.protocols.sqs.shapes import SHAPES
 from tenfold.node.protocols.sqs.validation import (
     MESSAGE_BYTES_MAX,
-    TRACE_HEADER_MAX,
     VISIBILITY_S_MAX,
     batch_entries,
     check_identifier,
@@ -99,12 +99,11 @@ class SqsService(QueueOperations):
 
     def request_context(self, request: Request) -> Json:
         """Add the HTTP request, the start of queue URLs, and the X-Ray trace header that messages inherit."""
-        trace = request.headers.get("x-amzn-trace-id", "")
         return super().request_context(request) | {
             "Request": request,
             "Scheme": request.scheme,
             "Host": request.headers.get("host", ""),
-            "TraceHeader": trace if trace.isascii() and len(trace) <= TRACE_HEADER_MAX else "",
+            "TraceHeader": trace_header(request),
         }
 
     def authorize(self, credential: Credential, operation: str, parameters: Json) -> None:
@@ -212,7 +211,8 @@ class SqsService(QueueOperations):
             await faults.duplicate_messages(self.hook, self._queue, queue, messages)
         system_names = {*request.get("AttributeNames", ()), *request.get("MessageSystemAttributeNames", ())}
         names = request.get("MessageAttributeNames", ())
-        formatted = [format_received_message(message, queue, system_names, names) for message in messages]
+        region = request["Region"]
+        formatted = [format_received_message(message, queue, region, system_names, names) for message in messages]
         return {"Messages": formatted} if formatted else {}
 
     async def _receive_options(self, request: Json) -> _ReceiveOptions:

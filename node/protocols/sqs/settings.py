@@ -17,11 +17,12 @@ from types import MappingProxyType
 from tenfold.client import queue as queues
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.regions import DEFAULT_REGION
 from tenfold.node.protocols.sqs.attributes import RANGES, are_equivalent, parse_redrive_policy
 from tenfold.node.protocols.sqs.errors import (
     SqsError,
 )
-from tenfold.node.protocols.sqs.validation import ARN, MESSAGE_BYTES_MAX
+from tenfold.node.protocols.sqs.validation import MESSAGE_BYTES_MAX, queue_arn
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings, QueueState
 
 DEFAULTS: Mapping[str, str] = MappingProxyType(
@@ -49,8 +50,8 @@ def queue_metadata(state: QueueState) -> Json:
     return {"attributes": {}, "tags": {}, "made": 0, "changed": 0} | stored
 
 
-def queue_attributes(state: QueueState) -> dict[str, str]:
-    """Return all attributes of a queue, including defaults."""
+def queue_attributes(state: QueueState, region: str = DEFAULT_REGION) -> dict[str, str]:
+    """Return all attributes of a queue, including defaults. ARNs name `region`."""
     settings = state.settings
     stored = queue_metadata(state)
     values: dict[str, str] = {**DEFAULTS, **(FIFO_DEFAULTS if settings.fifo else {}), **stored["attributes"]}
@@ -62,9 +63,9 @@ def queue_attributes(state: QueueState) -> dict[str, str]:
     values["MaximumMessageSize"] = str(settings.bytes_max or MESSAGE_BYTES_MAX)
     if settings.fifo:
         values["DeduplicationScope"] = "messageGroup" if settings.once_per_group else "queue"
-    values["RedrivePolicy"] = _redrive_policy(settings, values.get("RedrivePolicy", ""))
+    values["RedrivePolicy"] = _redrive_policy(settings, values.get("RedrivePolicy", ""), region)
     return {name: value for name, value in values.items() if value} | {
-        "QueueArn": ARN + state.queue,
+        "QueueArn": queue_arn(region, state.queue),
         "CreatedTimestamp": str(stored["made"]),
         "LastModifiedTimestamp": str(stored["changed"]),
         "ApproximateNumberOfMessages": str(state.ready),
@@ -73,11 +74,12 @@ def queue_attributes(state: QueueState) -> dict[str, str]:
     }
 
 
-def _redrive_policy(settings: QueueSettings, stored: str) -> str:
+def _redrive_policy(settings: QueueSettings, stored: str, region: str) -> str:
     """Return the policy as the client wrote it, unless a native client has changed it since."""
     if not settings.receives_max:
         return ""
-    current = json.dumps({"deadLetterTargetArn": ARN + settings.dead, "maxReceiveCount": settings.receives_max})
+    target = queue_arn(region, settings.dead)
+    current = json.dumps({"deadLetterTargetArn": target, "maxReceiveCount": settings.receives_max})
     try:
         return stored if are_equivalent("RedrivePolicy", stored, current) else current
     except SqsError:  # earlier releases stored policies with unknown fields

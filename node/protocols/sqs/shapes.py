@@ -10,6 +10,8 @@ from types import MappingProxyType
 
 from tenfold.node.protocols.aws.shapes import Blob, Integer, ListOf, MapOf, Required, Structure, Text, Unsupported
 
+ACTIONS_MAX = 7
+"""The actions in one statement of a policy."""
 _RESERVED = Unsupported("not supported: SQS reserves list values for future use", neutral=([],))
 _ATTRIBUTE_VALUE = Structure(
     DataType=Required(Text()),
@@ -29,6 +31,7 @@ _MESSAGE = Structure(
 _RECEIPT = Structure(ReceiptHandle=Required(Text()))
 _QUEUE = Structure(QueueUrl=Required(Text()))
 _PAGE = Structure(NextToken=Text(), MaxResults=Integer(1, 1000))
+_LABEL = Required(Text(pattern="[A-Za-z0-9_-]{1,80}"))
 _STRINGS = MapOf(Text(), Text())
 
 
@@ -45,6 +48,10 @@ SHAPES: Mapping[str, Structure] = MappingProxyType(
         "PurgeQueue": _QUEUE,
         "GetQueueAttributes": _QUEUE.extended(AttributeNames=ListOf(Text())),
         "SetQueueAttributes": _QUEUE.extended(Attributes=Required(_STRINGS)),
+        "AddPermission": _QUEUE.extended(
+            Label=_LABEL, AWSAccountIds=Required(ListOf(Text(), 1)), Actions=Required(ListOf(Text(), 1, ACTIONS_MAX))
+        ),
+        "RemovePermission": _QUEUE.extended(Label=_LABEL),
         "ListQueueTags": _QUEUE,
         "TagQueue": _QUEUE.extended(Tags=Required(_STRINGS)),
         "UntagQueue": _QUEUE.extended(TagKeys=Required(ListOf(Text()))),

@@ -9,6 +9,7 @@ from decimal import Decimal
 from types import MappingProxyType
 
 from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.regions import ACCOUNT, format_arn
 from tenfold.node.protocols.sqs.errors import (
     SqsError,
     invalid_parameter,
@@ -16,11 +17,6 @@ from tenfold.node.protocols.sqs.errors import (
     missing_parameter,
     no_such_queue,
 )
-
-ACCOUNT = "000000000000"
-"""The only AWS account."""
-ARN = f"arn:aws:sqs:us-east-1:{ACCOUNT}:"
-"""The ARN of a queue is this prefix followed by its name."""
 
 # These are the limits of AWS.
 BATCH_MAX = 10
@@ -69,6 +65,10 @@ def queue_name(request: Json) -> str:
     if not 1 <= len(name.encode()) <= NAME_BYTES_MAX:
         raise no_such_queue()
     return name
+
+
+def queue_arn(region: str, name: str) -> str:
+    return format_arn("sqs", region, name)
 
 
 def queue_name_in_arn(arn: str) -> str:
@@ -130,9 +130,7 @@ def check_message(message: Json, *, fifo: bool) -> None:
         raise invalid_parameter(
             f"Number of message attributes [{len(attributes)}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
         )
-    for name, value in attributes.items():
-        _check_attribute_name(name)
-        _check_attribute_value(f"Message (user) attribute '{name}'", value)
+    check_message_attributes(attributes)
     for name, value in message.get("MessageSystemAttributes", {}).items():
         if name != "AWSTraceHeader" or value["DataType"] != "String":
             raise invalid_parameter(f"Message system attribute '{name}' is invalid: only AWSTraceHeader, a String")
@@ -147,6 +145,13 @@ def check_message(message: Json, *, fifo: bool) -> None:
         raise invalid_parameter_value(
             forbidden, message[forbidden], "The request include parameter that is not valid for this queue type."
         )
+
+
+def check_message_attributes(attributes: Json) -> None:
+    """Check the name, the type and the value of each message attribute."""
+    for name, value in attributes.items():
+        _check_attribute_name(name)
+        _check_attribute_value(f"Message (user) attribute '{name}'", value)
 
 
 def check_identifier(name: str, value: str) -> None:

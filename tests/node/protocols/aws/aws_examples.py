@@ -2,8 +2,7 @@
 
 import json
 
-from tenfold.node.protocols.sqs.validation import ARN
-from tests.node.protocols.aws.aws_world import definitions, key_schema, strings
+from tests.node.protocols.aws.aws_world import QUEUE_ARN, definitions, key_schema, strings
 
 TABLE_ARN = "arn:aws:dynamodb:us-east-1:000000000000:table/shop"
 PROVISIONED = {"ProvisionedThroughput": {"ReadCapacityUnits": 5, "WriteCapacityUnits": 6}}
@@ -194,16 +193,18 @@ async def sqs_examples(endpoint):
     jobs, fifo, dead = ({"QueueUrl": f"http://here/000000000000/{name}"} for name in ("jobs", "steps.fifo", "dead"))
     for name, source in (("dead", "jobs"), ("dead", "jobs0"), ("moving", "other")):
         await call("CreateQueue", QueueName=name)
-        policy = json.dumps({"deadLetterTargetArn": ARN + name, "maxReceiveCount": 9})
+        policy = json.dumps({"deadLetterTargetArn": QUEUE_ARN + name, "maxReceiveCount": 9})
         await call("CreateQueue", QueueName=source, Attributes={"RedrivePolicy": policy}, tags={"team": "sales"})
     await call("CreateQueue", QueueName="steps.fifo", Attributes={"FifoQueue": "true"})
+    permission = {"Label": "senders", "AWSAccountIds": ["000000000000"], "Actions": ["SendMessage"]}
+    await call("AddPermission", **jobs, **permission)
     text, binary = {"DataType": "String", "StringValue": "north"}, {"DataType": "Binary", "BinaryValue": "AAAA"}
     message = {"MessageBody": "work", "MessageAttributes": {"text": text, "binary": binary}}
     for _ in range(3):
         await call("SendMessage", **jobs, **message)
     (received,) = (await call("ReceiveMessage", **jobs))["Messages"]
     receipt = {"ReceiptHandle": received["ReceiptHandle"]}
-    moving = {"SourceArn": ARN + "moving"}
+    moving = {"SourceArn": QUEUE_ARN + "moving"}
     task = await call("StartMessageMoveTask", **moving)
     message |= {"MessageSystemAttributes": {"AWSTraceHeader": text}, "DelaySeconds": 0}
     ordered = {"MessageBody": "step", "MessageGroupId": "g", "MessageDeduplicationId": "1"}
@@ -216,11 +217,13 @@ async def sqs_examples(endpoint):
         **{name: [jobs] for name in ("DeleteQueue", "PurgeQueue", "ListQueueTags")},
         "GetQueueAttributes": [jobs | {"AttributeNames": ["QueueArn"]}],
         "SetQueueAttributes": [jobs | {"Attributes": {"DelaySeconds": "1"}}],
+        "AddPermission": [dead | permission],
+        "RemovePermission": [jobs | {"Label": "senders"}],
         "TagQueue": [jobs | {"Tags": {"owner": "ann"}}],
         "UntagQueue": [jobs | {"TagKeys": ["team"]}],
         "ListDeadLetterSourceQueues": [dead | {"MaxResults": 1}, dead | {"NextToken": "jobs"}],
         "StartMessageMoveTask": [
-            {"SourceArn": ARN + "dead", "DestinationArn": ARN + "jobs", "MaxNumberOfMessagesPerSecond": 1}
+            {"SourceArn": QUEUE_ARN + "dead", "DestinationArn": QUEUE_ARN + "jobs", "MaxNumberOfMessagesPerSecond": 1}
         ],
         "CancelMessageMoveTask": [task],
         "ListMessageMoveTasks": [moving],
@@ -242,7 +245,7 @@ async def sqs_state(endpoint):
         state += [
             await endpoint.call("GetQueueAttributes", QueueUrl=url, AttributeNames=["All"]),
             await endpoint.call("ListQueueTags", QueueUrl=url),
-            await endpoint.call("ListMessageMoveTasks", SourceArn=ARN + url.rpartition("/")[2]),
+            await endpoint.call("ListMessageMoveTasks", SourceArn=QUEUE_ARN + url.rpartition("/")[2]),
             await endpoint.call("ReceiveMessage", QueueUrl=url, **everything),
         ]
     return state

@@ -11,6 +11,8 @@ from tenfold.node.protocols.dynamodb.service import DynamoDbService
 from tenfold.node.protocols.sqs.service import SqsService
 from tests.node.engines.database.store_world import Shards
 
+QUEUE_ARN = "arn:aws:sqs:us-east-1:000000000000:"
+
 
 class Endpoint:
     """Both services of one node, with a client whose shards are in memory."""
@@ -39,6 +41,7 @@ class Endpoint:
         response = await service(
             SimpleNamespace(
                 headers=headers,
+                arguments={},
                 read_body=body,
                 is_disconnected=False,
                 loses_reply=False,

@@ -1,7 +1,8 @@
 """The port that S3, SQS and DynamoDB share. None of them serves a request without a valid signature."""
 
+import asyncio
 import socket
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -14,6 +15,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.config import Config
 from botocore.credentials import Credentials
+from botocore.exceptions import ClientError
 
 from tenfold.cluster.formats.aws_signatures import verify_request
 from tenfold.cluster.formats.sigv4 import presign_url
@@ -97,7 +99,7 @@ async def test_a_json_request_is_accepted_only_with_the_signed_body_and_the_righ
 @pytest.mark.parametrize(
     ("service", "path", "headers"),
     [
-        ("sts", "/", {"Content-Type": "application/x-www-form-urlencoded"}),
+        ("iam", "/", {"Content-Type": "application/x-www-form-urlencoded"}),
         ("kinesis", "/", {"X-Amz-Target": "Kinesis_20131202.ListStreams"}),
         ("lambda", "/2015-03-31/functions", {}),
     ],
@@ -109,3 +111,19 @@ async def test_a_request_for_another_service_is_refused_by_the_name_of_that_serv
         async with session.post(request.url, headers=dict(request.headers)) as response:
             assert response.status == 400
             assert f"does not serve the AWS service '{service}'" in await response.text()
+
+
+async def test_sts_names_the_caller_of_a_request_with_a_valid_signature():
+    async with running_endpoint(SECRET) as address:
+
+        def call(secret, operation):
+            session = boto3.Session(USER, secret, region_name="eu-west-1")
+            with closing(session.client("sts", endpoint_url=address)) as client:
+                return getattr(client, operation)()
+
+        identity = await asyncio.to_thread(call, SECRET, "get_caller_identity")
+        assert (identity["Account"], identity["Arn"]) == ("000000000000", "arn:aws:iam::000000000000:user/tenfold")
+        with pytest.raises(ClientError, match="SignatureDoesNotMatch"):
+            await asyncio.to_thread(call, SECRET[1:], "get_caller_identity")
+        with pytest.raises(ClientError, match="does not serve the STS operation 'GetSessionToken'"):
+            await asyncio.to_thread(call, SECRET, "get_session_token")

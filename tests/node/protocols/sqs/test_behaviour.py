@@ -6,8 +6,7 @@ import time
 
 import pytest
 
-from tenfold.node.protocols.sqs.validation import ARN
-from tests.node.protocols.aws.aws_world import Endpoint
+from tests.node.protocols.aws.aws_world import QUEUE_ARN, Endpoint
 
 FIFO = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
 TEXT = {"DataType": "String", "StringValue": "north"}
@@ -41,7 +40,7 @@ async def sqs():
     await endpoint.close()
 
 
-def redrive(name, count=1, arn=ARN):
+def redrive(name, count=1, arn=QUEUE_ARN):
     return json.dumps({"deadLetterTargetArn": arn + name, "maxReceiveCount": count})
 
 
@@ -106,7 +105,7 @@ async def test_a_dead_letter_keeps_its_history_and_a_redriven_message_is_new(sqs
     (letter,) = await sqs.take(dead, VisibilityTimeout=0)
     assert letter["MessageId"] == message_id
     retained = {name: first["Attributes"][name] for name in ("SentTimestamp", "ApproximateFirstReceiveTimestamp")}
-    retained |= {"ApproximateReceiveCount": "3", "DeadLetterQueueSourceArn": ARN + source}
+    retained |= {"ApproximateReceiveCount": "3", "DeadLetterQueueSourceArn": QUEUE_ARN + source}
     assert retained.items() <= letter["Attributes"].items()
 
     await sqs.client.queue.redrive(dead)
@@ -206,8 +205,10 @@ async def test_concurrent_changes_of_a_queue_are_all_kept(sqs, monkeypatch):
 
 async def test_move_tasks_are_listed_newest_first(sqs):
     await sqs.create("source", RedrivePolicy=redrive("jobs"))
-    source = {"SourceArn": ARN + "jobs"}
-    assert "same queue type" in await sqs.refusal("StartMessageMoveTask", **source, DestinationArn=ARN + "jobs.fifo")
+    source = {"SourceArn": QUEUE_ARN + "jobs"}
+    assert "same queue type" in await sqs.refusal(
+        "StartMessageMoveTask", **source, DestinationArn=QUEUE_ARN + "jobs.fifo"
+    )
     sqs.moves_may_run.set()
     for rate in (1, 2):
         await sqs.call("StartMessageMoveTask", **source, MaxNumberOfMessagesPerSecond=rate)

@@ -12,9 +12,11 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.http.server import Response, serve
 from tenfold.node.protocols.sqs import service as sqs
-from tenfold.node.protocols.sqs.validation import ARN
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
 from tests.node.engines.database.store_world import OneShard
+from tests.node.protocols.aws.aws_world import QUEUE_ARN
+
+CONTEXT = {"Invocation": "", "Host": "", "Region": "us-east-1"}
 
 
 def create_service(shard):
@@ -23,7 +25,7 @@ def create_service(shard):
 
 async def test_message_counts_are_current_even_without_writes():
     shard = OneShard("queue")
-    service, request = create_service(shard), {"QueueName": "jobs", "Invocation": "", "Host": ""}
+    service, request = create_service(shard), {"QueueName": "jobs", **CONTEXT}
     await service.do_CreateQueue(request)
     await service.do_SendMessage(request | {"MessageBody": "work", "DelaySeconds": 2})
     shard.world.now_ms += 2000
@@ -33,7 +35,7 @@ async def test_message_counts_are_current_even_without_writes():
 
 async def test_a_receive_attempt_id_returns_the_same_messages_until_one_changes():
     shard = OneShard("queue")
-    service, request = create_service(shard), {"QueueName": "jobs.fifo", "Invocation": "", "Host": "", "Request": None}
+    service, request = create_service(shard), {"QueueName": "jobs.fifo", **CONTEXT, "Request": None}
     await service.do_CreateQueue(request | {"Attributes": {"FifoQueue": "true", "VisibilityTimeout": "10"}})
     for number in range(3):
         group = {"MessageGroupId": "group", "MessageDeduplicationId": str(number)}
@@ -62,8 +64,7 @@ async def test_a_receive_that_had_to_wait_can_be_repeated_too():
     service = create_service(OneShard("queue"))
     request = {
         "QueueName": "jobs.fifo",
-        "Invocation": "",
-        "Host": "",
+        **CONTEXT,
         "Request": SimpleNamespace(is_disconnected=False),
     }
     await service.do_CreateQueue(request | {"Attributes": {"FifoQueue": "true"}})
@@ -76,7 +77,7 @@ async def test_a_receive_that_had_to_wait_can_be_repeated_too():
 
 async def test_sqs_changes_keep_the_settings_of_a_native_queue():
     shard = OneShard("queue")
-    service, request = create_service(shard), {"QueueName": "jobs", "Invocation": "", "Host": ""}
+    service, request = create_service(shard), {"QueueName": "jobs", **CONTEXT}
     settings = QueueSettings(visibility_ms=5_000, receives_max=3, dead="poison")
     for name, queue_settings in (("poison", QueueSettings()), ("jobs", settings)):
         await Queue(shard).run(op(QueueOp.SET, name, about=queue_settings.SerializeToString()))
@@ -88,7 +89,10 @@ async def test_sqs_changes_keep_the_settings_of_a_native_queue():
         "7",
         "1048576",
     )
-    assert json.loads(attributes["RedrivePolicy"]) == {"deadLetterTargetArn": ARN + "poison", "maxReceiveCount": 3}
+    assert json.loads(attributes["RedrivePolicy"]) == {
+        "deadLetterTargetArn": QUEUE_ARN + "poison",
+        "maxReceiveCount": 3,
+    }
     (state,) = await Queue(shard).states("jobs")
     settings.delay_ms, settings.about = 7_000, state.settings.about
     assert state.settings == settings
@@ -104,7 +108,7 @@ async def test_create_queue_accepts_an_existing_native_fifo_queue():
 
 async def test_a_full_or_partitioned_queue_returns_a_matching_error():
     shard = OneShard("queue")
-    service, common = create_service(shard), {"Invocation": "", "Host": ""}
+    service, common = create_service(shard), {**CONTEXT}
     for name, settings in (("short", QueueSettings(length_max=1)), ("wide", QueueSettings(partitions=2))):
         await Queue(shard).run(op(QueueOp.SET, name, about=settings.SerializeToString()))
     with pytest.raises(AwsError, match="2 partitions"):
@@ -122,10 +126,10 @@ async def test_a_full_or_partitioned_queue_returns_a_matching_error():
 
 
 async def test_a_redrive_allow_policy_limits_the_source_queues():
-    service, common = create_service(OneShard("queue")), {"Invocation": "", "Host": ""}
-    allow_policy = json.dumps({"redrivePermission": "byQueue", "sourceQueueArns": [ARN + "friend"]})
+    service, common = create_service(OneShard("queue")), {**CONTEXT}
+    allow_policy = json.dumps({"redrivePermission": "byQueue", "sourceQueueArns": [QUEUE_ARN + "friend"]})
     await service.do_CreateQueue(common | {"QueueName": "graves", "Attributes": {"RedriveAllowPolicy": allow_policy}})
-    policy = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": ARN + "graves", "maxReceiveCount": 3})}
+    policy = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": QUEUE_ARN + "graves", "maxReceiveCount": 3})}
     await service.do_CreateQueue(common | {"QueueName": "friend", "Attributes": policy})
     with pytest.raises(AwsError, match="does not allow this source queue"):
         await service.do_CreateQueue(common | {"QueueName": "stranger", "Attributes": policy})
@@ -138,7 +142,7 @@ async def test_a_redrive_allow_policy_limits_the_source_queues():
 async def test_a_client_that_has_disconnected_receives_no_message():
     service = create_service(OneShard("queue"))
     client = SimpleNamespace(is_disconnected=False)
-    request = {"QueueName": "jobs", "WaitTimeSeconds": 20, "Request": client, "Invocation": "", "Host": ""}
+    request = {"QueueName": "jobs", "WaitTimeSeconds": 20, "Request": client, **CONTEXT}
     await service.do_CreateQueue(request)
     waiting = asyncio.create_task(service.do_ReceiveMessage(request))
     await asyncio.sleep(0)

@@ -1,0 +1,1 @@
+"""The `sns` workload: the delivery workload, with producers that publish to topics of real nodes."""

@@ -1,0 +1,101 @@
+"""The topics of one shard, and the operation that publishes to one.
+
+Invariant: a publish puts all its copies into the outbox in one commit, and the outbox delivers each exactly once and in
+order. Either every subscribed queue gets a message or none does, whichever nodes fail.
+
+The store does not read a topic's description. The SNS endpoint decides which queues get a message, and in what form.
+"""
+
+from __future__ import annotations
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.node.engines.database.base import BaseStore, CallContext
+from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS, EXPIRED_ROWS_PER_SEND
+from tenfold.node.engines.queue.timing import lowest_id_at
+from tenfold.proto.gen.fanout_pb2 import FanoutAnswer, FanoutCopy, FanoutMessage, FanoutOp, FanoutQuery, FanoutResult
+from tenfold.proto.gen.queue_pb2 import QueueOp
+from tenfold.proto.gen.txn_pb2 import TxnOp
+
+SEQUENCE_DIGITS = 20
+
+
+class Store(BaseStore[FanoutOp, FanoutQuery]):
+    """Stores topics, and the recent deduplication keys of FIFO topics.
+
+    A sequence number starts with the shard time of its publish, like a message id of a queue. It therefore also says
+    when its deduplication key expires.
+    """
+
+    schema = """
+        CREATE TABLE fanout_topic(name BLOB PRIMARY KEY, version INTEGER, description BLOB);
+        CREATE TABLE fanout_published(
+            sequence INTEGER PRIMARY KEY, topic BLOB, key TEXT, id TEXT, UNIQUE(topic, key))"""
+
+    def set(self, op: FanoutOp, call: CallContext) -> FanoutResult:
+        """Create a topic or replace its description, with a compare-and-swap on its version."""
+        if self._version(call.key) != op.version and not call.database.must_apply:
+            raise TenfoldError(Code.VERSION_MISMATCH, "the topic changed concurrently")
+        self._sql("INSERT OR REPLACE INTO fanout_topic VALUES(?,?,?)", (call.key, call.database.commit, op.description))
+        return FanoutResult()
+
+    def drop(self, op: FanoutOp, call: CallContext) -> FanoutResult:
+        """Delete a topic. Its deduplication keys expire unused, because a new topic's keys have another prefix."""
+        self._sql("DELETE FROM fanout_topic WHERE name=?", (call.key,))
+        return FanoutResult()
+
+    def publish(self, op: FanoutOp, call: CallContext) -> FanoutResult:
+        """Put the copies of each message into the outbox, unless it is a duplicate."""
+        if not self._version(call.key) and not call.database.must_apply:
+            raise TenfoldError(Code.CONDITION_FAILED, "the topic does not exist")
+        return FanoutResult(published=[self._publish_message(message, call) for message in op.messages])
+
+    def _publish_message(self, message: FanoutMessage, call: CallContext) -> FanoutResult.Published:
+        sequence_number = 0
+        if message.deduplication_key:
+            if original := self._find_original(message.deduplication_key, call):
+                return original
+            sequence_number = self._record(message, call)
+        for copy in message.copies:
+            call.database.enqueue_outbox(_build_delivery(copy, sequence_number))
+        return FanoutResult.Published(id=message.id, sequence_number=sequence_number)
+
+    def _find_original(self, key: str, call: CallContext) -> FanoutResult.Published | None:
+        """Return the message that was published with `key` within the deduplication window, if there is one."""
+        lowest = lowest_id_at(call.now_ms - DEDUPLICATION_WINDOW_MS)
+        expired = f"SELECT sequence FROM fanout_published WHERE sequence<? LIMIT {EXPIRED_ROWS_PER_SEND}"
+        self._sql(f"DELETE FROM fanout_published WHERE sequence IN ({expired})", (lowest,))
+        row = self._sql(
+            "SELECT id, sequence FROM fanout_published WHERE topic=? AND key=? AND sequence>=?", (call.key, key, lowest)
+        ).fetchone()
+        return FanoutResult.Published(id=row[0], sequence_number=row[1]) if row is not None else None
+
+    def _record(self, message: FanoutMessage, call: CallContext) -> int:
+        """Remember a message's deduplication key, and return its new sequence number."""
+        last: int = self._sql("SELECT coalesce(max(sequence), 0) FROM fanout_published").get
+        sequence_number = max(last + 1, lowest_id_at(call.now_ms + 1))
+        row = sequence_number, call.key, message.deduplication_key, message.id
+        self._sql("INSERT OR REPLACE INTO fanout_published VALUES(?,?,?,?)", row)
+        return sequence_number
+
+    def _version(self, topic: bytes) -> int:
+        """Return the commit that last changed a topic, or 0 if it does not exist."""
+        return int(self._sql("SELECT version FROM fanout_topic WHERE name=?", (topic,)).get or 0)
+
+    def answer(self, query: FanoutQuery, call: CallContext) -> FanoutAnswer:
+        """Return one topic, or a page of names."""
+        if not call.key:
+            page = "SELECT name FROM fanout_topic WHERE name>? ORDER BY name LIMIT ?"
+            return FanoutAnswer(names=[name for (name,) in self._sql(page, (query.after.encode(), query.count))])
+        row = self._sql("SELECT version, description FROM fanout_topic WHERE name=?", (call.key,)).fetchone()
+        return FanoutAnswer(version=row[0], description=row[1]) if row is not None else FanoutAnswer()
+
+
+def _build_delivery(copy: FanoutCopy, sequence_number: int) -> TxnOp:
+    """Return the outbox entry for a copy. Anything but a send could fail there, and block the outbox."""
+    send = copy.send
+    if send.kind != QueueOp.SEND or not send.queue:
+        raise invalid("copies", "each must be a send to a queue")
+    if start := copy.sequence_offset:
+        digits = b"%0*d" % (SEQUENCE_DIGITS, sequence_number)
+        send.body = send.body[:start] + digits + send.body[start + SEQUENCE_DIGITS :]
+    return TxnOp(layer="queue", key=send.queue.encode(), body=send.SerializeToString())

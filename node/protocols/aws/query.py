@@ -1,0 +1,152 @@
+"""The Query protocol of SNS and STS: form-encoded requests and XML responses.
+
+A form is decoded into the JSON that the same request would have in a JSON protocol, so that both kinds of service share
+their shapes and their dispatcher. Every scalar is text. `Tags.member.1.Key` is a field of a list's first element, and
+`Attributes.entry.1.key` is the key of a map's first entry.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Mapping
+from time import perf_counter
+from urllib.parse import parse_qsl
+
+from tenfold.node.protocols.aws.documents import XmlElements, xml_response
+from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.operations import Json, JsonService
+from tenfold.node.protocols.aws.shapes import (
+    QUOTED_MAX,
+    JsonValue,
+    ListOf,
+    MapOf,
+    Problem,
+    Required,
+    Shape,
+    ShapeError,
+    Structure,
+)
+from tenfold.node.protocols.http.server import Request, Response
+
+FORM_BYTES_MAX = 2 * 1024 * 1024
+"""Percent-encoding makes the largest message three times as long."""
+FIELDS_MAX = 5000
+DEPTH_MAX = 10
+"""The most parts in a field's name."""
+
+
+class XmlMap(dict[str, str]):
+    """A map in a result. Unlike a structure, it is written as entries with a key and a value."""
+
+
+class QueryService(JsonService):
+    """The base class of a service that speaks the Query protocol. `namespace` is that of its XML."""
+
+    async def __call__(self, request: Request) -> Response:
+        """Run the operation that the field `Action` names, and encode its result or its error."""
+        started_at = perf_counter()
+        operation = ""
+        failed = False
+        try:
+            fields = await read_form(request)
+            operation = fields.pop("Action", "")
+            shape = self.shapes.get(operation)
+            if shape is None:
+                raise self.unsupported_operation(operation[:QUOTED_MAX])
+            result = await self.dispatch(operation, decode_form(fields, shape), request)
+            response = result_response(operation, result, self.namespace)
+        except Exception as exception:
+            error = self.error_for(exception, operation)
+            failed = error.is_failure
+            response = error_response(error, self.namespace)
+        self.hook.count(operation, perf_counter() - started_at, failed=failed or request.loses_reply)
+        return response
+
+
+async def read_form(request: Request) -> dict[str, str]:
+    """Return the fields of the body and of the URL, without the API version and the signature. Raises ShapeError."""
+    try:
+        body = (await request.read_body()).decode()
+        pairs = parse_qsl(body, keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
+    except ValueError:
+        raise ShapeError(Problem.WRONG_TYPE, f"The request must be at most {FIELDS_MAX} form fields in UTF-8") from None
+    fields = request.arguments | dict(pairs)
+    return {name: value for name, value in fields.items() if name != "Version" and not name.startswith("X-Amz-")}
+
+
+def decode_form(fields: Mapping[str, str], shape: Structure) -> Json:
+    """Return the parameters in a form. What does not fit the shape is kept as it is, for `shape.check` to report."""
+    tree: Json = {}
+    for name, value in fields.items():
+        *parents, leaf = name.split(".", DEPTH_MAX)
+        node: JsonValue = tree
+        for parent in parents:
+            node = node.setdefault(parent, {}) if isinstance(node, dict) else None
+        if not isinstance(node, dict) or leaf in node:
+            raise ShapeError(Problem.WRONG_TYPE, f"{name[:QUOTED_MAX]} conflicts with another field")
+        node[leaf] = value
+    parameters: Json = _decode(tree, shape)
+    return parameters
+
+
+def _decode(node: JsonValue, shape: Shape | None) -> JsonValue:
+    """Turn the numbered children of a tree of fields into the lists and maps that `shape` expects."""
+    match shape:
+        case Required():
+            return _decode(node, shape.shape)
+        case Structure() if isinstance(node, dict):
+            return {name: _decode(child, shape.members.get(name)) for name, child in node.items()}
+        case ListOf() if (elements := _numbered(node, "member")) is not None:
+            return [_decode(element, shape.element) for element in elements]
+        case MapOf():
+            pairs = map(_key_and_value, _numbered(node, "entry") or _single_invalid_entry(node))
+            return {key: _decode(value, shape.element) for key, value in pairs}
+    return node
+
+
+def _numbered(node: JsonValue, label: str) -> list[JsonValue] | None:
+    """Return the children LABEL.1, LABEL.2 and so on in order, or None if the node has anything else."""
+    if node == "":  # This is how an empty list is sent.
+        return []
+    children = node.get(label) if isinstance(node, dict) and len(node) == 1 else None
+    if not isinstance(children, dict) or not all(number.isdecimal() for number in children):
+        return None
+    return [children[number] for number in sorted(children, key=lambda number: (len(number), number))]
+
+
+def _single_invalid_entry(node: JsonValue) -> list[JsonValue]:
+    return [None] if node else []
+
+
+def _key_and_value(entry: JsonValue) -> tuple[str, JsonValue]:
+    """Return the two parts of a map's entry. Message attributes call them Name and Value."""
+    for key, value in (("key", "value"), ("Name", "Value")):
+        if isinstance(entry, dict) and isinstance(entry.get(key), str) and entry.keys() <= {key, value}:
+            return entry[key], entry.get(value, "")
+    raise ShapeError(Problem.WRONG_TYPE, "A map must be sent as NAME.entry.N.key and NAME.entry.N.value")
+
+
+def result_response(operation: str, result: Json, namespace: str) -> Response:
+    """Return the response of a successful operation."""
+    request_id = str(uuid.uuid4())
+    children = [(f"{operation}Result", _to_xml(result)), ("ResponseMetadata", [("RequestId", request_id)])]
+    return xml_response(f"{operation}Response", children, {"x-amzn-RequestId": request_id}, namespace=namespace)
+
+
+def error_response(error: AwsError, namespace: str) -> Response:
+    """Return the response of a failed operation."""
+    request_id = str(uuid.uuid4())
+    details = [("Type", "Sender" if error.status < 500 else "Receiver"), ("Code", error.code), ("Message", str(error))]
+    children = [("Error", details), ("RequestId", request_id)]
+    headers = {"x-amzn-RequestId": request_id}
+    return xml_response("ErrorResponse", children, headers, namespace=namespace, status=error.status)
+
+
+def _to_xml(value: JsonValue) -> XmlElements | JsonValue:
+    if isinstance(value, XmlMap):
+        return [("entry", [("key", key), ("value", element)]) for key, element in value.items()]
+    if isinstance(value, dict):
+        return [(name, _to_xml(member)) for name, member in value.items()]
+    if isinstance(value, list):
+        return [("member", _to_xml(element)) for element in value]
+    return value

@@ -1,0 +1,33 @@
+"""The account and the region in ARNs. Every region has the same resources, and a client sees its own region in ARNs."""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from tenfold.node.protocols.http.server import Request
+
+ACCOUNT = "000000000000"
+"""The only AWS account."""
+DEFAULT_REGION = "us-east-1"
+_SCOPE = re.compile(r"/\d{8}/([^/]*)/([\w.-]{1,64})/aws4_request")
+_REGION = re.compile(r"[a-z0-9-]{1,32}")
+
+
+class Scope(NamedTuple):
+    """What a request was signed for. The service is empty if it has no signature of Version 4."""
+
+    region: str
+    service: str
+
+
+def signed_scope(request: Request) -> Scope:
+    """Return the credential scope of a request's signature, which may not have been verified yet."""
+    match = _SCOPE.search(request.headers.get("authorization") or request.arguments.get("X-Amz-Credential", ""))
+    if match is None:
+        return Scope(DEFAULT_REGION, "")
+    return Scope(match[1] if _REGION.fullmatch(match[1]) else DEFAULT_REGION, match[2])
+
+
+def format_arn(service: str, region: str, resource: str) -> str:
+    return f"arn:aws:{service}:{region}:{ACCOUNT}:{resource}"

@@ -1,0 +1,146 @@
+"""The attributes of topics and subscriptions: their validation and their defaults. An empty value removes one."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from types import MappingProxyType
+
+from tenfold.node.protocols.aws.regions import ACCOUNT
+from tenfold.node.protocols.aws.shapes import QUOTED_MAX
+from tenfold.node.protocols.sns import arns
+from tenfold.node.protocols.sns.errors import SnsError, invalid_parameter
+from tenfold.node.protocols.sns.filters import Filter, parse_policy
+
+_BOOLEAN = "true", "false"
+CHOICES: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {
+        "FifoTopic": _BOOLEAN,
+        "ContentBasedDeduplication": _BOOLEAN,
+        "RawMessageDelivery": _BOOLEAN,
+        "FifoThroughputScope": ("Topic", "MessageGroup"),
+        "FilterPolicyScope": ("MessageBody", "MessageAttributes"),
+        "SignatureVersion": ("1", "2"),
+        "TracingConfig": ("PassThrough", "Active"),
+    }
+)
+JSON_ATTRIBUTES = "Policy", "DeliveryPolicy", "RedrivePolicy"
+FIFO_ATTRIBUTES = frozenset({"FifoTopic", "ContentBasedDeduplication", "FifoThroughputScope"})
+_FEEDBACK_ATTRIBUTES = [
+    protocol + setting
+    for protocol in ("Application", "Firehose", "HTTP", "Lambda", "SQS")
+    for setting in ("SuccessFeedbackRoleArn", "SuccessFeedbackSampleRate", "FailureFeedbackRoleArn")
+]
+STANDARD_ATTRIBUTES = frozenset(
+    {"DisplayName", "Policy", "DeliveryPolicy", "KmsMasterKeyId", "SignatureVersion", "TracingConfig"}
+).union(_FEEDBACK_ATTRIBUTES)
+"""The attributes that every topic can have. They are stored and returned, and have no effect."""
+SUBSCRIPTION_ATTRIBUTES = frozenset(
+    {"RawMessageDelivery", "FilterPolicy", "FilterPolicyScope", "RedrivePolicy", "DeliveryPolicy"}
+)
+TOPIC_DEFAULTS: Mapping[str, str] = MappingProxyType({"DisplayName": ""})
+FIFO_DEFAULTS: Mapping[str, str] = MappingProxyType({"FifoTopic": "true", "ContentBasedDeduplication": "false"})
+SUBSCRIPTION_DEFAULTS: Mapping[str, str] = MappingProxyType(
+    {"RawMessageDelivery": "false", "FilterPolicyScope": "MessageAttributes"}
+)
+
+
+def merge_topic_attributes(topic: str, current: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
+    """Return the stored attributes of a topic after a change. Raises SnsError."""
+    is_fifo = topic.endswith(".fifo")
+    if not is_fifo:  # Tools send these for standard topics too.
+        changes = {
+            name: value for name, value in changes.items() if name not in FIFO_ATTRIBUTES or value.lower() != "false"
+        }
+    allowed = STANDARD_ATTRIBUTES | FIFO_ATTRIBUTES if is_fifo else STANDARD_ATTRIBUTES
+    merged = _merge(current, changes, allowed, "a FIFO topic" if is_fifo else "a standard topic")
+    if is_fifo and merged.get("FifoTopic") != "true":
+        raise invalid_parameter("FifoTopic: it must be true for a topic whose name ends with .fifo")
+    return merged
+
+
+def merge_subscription_attributes(topic: str, current: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
+    """Return the stored attributes of a subscription after a change. Raises SnsError."""
+    if "".join(changes.get("FilterPolicy", "").split()) == "{}":
+        changes = {**changes, "FilterPolicy": ""}
+    merged = _merge(current, changes, SUBSCRIPTION_ATTRIBUTES, "a subscription")
+    subscription_filter(merged)
+    if queue := dead_letter_queue(merged):
+        check_queue_type(topic, queue, "RedrivePolicy")
+    return merged
+
+
+def check_queue_type(topic: str, queue: str, parameter: str) -> None:
+    """Refuse a FIFO queue for a standard topic, whose messages have no group and no deduplication id."""
+    if queue.endswith(".fifo") and not topic.endswith(".fifo"):
+        raise invalid_parameter(f"{parameter} Reason: a standard topic cannot deliver to a FIFO queue")
+
+
+def _merge(
+    current: Mapping[str, str], changes: Mapping[str, str], allowed: frozenset[str], subject: str
+) -> dict[str, str]:
+    if unknown := changes.keys() - allowed:
+        raise invalid_parameter(f"AttributeName Reason: {min(unknown)[:QUOTED_MAX]} is not supported for {subject}")
+    validated = {name: _validate_value(name, value) for name, value in changes.items()}
+    return {name: value for name, value in {**current, **validated}.items() if value}
+
+
+def _validate_value(name: str, value: str) -> str:
+    """Check the value of one attribute and return its canonical spelling."""
+    choices = CHOICES.get(name)
+    if choices == _BOOLEAN:
+        value = value.lower()
+    if choices and value not in choices:
+        raise invalid_parameter(f"{name}: Invalid value [{value[:QUOTED_MAX]}]. Must be {' or '.join(choices)}.")
+    if name in JSON_ATTRIBUTES and value:
+        _parse_object(name, value)
+    return value
+
+
+def _parse_object(name: str, text: str) -> dict[str, object]:
+    try:
+        document = json.loads(text)
+    except (ValueError, RecursionError):
+        document = None
+    if not isinstance(document, dict):
+        raise invalid_parameter(f"{name}: failed to parse JSON. It must be an object.")
+    return document
+
+
+def check_same_attributes(
+    resource: str, current: Mapping[str, str], merged: Mapping[str, str], defaults: Mapping[str, str]
+) -> None:
+    """Raise SnsError if repeating a CreateTopic or a Subscribe would change the existing resource."""
+    if {**defaults, **current} != {**defaults, **merged}:
+        raise already_exists(resource, "Attributes")
+
+
+def already_exists(resource: str, parameter: str) -> SnsError:
+    return invalid_parameter(f"{parameter} Reason: {resource} already exists with different {parameter.lower()}")
+
+
+def filters_body(attributes: Mapping[str, str]) -> bool:
+    """Return whether a subscription's filter applies to the message body, rather than to the message attributes."""
+    return attributes.get("FilterPolicyScope") == "MessageBody"
+
+
+def subscription_filter(attributes: Mapping[str, str]) -> Filter | None:
+    """Return the parsed FilterPolicy of a subscription, if it has one. Raises SnsError."""
+    policy = attributes.get("FilterPolicy")
+    return parse_policy(policy, allows_nesting=filters_body(attributes)) if policy else None
+
+
+def dead_letter_queue(attributes: Mapping[str, str]) -> str:
+    """Return the name of the queue in a subscription's RedrivePolicy, or "" if it has none. Raises SnsError."""
+    if not attributes.get("RedrivePolicy"):
+        return ""
+    policy = _parse_object("RedrivePolicy", attributes["RedrivePolicy"])
+    if policy.keys() != {"deadLetterTargetArn"}:
+        raise invalid_parameter("RedrivePolicy: it must contain deadLetterTargetArn and nothing else")
+    return arns.queue_name(str(policy["deadLetterTargetArn"]), "RedrivePolicy: deadLetterTargetArn")
+
+
+def default_policy(topic_arn: str) -> str:
+    """Return the Policy of a topic that was given none. Tools expect every topic to have one."""
+    statement = {"Effect": "Allow", "Principal": {"AWS": f"arn:aws:iam::{ACCOUNT}:root"}, "Action": "SNS:*"}
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement | {"Resource": topic_arn}]})

@@ -1,0 +1,149 @@
+"""The conditions in a filter policy: exact values, and operators such as `prefix` and `numeric`.
+
+The Amazon SNS Developer Guide defines them under "Message filtering". Every function raises ValueError for an invalid
+condition.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import operator
+from collections.abc import Callable, Mapping
+from enum import Enum
+from types import MappingProxyType
+
+from tenfold.node.protocols.aws.shapes import QUOTED_MAX, JsonValue
+
+
+class Missing(Enum):
+    """What a condition is given if the message lacks its key."""
+
+    KEY = "key"
+
+
+Condition = Callable[[object], bool]
+"""Returns whether one value matches: a string, a number, a boolean, None, or `Missing.KEY`."""
+
+COMPARISONS: Mapping[str, Callable[[float, float], bool]] = MappingProxyType(
+    {"=": operator.eq, "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+)
+WILDCARDS_MAX = 3
+NEGATABLE_OPERATORS = "prefix", "suffix", "wildcard", "equals-ignore-case"
+
+
+def parse_condition(condition: JsonValue) -> Condition:
+    """Parse one element of the list that a policy has for a key."""
+    if isinstance(condition, list):
+        raise ValueError("Match value must be String, number, true, false, or null")
+    if not isinstance(condition, dict):
+        return lambda value: value == condition and isinstance(value, bool) == isinstance(condition, bool)
+    if len(condition) != 1:
+        raise ValueError("Only one key allowed in match expression")
+    ((name, operand),) = condition.items()
+    if name == "exists":
+        return _exists(operand)
+    if name == "numeric":
+        return _numeric(operand)
+    if name == "anything-but":
+        return _anything_but(operand)
+    matches_text = _text_condition(name, operand)
+    return lambda value: isinstance(value, str) and matches_text(value)
+
+
+def _exists(operand: JsonValue) -> Condition:
+    if not isinstance(operand, bool):
+        raise ValueError("exists match pattern must be either true or false.")
+    return lambda value: (value is not Missing.KEY) == operand
+
+
+def _is_number(value: object) -> bool:
+    return type(value) in (int, float)
+
+
+def _numeric(terms: JsonValue) -> Condition:
+    """Parse one comparison, or a range such as [">", 0, "<=", 150]."""
+    if not isinstance(terms, list) or len(terms) not in (2, 4):
+        raise ValueError('numeric needs one comparison or a range, such as [">", 0, "<=", 150]')
+    signs = terms[::2]
+    bounds = terms[1::2]
+    for sign, bound in zip(signs, bounds, strict=True):
+        if not isinstance(sign, str) or sign not in COMPARISONS:
+            raise ValueError(f"Unrecognized numeric range operator: {str(sign)[:QUOTED_MAX]}")
+        if not _is_number(bound):
+            raise ValueError(f"Value of {sign} must be numeric")
+    if len(signs) == 2 and (signs[0][0], signs[1][0]) != (">", "<"):
+        raise ValueError("A numeric range must have > or >= first, and < or <= second")
+    if len(bounds) == 2 and bounds[0] >= bounds[1]:
+        raise ValueError("Bottom must be less than top")
+
+    def matches(value: JsonValue) -> bool:
+        return _is_number(value) and all(
+            COMPARISONS[sign](value, bound) for sign, bound in zip(signs, bounds, strict=True)
+        )
+
+    return matches
+
+
+def _anything_but(operand: JsonValue) -> Condition:
+    """Parse the negation of a value, of a list of values, or of a text operator. The key must still be present."""
+    excluded = operand if isinstance(operand, list) else [operand]
+    if isinstance(operand, dict):
+        if not operand.keys() <= set(NEGATABLE_OPERATORS):
+            raise ValueError(f"Unsupported anything-but pattern: {json.dumps(operand)[:QUOTED_MAX]}")
+    elif not excluded or not all(isinstance(value, str) or _is_number(value) for value in excluded):
+        raise ValueError("anything-but needs a string, a number, a list of those, or an operator")
+    conditions = [parse_condition(condition) for condition in excluded]
+    return lambda value: value is not Missing.KEY and not any(condition(value) for condition in conditions)
+
+
+def _text_condition(name: str, operand: JsonValue) -> Callable[[str], bool]:
+    if name not in (*NEGATABLE_OPERATORS, "cidr"):
+        raise ValueError(f"Unrecognized match type {name[:QUOTED_MAX]}")
+    if not isinstance(operand, str):
+        raise ValueError(f"{name} match pattern must be a string")
+    match name:
+        case "prefix":
+            return lambda text: text.startswith(operand)
+        case "suffix":
+            return lambda text: text.endswith(operand)
+        case "equals-ignore-case":
+            return lambda text: text.lower() == operand.lower()
+        case "wildcard":
+            return _wildcard(operand)
+        case _:
+            return _cidr(operand)
+
+
+def _wildcard(pattern: str) -> Callable[[str], bool]:
+    """Parse a pattern in which * stands for any text. A regular expression could take polynomial time here."""
+    if pattern.count("*") > WILDCARDS_MAX:
+        raise ValueError(f"a wildcard pattern may have at most {WILDCARDS_MAX} wildcards")
+    if "*" not in pattern:
+        return lambda text: text == pattern
+    first, *middle, last = pattern.split("*")
+
+    def matches(text: str) -> bool:
+        position = len(first)
+        for part in middle:
+            position = text.find(part, position)
+            if position < 0:
+                return False
+            position += len(part)
+        return text.startswith(first) and text.endswith(last, position)
+
+    return matches
+
+
+def _cidr(block: str) -> Callable[[str], bool]:
+    if block.count("/") != 1:
+        raise ValueError("Malformed CIDR, one '/' required")
+    network = ipaddress.ip_network(block[:QUOTED_MAX], strict=False)
+
+    def matches(text: str) -> bool:
+        try:
+            return ipaddress.ip_address(text[:QUOTED_MAX]) in network
+        except ValueError:
+            return False
+
+    return matches

@@ -1,0 +1,37 @@
+"""SNS errors, and their mapping from Tenfold's errors."""
+
+from __future__ import annotations
+
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.shapes import Problem, ShapeError
+
+
+class SnsError(AwsError):
+    """An error that is returned to an SNS client."""
+
+
+def invalid_parameter(reason: str) -> SnsError:
+    return SnsError("InvalidParameter", f"Invalid parameter: {reason}")
+
+
+def not_found(resource: str) -> SnsError:
+    return SnsError("NotFound", f"{resource} does not exist", 404)
+
+
+def to_sns_error(error: Exception) -> SnsError | None:
+    """Return the SNS error for a failed parameter check or operation, or None for any other exception."""
+    match error:
+        case ShapeError(problem=Problem.MISSING):
+            return SnsError("ValidationError", str(error))
+        case ShapeError():
+            return invalid_parameter(str(error))
+        case TenfoldError(code=Code.CONDITION_FAILED):
+            return not_found("Topic")
+        case TenfoldError(code=Code.INVALID_ARGUMENT):
+            return invalid_parameter(error.message)
+        case TenfoldError(code=Code.OVERLOADED):
+            return SnsError("Throttling", str(error), 429)
+        case TenfoldError():
+            return SnsError("InternalError", str(error), 503)
+    return None

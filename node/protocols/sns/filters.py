@@ -1,0 +1,115 @@
+"""Filter policies, with which a subscription selects messages by their attributes or by their JSON body.
+
+A policy matches if all its keys do. A key has a list of conditions, of which one must match, or a nested policy. The
+key `$or` has a list of policies, of which one must match. An array in a message matches if one of its elements does.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from math import prod
+from typing import NamedTuple
+
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.shapes import QUOTED_MAX, JsonValue
+from tenfold.node.protocols.sns.conditions import Missing, parse_condition
+from tenfold.node.protocols.sns.errors import invalid_parameter
+
+# These are the limits of AWS.
+KEYS_MAX = 5
+COMBINATIONS_MAX = 150
+POLICY_BYTES_MAX = 256 * 1024
+DEPTH_MAX = 32
+"""The nesting of a policy. It is far above what the other limits leave of any use."""
+
+
+class Filter(NamedTuple):
+    """A parsed policy or a part of one, with the two measures of its complexity."""
+
+    matches: Callable[[Json], bool]
+    keys: int
+    combinations: int
+
+
+def parse_policy(text: str, *, allows_nesting: bool) -> Filter:
+    """Parse the JSON of a FilterPolicy. Only a policy for the message body may be nested. Raises SnsError."""
+    try:
+        if len(text.encode()) > POLICY_BYTES_MAX:
+            raise ValueError(f"Filter policy can not have more than {POLICY_BYTES_MAX} bytes")
+        policy = _parse_object(json.loads(text), allows_nesting, level=1, depth=1)
+    except (json.JSONDecodeError, RecursionError) as error:
+        raise invalid_parameter(f"FilterPolicy: failed to parse JSON. {error}") from None
+    except ValueError as error:
+        raise invalid_parameter(f"FilterPolicy: {error}") from None
+    if policy.keys > KEYS_MAX:
+        raise invalid_parameter(f"FilterPolicy: Filter policy can not have more than {KEYS_MAX} keys")
+    if policy.combinations > COMBINATIONS_MAX:
+        raise invalid_parameter("FilterPolicy: Filter policy is too complex")
+    return policy
+
+
+def _parse_object(policy: JsonValue, allows_nesting: bool, level: int, depth: int) -> Filter:
+    """Parse an object whose keys must all match. `level` counts the enclosing keys, and `depth` also each `$or`."""
+    if not isinstance(policy, dict) or not policy:
+        raise ValueError("Filter policy must be an object with at least one key")
+    if depth > DEPTH_MAX:
+        raise ValueError(f"Filter policy can not be nested more than {DEPTH_MAX} deep")
+    parts = []
+    for key, rule in policy.items():
+        if key == "$or" and isinstance(rule, list) and len(rule) > 1:
+            parts.append(_any_of([_parse_object(choice, allows_nesting, level, depth + 1) for choice in rule]))
+        elif isinstance(rule, list):
+            parts.append(_parse_conditions(key, rule, level))
+        elif not isinstance(rule, dict):
+            raise ValueError(f'"{key[:QUOTED_MAX]}" must be an object or an array')
+        elif allows_nesting:
+            parts.append(_nested(key, _parse_object(rule, allows_nesting, level + 1, depth + 1)))
+        else:
+            raise invalid_parameter("Filter policy scope MessageAttributes does not support nested filter policy")
+    return Filter(
+        lambda fields: all(part.matches(fields) for part in parts),
+        keys=sum(part.keys for part in parts),
+        combinations=prod(part.combinations for part in parts),
+    )
+
+
+def _any_of(choices: list[Filter]) -> Filter:
+    return Filter(
+        lambda fields: any(choice.matches(fields) for choice in choices),
+        keys=max(choice.keys for choice in choices),
+        combinations=sum(choice.combinations for choice in choices),
+    )
+
+
+def _nested(key: str, policy: Filter) -> Filter:
+    """Apply a policy to the object under a key. If there is none, only `"exists": false` can match."""
+
+    def matches(fields: Json) -> bool:
+        objects = [element for element in _elements(fields.get(key)) if isinstance(element, dict)]
+        return any(map(policy.matches, objects or [{}]))
+
+    return policy._replace(matches=matches)
+
+
+def _parse_conditions(key: str, rule: list[JsonValue], level: int) -> Filter:
+    if not rule:
+        raise ValueError("Empty arrays are not allowed")
+    conditions = [parse_condition(condition) for condition in rule]
+
+    def matches(fields: Json) -> bool:
+        scalars = [element for element in _elements(fields.get(key, [])) if not isinstance(element, dict)]
+        return any(condition(value) for value in scalars or [Missing.KEY] for condition in conditions)
+
+    return Filter(matches, keys=1, combinations=len(conditions) * level)
+
+
+def _elements(value: JsonValue) -> Iterator[JsonValue]:
+    """Yield a value or, if it is an array, everything in it and in the arrays that it contains."""
+    pending = [value]
+    while pending:
+        element = pending.pop()
+        if isinstance(element, list):
+            pending += element
+        else:
+            yield element

@@ -1,0 +1,229 @@
+"""The SNS operations on topics and subscriptions. A method `do_NAME` handles the operation NAME."""
+
+from __future__ import annotations
+
+import uuid
+
+from tenfold.client.client import Client
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.aws.operations import Json
+from tenfold.node.protocols.aws.query import QueryService, XmlMap
+from tenfold.node.protocols.aws.regions import ACCOUNT, format_arn
+from tenfold.node.protocols.aws.shapes import QUOTED_MAX
+from tenfold.node.protocols.aws.tags import merge_tags
+from tenfold.node.protocols.sns import arns, attributes
+from tenfold.node.protocols.sns.errors import SnsError, invalid_parameter, not_found
+from tenfold.node.protocols.sns.topics import Subscription, Topic, Topics
+
+PAGE_MAX = 100
+"""The topics in one response. ListSubscriptions stops after the topic with which it reaches this many subscriptions."""
+SUBSCRIPTIONS_MAX = 100
+"""The subscriptions of one topic. AWS has this limit for FIFO topics."""
+
+
+class TopicOperations(QueryService):
+    """The operations that manage topics and their subscriptions."""
+
+    def __init__(self, client: Client, hook: RequestHook | None = None) -> None:
+        self.hook = hook or RequestHook("sns")
+        self._topics = Topics(client.txn)
+
+    # -- topics --------------------------------------------------------------------------------------------------------
+
+    async def do_CreateTopic(self, request: Json) -> Json:
+        """Create a topic, or succeed without a change if an equal one exists."""
+        name = request["Name"]
+        if not arns.TOPIC_NAME.fullmatch(name):
+            raise invalid_parameter("Topic Name Reason: it must be 1 to 256 letters, digits, hyphens or underscores")
+        requested = request.get("Attributes", {})
+        tags = merge_tags({}, _parse_tags(request))
+        while True:
+            topic, version = await self._topics.read(name)
+            merged = attributes.merge_topic_attributes(name, topic.attributes if topic else {}, requested)
+            if topic is not None:
+                attributes.check_same_attributes("Topic", topic.attributes, merged, attributes.FIFO_DEFAULTS)
+                if not tags.items() <= topic.tags.items():
+                    raise attributes.already_exists("Topic", "Tags")
+                break
+            if await self._topics.save(name, Topic(uuid.uuid4().hex, merged, tags), version):
+                break
+        return {"TopicArn": _arn(request, name)}
+
+    async def do_DeleteTopic(self, request: Json) -> None:
+        await self._topics.delete(arns.topic_name(request))
+
+    async def do_ListTopics(self, request: Json) -> Json:
+        """Return a page of topics. The token for the next page is the last name of this one."""
+        names = await self._topics.list_names(request.get("NextToken", ""), PAGE_MAX + 1)
+        next_token = names[PAGE_MAX - 1] if len(names) > PAGE_MAX else None
+        return {"Topics": [{"TopicArn": _arn(request, name)} for name in names[:PAGE_MAX]], "NextToken": next_token}
+
+    async def do_GetTopicAttributes(self, request: Json) -> Json:
+        name = arns.topic_name(request)
+        topic = await self._topics.get(name)
+        values = XmlMap(
+            attributes.TOPIC_DEFAULTS,
+            TopicArn=_arn(request, name),
+            Owner=ACCOUNT,
+            Policy=attributes.default_policy(_arn(request, name)),
+            SubscriptionsConfirmed=str(len(topic.subscriptions)),
+            SubscriptionsPending="0",
+            SubscriptionsDeleted="0",
+        )
+        if name.endswith(".fifo"):
+            values.update(attributes.FIFO_DEFAULTS)
+        values.update(topic.attributes)
+        return {"Attributes": values}
+
+    async def do_SetTopicAttributes(self, request: Json) -> None:
+        name = arns.topic_name(request)
+
+        def change(topic: Topic) -> None:
+            topic.attributes = attributes.merge_topic_attributes(name, topic.attributes, requested_attributes(request))
+
+        await self._topics.update(name, change)
+
+    # -- tags ----------------------------------------------------------------------------------------------------------
+
+    async def do_ListTagsForResource(self, request: Json) -> Json:
+        topic = await self._topics.get(arns.topic_name(request))
+        return {"Tags": [{"Key": key, "Value": value} for key, value in topic.tags.items()]}
+
+    async def do_TagResource(self, request: Json) -> None:
+        def change(topic: Topic) -> None:
+            topic.tags = merge_tags(topic.tags, _parse_tags(request))
+
+        await self._topics.update(arns.topic_name(request), change)
+
+    async def do_UntagResource(self, request: Json) -> None:
+        def change(topic: Topic) -> None:
+            topic.tags = {key: value for key, value in topic.tags.items() if key not in request["TagKeys"]}
+
+        await self._topics.update(arns.topic_name(request), change)
+
+    # -- subscriptions -------------------------------------------------------------------------------------------------
+
+    async def do_Subscribe(self, request: Json) -> Json:
+        """Subscribe a queue, or return its subscription if an equal one exists. As on AWS, the queue need not exist."""
+        name = arns.topic_name(request)
+        queue = subscribed_queue(request)
+        attributes.check_queue_type(name, queue, "Endpoint")
+        requested = requested_attributes(request)
+
+        def subscribe(topic: Topic) -> str:
+            for subscription_id, existing in topic.subscriptions.items():
+                if existing.queue == queue:
+                    merged = attributes.merge_subscription_attributes(name, existing.attributes, requested)
+                    defaults = attributes.SUBSCRIPTION_DEFAULTS
+                    attributes.check_same_attributes("Subscription", existing.attributes, merged, defaults)
+                    return subscription_id
+            if len(topic.subscriptions) >= SUBSCRIPTIONS_MAX:
+                raise SnsError(
+                    "SubscriptionLimitExceeded", f"A topic has at most {SUBSCRIPTIONS_MAX} subscriptions", 403
+                )
+            subscription_id = str(uuid.uuid4())
+            validated = attributes.merge_subscription_attributes(name, {}, requested)
+            topic.subscriptions[subscription_id] = Subscription(queue, request["Endpoint"], validated)
+            return subscription_id
+
+        return {"SubscriptionArn": _arn(request, f"{name}:{await self._topics.update(name, subscribe)}")}
+
+    async def do_Unsubscribe(self, request: Json) -> None:
+        """Delete a subscription. It is no error if it, or its topic, is already gone."""
+        name = arns.topic_name(request)
+        while True:
+            topic, version = await self._topics.read(name)
+            if topic is None or topic.subscriptions.pop(arns.subscription_id(request), None) is None:
+                return
+            if await self._topics.save(name, topic, version):
+                return
+
+    async def do_ListSubscriptionsByTopic(self, request: Json) -> Json:
+        name = arns.topic_name(request)
+        return {"Subscriptions": _list_subscriptions(request, name, await self._topics.get(name))}
+
+    async def do_ListSubscriptions(self, request: Json) -> Json:
+        """Return the subscriptions of whole topics. The token for the next page is the name of the last topic."""
+        subscriptions: list[Json] = []
+        after = request.get("NextToken", "")
+        while names := await self._topics.list_names(after, PAGE_MAX):
+            for name in names:
+                if len(subscriptions) >= PAGE_MAX:
+                    return {"Subscriptions": subscriptions, "NextToken": after}
+                topic, _ = await self._topics.read(name)
+                subscriptions += _list_subscriptions(request, name, topic) if topic else []
+                after = name
+        return {"Subscriptions": subscriptions}
+
+    async def do_GetSubscriptionAttributes(self, request: Json) -> Json:
+        name = arns.topic_name(request)
+        topic, _ = await self._topics.read(name)
+        subscription = _find_subscription(request, topic)
+        values = XmlMap(
+            _describe_subscription(request, name, arns.subscription_id(request), subscription),
+            PendingConfirmation="false",
+            ConfirmationWasAuthenticated="true",
+            SubscriptionPrincipal=format_arn("iam", "", "root"),
+        )
+        values.update({**attributes.SUBSCRIPTION_DEFAULTS, **subscription.attributes})
+        if "FilterPolicy" not in values:
+            del values["FilterPolicyScope"]
+        return {"Attributes": values}
+
+    async def do_SetSubscriptionAttributes(self, request: Json) -> None:
+        name = arns.topic_name(request)
+        requested = requested_attributes(request)
+
+        def change(topic: Topic) -> None:
+            subscription = _find_subscription(request, topic)
+            subscription.attributes = attributes.merge_subscription_attributes(name, subscription.attributes, requested)
+
+        await self._topics.update(name, change)
+
+
+def subscribed_queue(request: Json) -> str:
+    """Return the name of the queue in a Subscribe request. Raises SnsError for any other kind of endpoint."""
+    if request["Protocol"] != "sqs":
+        raise invalid_parameter(
+            f"Protocol Reason: Tenfold delivers only to sqs, not {request['Protocol'][:QUOTED_MAX]}"
+        )
+    return arns.queue_name(request["Endpoint"], "SQS endpoint ARN")
+
+
+def requested_attributes(request: Json) -> dict[str, str]:
+    """Return the attributes that a request sets, whether it has one or a map of them."""
+    if "AttributeName" in request:
+        return {request["AttributeName"]: request.get("AttributeValue", "")}
+    return dict(request.get("Attributes", {}))
+
+
+def _arn(request: Json, resource: str) -> str:
+    return format_arn("sns", request["Region"], resource)
+
+
+def _parse_tags(request: Json) -> dict[str, str]:
+    tags = {tag["Key"]: tag["Value"] for tag in request.get("Tags", ())}
+    if len(tags) < len(request.get("Tags", ())):
+        raise invalid_parameter("Duplicated keys are not allowed.")
+    return tags
+
+
+def _find_subscription(request: Json, topic: Topic | None) -> Subscription:
+    subscription = topic.subscriptions.get(arns.subscription_id(request)) if topic else None
+    if subscription is None:
+        raise not_found("Subscription")
+    return subscription
+
+
+def _list_subscriptions(request: Json, name: str, topic: Topic) -> list[Json]:
+    return [_describe_subscription(request, name, *entry) for entry in topic.subscriptions.items()]
+
+
+def _describe_subscription(request: Json, topic: str, subscription_id: str, subscription: Subscription) -> Json:
+    return {
+        "SubscriptionArn": _arn(request, f"{topic}:{subscription_id}"),
+        "TopicArn": _arn(request, topic),
+        "Owner": ACCOUNT,
+        "Protocol": "sqs",
+        "Endpoint": subscription.endpoint,
+    }

@@ -1,0 +1,136 @@
+"""The SNS endpoint: the entry point and the operations that publish.
+
+The endpoint holds no state. It reads the topic for every publish, so a change of a subscription applies at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import uuid
+from collections import Counter
+
+from tenfold.client.client import Client
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.hook import INJECTED
+from tenfold.node.faults.table import Request as HookRequest
+from tenfold.node.protocols.aws.errors import AwsError
+from tenfold.node.protocols.aws.operations import Json, idempotency_token
+from tenfold.node.protocols.aws.regions import format_arn
+from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.http.server import Request
+from tenfold.node.protocols.sns import access, arns
+from tenfold.node.protocols.sns.errors import SnsError, invalid_parameter, to_sns_error
+from tenfold.node.protocols.sns.management import TopicOperations
+from tenfold.node.protocols.sns.message import MESSAGE_BYTES_MAX, Message, Origin, published_size
+from tenfold.node.protocols.sns.shapes import SHAPES
+from tenfold.node.protocols.sqs.message import format_sequence_number, trace_header
+from tenfold.proto.gen.fanout_pb2 import FanoutMessage
+
+TARGETS = ("sns",)
+"""The service for which requests are signed. They have no `X-Amz-Target` header."""
+BATCH_MAX = 10
+COPIES_BYTES_MAX = 3 * 1024 * 1024
+"""All copies that one request makes. They have to fit into one log entry."""
+COPY_OVERHEAD_BYTES = 100
+"""What a row of the outbox needs in addition to its copy."""
+INLINE_FILTER_BYTES_MAX = 16 * 1024
+"""Larger requests are filtered in a thread, because every subscription may compare every value in a body."""
+
+
+def open_service(endpoints: Endpoints, client: Client) -> SnsService:
+    """Return the handler of SNS requests. The shared AWS endpoint calls this."""
+    return SnsService(client, endpoints.hook("sns"))
+
+
+class SnsService(TopicOperations):
+    """The SNS service. It adds publishing to the operations on topics."""
+
+    namespace = "http://sns.amazonaws.com/doc/2010-03-31/"
+    unsupported_operation_code = "InvalidAction"
+    internal_error_code = "InternalError"
+    access_denied_code = "AuthorizationError"
+    access_denied_status = 403
+    shapes = SHAPES
+
+    def request_context(self, request: Request) -> Json:
+        """Add the start of the URLs in notifications, and the X-Ray trace header that messages inherit."""
+        endpoint_url = f"{request.scheme}://{request.headers.get('host', '')}"
+        return super().request_context(request) | {"EndpointUrl": endpoint_url, "TraceHeader": trace_header(request)}
+
+    def authorize(self, credential: Credential, operation: str, parameters: Json) -> None:
+        access.authorize(self.hook, credential, operation, parameters)
+
+    def describe(self, operation: str, parameters: Json) -> HookRequest:
+        return self.hook.describe(operation, access.topics_of(operation, parameters), parameters.get("Message", ""))
+
+    def injected_error(self, kind: Kind, operation: str) -> AwsError:
+        if kind is Kind.THROTTLE:
+            return SnsError("Throttling", f"Rate exceeded ({INJECTED})")
+        return SnsError("InternalError", f"Internal server error ({INJECTED})", 500)
+
+    def translate_error(self, error: Exception) -> SnsError | None:
+        return to_sns_error(error)
+
+    async def do_Publish(self, request: Json) -> Json:
+        if (size := published_size(request)) > MESSAGE_BYTES_MAX:
+            raise invalid_parameter(f"Message too long: it has {size} bytes, and the limit is {MESSAGE_BYTES_MAX}")
+        (result,) = await self._publish(request, [request])
+        return result
+
+    async def do_PublishBatch(self, request: Json) -> Json:
+        """Publish up to ten messages in one commit. An invalid message fails the whole request."""
+        entries = request["PublishBatchRequestEntries"]
+        _check_batch(entries)
+        results = await self._publish(request, entries)
+        successful = [{"Id": entry["Id"]} | result for entry, result in zip(entries, results, strict=True)]
+        return {"Successful": successful, "Failed": []}
+
+    async def _publish(self, request: Json, entries: list[Json]) -> list[Json]:
+        """Publish messages in order, and return the id of each and, for a FIFO topic, its sequence number."""
+        name = arns.topic_name(request)
+        topic = await self._topics.get(name)
+        origin = Origin(format_arn("sns", request["Region"], name), request["EndpointUrl"], request["TraceHeader"])
+        messages = [Message(entry, str(uuid.uuid4()), topic, origin) for entry in entries]
+        if sum(map(published_size, entries)) > INLINE_FILTER_BYTES_MAX:
+            fanned_out = await asyncio.to_thread(_fan_out, messages)
+        else:
+            fanned_out = _fan_out(messages)
+        token = idempotency_token(
+            request["Invocation"], name.encode(), *(entry["Message"].encode() for entry in entries)
+        )
+        return [
+            {
+                "MessageId": published.id,
+                "SequenceNumber": format_sequence_number(published.sequence_number) if name.endswith(".fifo") else None,
+            }
+            for published in await self._topics.publish(name, fanned_out, token)
+        ]
+
+
+def _fan_out(messages: list[Message]) -> list[FanoutMessage]:
+    """Return the messages with their copies. Raises SnsError if those are too large together."""
+    fanned_out = [message.fan_out() for message in messages]
+    sizes = [copy.ByteSize() + COPY_OVERHEAD_BYTES for message in fanned_out for copy in message.copies]
+    if sum(sizes) > COPIES_BYTES_MAX:
+        raise invalid_parameter(
+            f"Message too long: its {len(sizes)} copies for the subscribed queues have {sum(sizes)} bytes, "
+            f"and Tenfold's limit for one request is {COPIES_BYTES_MAX}"
+        )
+    return fanned_out
+
+
+def _check_batch(entries: list[Json]) -> None:
+    """Check the number, the ids and the total size of a batch's entries."""
+    if not entries:
+        raise SnsError("EmptyBatchRequest", "The batch request has no entries.")
+    if len(entries) > BATCH_MAX:
+        raise SnsError("TooManyEntriesInBatchRequest", f"The batch has {len(entries)} entries, at most {BATCH_MAX}.")
+    for entry_id, count in Counter(entry["Id"] for entry in entries).items():
+        if not re.fullmatch(r"[A-Za-z0-9_-]{1,80}", entry_id):
+            raise SnsError("InvalidBatchEntryId", "An Id must be 1 to 80 letters, digits, hyphens or underscores.")
+        if count > 1:
+            raise SnsError("BatchEntryIdsNotDistinct", f"The Id {entry_id} is repeated.")
+    if (size := sum(map(published_size, entries))) > MESSAGE_BYTES_MAX:
+        raise SnsError("BatchRequestTooLong", f"The batch has {size} bytes, and the limit is {MESSAGE_BYTES_MAX}.")

@@ -1,0 +1,115 @@
+"""Reads and writes topics in the fanout store. A topic and its subscriptions are one JSON document."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from tenfold.client.txn import Transactions
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.protocols.sns.errors import invalid_parameter, not_found
+from tenfold.proto.gen.fanout_pb2 import FanoutAnswer, FanoutMessage, FanoutOp, FanoutQuery, FanoutResult
+from tenfold.proto.gen.txn_pb2 import TxnOp
+
+DESCRIPTION_BYTES_MAX = 512 * 1024
+"""A topic with all its attributes and subscriptions. Every publish reads them."""
+
+Outcome = TypeVar("Outcome")
+
+
+class Subscription(msgspec.Struct):
+    """A queue's subscription to a topic."""
+
+    queue: str
+    endpoint: str
+    """The queue's ARN, as the client wrote it."""
+    attributes: dict[str, str]
+
+
+class Topic(msgspec.Struct):
+    """The stored description of a topic."""
+
+    id: str
+    """Distinguishes the topic from deleted ones of the same name."""
+    attributes: dict[str, str]
+    tags: dict[str, str]
+    subscriptions: dict[str, Subscription] = {}
+    """By the last part of their ARN."""
+
+
+class VersionedTopic(NamedTuple):
+    topic: Topic | None
+    version: int
+
+
+class Topics:
+    """The client of the fanout store."""
+
+    def __init__(self, transactions: Transactions) -> None:
+        self._transactions = transactions
+
+    async def read(self, name: str) -> VersionedTopic:
+        """Return the current description of a topic, which is None if it does not exist."""
+        answer = FanoutAnswer.FromString(await self._transactions.ask(_address(name, FanoutQuery())))
+        topic = msgspec.json.decode(answer.description, type=Topic) if answer.version else None
+        return VersionedTopic(topic, answer.version)
+
+    async def get(self, name: str) -> Topic:
+        """Return the current description of a topic. Raises SnsError if it does not exist."""
+        topic, _ = await self.read(name)
+        if topic is None:
+            raise not_found("Topic")
+        return topic
+
+    async def list_names(self, after: str, count: int) -> list[str]:
+        """Return the first `count` names after `after`, in order."""
+        query = _address("", FanoutQuery(after=after, count=count))
+        shards = range(1, self._transactions.shards + 1)
+        answers = await asyncio.gather(*(self._transactions.ask(query, shard=shard) for shard in shards))
+        return sorted(name for answer in answers for name in FanoutAnswer.FromString(answer).names)[:count]
+
+    async def save(self, name: str, topic: Topic, version: int) -> bool:
+        """Store a description. Return False, and store nothing, unless the topic still has `version`."""
+        description = msgspec.json.encode(topic)
+        if len(description) > DESCRIPTION_BYTES_MAX:
+            size = f"{len(description)} bytes, and the limit is {DESCRIPTION_BYTES_MAX}"
+            raise invalid_parameter(f"Attributes Reason: the topic and its subscriptions would have {size}")
+        operation = FanoutOp(kind=FanoutOp.SET, description=description, version=version)
+        try:
+            await self._transactions.run(_address(name, operation))
+        except TenfoldError as error:
+            if error.code is not Code.VERSION_MISMATCH:
+                raise
+            return False
+        return True
+
+    async def update(self, name: str, change: Callable[[Topic], Outcome]) -> Outcome:
+        """Let `change` modify a topic, store it, and return what `change` returned. It is repeated after a conflict."""
+        while True:
+            topic, version = await self.read(name)
+            if topic is None:
+                raise not_found("Topic")
+            outcome = change(topic)
+            if await self.save(name, topic, version):
+                return outcome
+
+    async def delete(self, name: str) -> None:
+        await self._transactions.run(_address(name, FanoutOp(kind=FanoutOp.DROP)))
+
+    async def publish(
+        self, name: str, messages: Sequence[FanoutMessage], token: bytes
+    ) -> Sequence[FanoutResult.Published]:
+        """Commit messages once under an idempotency token, and start delivering them.
+
+        If this node fails now, the shard's leader delivers them.
+        """
+        (result,) = await self._transactions.run(_address(name, FanoutOp(messages=messages)), token=token)
+        self._transactions.start_outbox_delivery(self._transactions.shard_of(name.encode()))
+        return FanoutResult.FromString(result).published
+
+
+def _address(name: str, request: FanoutOp | FanoutQuery) -> TxnOp:
+    return TxnOp(layer="fanout", key=name.encode(), body=request.SerializeToString())

@@ -1,0 +1,1 @@
+"""The one operation of STS that tools call before anything else: GetCallerIdentity."""

@@ -1,0 +1,190 @@
+"""SNS over shards in memory. botocore encodes the requests and parses the responses."""
+
+import json
+from types import SimpleNamespace
+from urllib.parse import urlencode
+
+import botocore.session
+import pytest
+from botocore.parsers import create_parser
+from botocore.serialize import create_serializer
+
+from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import parse_grant
+from tenfold.node.protocols.sns.service import SnsService
+from tests.node.protocols.aws.aws_world import QUEUE_ARN, Endpoint
+
+MODEL = botocore.session.get_session().get_service_model("sns")
+RAW = {"RawMessageDelivery": "true"}
+RED = {"colour": {"DataType": "String", "StringValue": "red"}}
+
+
+class World(Endpoint):
+    """Three shards. Publishing does not start the delivery, as if its node had died, so `receive` does."""
+
+    def __init__(self):
+        super().__init__(shards=3)
+        self.shards.start_outbox_delivery = lambda *shards: None
+        self.service = SnsService(self.client)
+
+    async def post(self, body, credential=None, **headers):
+        async def read_body():
+            return body
+
+        request = SimpleNamespace(
+            headers=headers, arguments={}, read_body=read_body, loses_reply=False, credential=credential, scheme="http"
+        )
+        return await self.service(request)
+
+    async def attempt(self, operation, credential=None, invocation="", **parameters):
+        model = MODEL.operation_model(operation)
+        form = create_serializer("query", False).serialize_to_request(parameters, model)["body"]
+        response = await self.post(urlencode(form).encode(), credential, **{"amz-sdk-invocation-id": invocation})
+        reply = {"status_code": response.status, "headers": {}, "body": response.body}
+        return create_parser("query").parse(reply, model.output_shape)
+
+    async def sns(self, operation, **parameters):
+        response = await self.attempt(operation, **parameters)
+        assert "Error" not in response, response
+        return response
+
+    async def error(self, operation, **parameters):
+        return "{Code}: {Message}".format(**(await self.attempt(operation, **parameters))["Error"])
+
+    async def topic(self, name, **attributes):
+        return (await self.sns("CreateTopic", Name=name, Attributes=attributes))["TopicArn"]
+
+    async def subscribe(self, topic, queue, **attributes):
+        fifo = {"FifoQueue": "true"} if queue.endswith(".fifo") else {}
+        await self.call("CreateQueue", QueueName=queue, Attributes=fifo)
+        request = {"TopicArn": topic, "Protocol": "sqs", "Endpoint": QUEUE_ARN + queue, "Attributes": attributes}
+        return (await self.sns("Subscribe", **request))["SubscriptionArn"]
+
+    async def receive(self, queue):
+        await self.deliver()
+        await self.deliver()
+        everything = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["All"]}
+        return (await self.call("ReceiveMessage", QueueUrl=queue, **everything)).get("Messages", [])
+
+    async def bodies(self, queue):
+        return [message["Body"] for message in await self.receive(queue)]
+
+
+@pytest.fixture
+async def world():
+    world = World()
+    yield world
+    await world.close()
+
+
+async def test_a_publish_reaches_each_queue_once_in_the_form_of_its_subscription(world):
+    topic = await world.topic("sales")
+    await world.subscribe(topic, "raw", **RAW)
+    await world.subscribe(topic, "wrapped")
+    await world.subscribe(topic, "blue", FilterPolicy='{"colour": ["blue"]}')
+    await world.subscribe(topic, "large", FilterPolicy='{"order": {"total": [9]}}', FilterPolicyScope="MessageBody")
+    text = '{"order": {"total": 9}, "note": "<é&>"}'
+    request = {"TopicArn": topic, "Message": text, "Subject": "Sold", "MessageAttributes": RED, "invocation": "1"}
+    first, retry = [(await world.sns("Publish", **request))["MessageId"] for _ in range(2)]
+    assert first == retry
+    (raw,) = await world.receive("raw")
+    assert (raw["Body"], raw["MessageAttributes"]) == (text, RED)
+    (envelope,) = map(json.loads, await world.bodies("wrapped"))
+    expected = {"Type": "Notification", "MessageId": first, "TopicArn": topic, "Subject": "Sold", "Message": text}
+    assert envelope.items() >= expected.items()
+    assert envelope["MessageAttributes"] == {"colour": {"Type": "String", "Value": "red"}}
+    assert (len(await world.bodies("blue")), len(await world.bodies("large"))) == (0, 1)
+
+
+async def test_a_fifo_topic_numbers_its_messages_and_deduplicates_for_five_minutes(world):
+    topic = await world.topic("steps.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+    await world.subscribe(topic, "ordered.fifo")
+    await world.subscribe(topic, "plain", **RAW)
+    entries = [{"Id": str(number), "Message": text, "MessageGroupId": "g"} for number, text in enumerate("aba")]
+    a, b, duplicate = (await world.sns("PublishBatch", TopicArn=topic, PublishBatchRequestEntries=entries))[
+        "Successful"
+    ]
+    assert duplicate == a | {"Id": "2"}
+    assert a["SequenceNumber"] < b["SequenceNumber"]
+    envelopes = map(json.loads, await world.bodies("ordered.fifo"))
+    assert [envelope["SequenceNumber"] for envelope in envelopes] == [a["SequenceNumber"], b["SequenceNumber"]]
+    world.advance(301)
+    await world.sns("Publish", TopicArn=topic, Message="a", MessageGroupId="g")
+    assert await world.bodies("plain") == ["a", "b", "a"]
+
+
+async def test_a_message_for_a_deleted_queue_is_dropped_or_goes_to_the_dead_letter_queue(world):
+    topic = await world.topic("sales")
+    await world.call("CreateQueue", QueueName="dead")
+    await world.subscribe(topic, "gone", RedrivePolicy=json.dumps({"deadLetterTargetArn": QUEUE_ARN + "dead"}), **RAW)
+    await world.call("DeleteQueue", QueueUrl="gone")
+    await world.sns("Publish", TopicArn=topic, Message='{"default": "any", "sqs": "own"}', MessageStructure="json")
+    assert await world.bodies("dead") == ["own"]
+    await world.call("CreateQueue", QueueName="gone")
+    assert await world.bodies("gone") == []
+
+
+async def test_topics_and_subscriptions_are_created_once_changed_listed_and_deleted(world, monkeypatch):
+    monkeypatch.setattr("tenfold.node.protocols.sns.management.PAGE_MAX", 2)
+    topics = [await world.topic(name) for name in "abc"]
+    subscriptions = [await world.subscribe(topic, "jobs") for topic in topics]
+    assert (await world.topic("a"), await world.subscribe(topics[0], "jobs")) == (topics[0], subscriptions[0])
+    for operation, field, expected in (
+        ("Topics", "TopicArn", topics),
+        ("Subscriptions", "SubscriptionArn", subscriptions),
+    ):
+        first = await world.sns(f"List{operation}")
+        last = await world.sns(f"List{operation}", NextToken=first["NextToken"])
+        assert [entry[field] for entry in first[operation] + last[operation]] == expected
+        assert "NextToken" not in last
+    await world.sns("SetTopicAttributes", TopicArn=topics[0], AttributeName="DisplayName", AttributeValue="<A>")
+    assert (await world.sns("GetTopicAttributes", TopicArn=topics[0]))["Attributes"]["DisplayName"] == "<A>"
+    assert "different attributes" in await world.error("CreateTopic", Name="a", Attributes={"DisplayName": "B"})
+    await world.sns("TagResource", ResourceArn=topics[0], Tags=[{"Key": key, "Value": ""} for key in "xy"])
+    await world.sns("UntagResource", ResourceArn=topics[0], TagKeys=["x"])
+    assert (await world.sns("ListTagsForResource", ResourceArn=topics[0]))["Tags"] == [{"Key": "y", "Value": ""}]
+    await world.sns("Unsubscribe", SubscriptionArn=subscriptions[0])
+    await world.sns("Publish", TopicArn=topics[0], Message="unheard")
+    assert await world.bodies("jobs") == []
+    await world.sns("DeleteTopic", TopicArn=topics[1])
+    assert await world.error("Publish", TopicArn=topics[1], Message="m") == "NotFound: Topic does not exist"
+    assert "NotFound" in await world.error("GetSubscriptionAttributes", SubscriptionArn=subscriptions[1])
+
+
+async def test_the_largest_fan_out_is_delivered_and_a_larger_one_reaches_no_queue(world):
+    topic = await world.topic("large")
+    for number in range(11):
+        await world.subscribe(topic, f"q{number}", **RAW)
+    await world.sns("Publish", TopicArn=topic, Message="x" * 262_144)
+    assert "limit is 262144" in await world.error("Publish", TopicArn=topic, Message="x" * 262_145)
+    await world.subscribe(topic, "one-more", **RAW)
+    assert "its 12 copies" in await world.error("Publish", TopicArn=topic, Message="y" * 262_144)
+    assert await world.bodies("q10") == ["x" * 262_144]
+
+
+async def test_what_is_not_supported_is_refused_by_name(world):
+    topic = await world.topic("sales")
+    assert "not https" in await world.error("Subscribe", TopicArn=topic, Protocol="https", Endpoint="https://a.test")
+    assert "FIFO" in await world.error("Subscribe", TopicArn=topic, Protocol="sqs", Endpoint=QUEUE_ARN + "a.fifo")
+    assert "PhoneNumber" in await world.error("Publish", PhoneNumber="+1", Message="m")
+    assert "ArchivePolicy" in await world.error("CreateTopic", Name="a", Attributes={"ArchivePolicy": "{}"})
+    assert "ListPlatformApplications" in await world.error("ListPlatformApplications")
+    for fields in b"Tags=a&Tags.member.1=b", b"Tags.member.x=1", b"Attributes.entry.1=a", b"Attributes=a", b"a=%ff":
+        assert (await world.post(b"Action=CreateTopic&Name=b&" + fields)).status == 400, fields
+
+
+async def test_subscribing_needs_the_right_to_write_to_every_queue_that_gets_messages(world):
+    user = {"credential": Credential("ann", "", map(parse_grant, ["admin:sns:ann-", "write:sqs:shared", "read:sqs"]))}
+    topic = await world.topic("ann-news")
+    request = {"TopicArn": topic, "Protocol": "sqs", **user}
+    assert "write on queue 'other'" in await world.error("Subscribe", Endpoint=QUEUE_ARN + "other", **request)
+    subscription = (await world.sns("Subscribe", Endpoint=QUEUE_ARN + "shared", **request))["SubscriptionArn"]
+    policy = {
+        "AttributeName": "RedrivePolicy",
+        "AttributeValue": json.dumps({"deadLetterTargetArn": QUEUE_ARN + "other"}),
+    }
+    assert "'other'" in await world.error("SetSubscriptionAttributes", SubscriptionArn=subscription, **policy, **user)
+    await world.sns("Publish", TopicArn=topic, Message="m", **user)
+    foreign = await world.topic("bob-news")
+    assert "AuthorizationError" in await world.error("Publish", TargetArn=foreign, Message="m", **user)
+    assert "exactly one" in await world.error("Publish", TopicArn=topic, TargetArn=foreign, Message="m", **user)
