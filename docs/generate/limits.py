@@ -105,6 +105,12 @@ def _queues() -> Rows:
             "A redrive policy's `maxReceiveCount` is at most {}.",
             _count("tenfold.node.protocols.sqs.attributes.RECEIVES_MAX"),
         ),
+        ("An SNS message is at most {} long.", _size("tenfold.node.protocols.sns.message.MESSAGE_BYTES_MAX")),
+        ("The copies of an SNS publish take at most {}.", _size("tenfold.node.protocols.sns.service.COPIES_BYTES_MAX")),
+        (
+            "An SNS topic has at most {} subscriptions.",
+            _count("tenfold.node.protocols.sns.management.SUBSCRIPTIONS_MAX"),
+        ),
     ]
 
 
