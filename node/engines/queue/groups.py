@@ -3,13 +3,18 @@
 Invariant: at most one consumer holds messages of a group, and they are the group's oldest messages. A group is
 available if none of its messages is in flight and its first message is visible.
 
+SQS clients, whose receives take several groups, get the behaviour of SQS instead. It differs only after the visibility
+of a single message was changed: a visible first message is delivered even while later ones are still in flight.
+
 In the SQL, `grp` is the group. The condition `grp<>''` lets SQLite use the partial indexes of tables.py. Messages with
 ids below `lowest_id` have expired.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import heapq
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from tenfold.node.engines.queue.tables import NOT_LOCKED, MessageRow, Sql
 
@@ -17,12 +22,23 @@ SCANNED_MESSAGES_MAX = 1000
 """How many of the oldest messages are scanned for an available group before the search goes group by group."""
 
 
+class Head(NamedTuple):
+    """The first message of an available group."""
+
+    due_ms: int
+    id: int
+    receives: int
+    group: str
+
+
 def select_ready_in_groups(
     sql: Sql, queue: str, now_ms: int, lowest_id: int, limit: int, *, several_groups: bool
 ) -> list[MessageRow]:
     """Return up to `limit` messages of the oldest available group. With `several_groups`, fill up from further ones."""
     ready: list[MessageRow] = []
-    for group in _available_groups(sql, queue, now_ms, lowest_id):
+    heads = _available_heads(sql, queue, now_ms, lowest_id, is_exclusive=not several_groups)
+    for head in _longest_waiting_first(heads) if several_groups else heads:
+        group = head.group
         rows = sql(
             f"""SELECT id, receives, body, about, grp, due, due<=? AND {NOT_LOCKED}
                 FROM message m INDEXED BY message_group
@@ -38,8 +54,21 @@ def select_ready_in_groups(
     return ready
 
 
-def _available_groups(sql: Sql, queue: str, now_ms: int, lowest_id: int) -> Iterator[str]:
-    """Yield the available groups, oldest first.
+def _longest_waiting_first(heads: Iterable[Head]) -> Iterator[Head]:
+    """Let a group that is being retried wait for those that were ready before it became visible again."""
+    retried: list[Head] = []
+    for head in heads:
+        if head.receives:
+            heapq.heappush(retried, head)
+            continue
+        while retried and retried[0].due_ms < head.due_ms:
+            yield heapq.heappop(retried)
+        yield head
+    yield from sorted(retried)
+
+
+def _available_heads(sql: Sql, queue: str, now_ms: int, lowest_id: int, *, is_exclusive: bool) -> Iterator[Head]:
+    """Yield the first message of each available group, oldest first.
 
     The oldest messages usually include one of an available group. If they all belong to a few busy groups, visiting
     each group once is cheaper than scanning the rest of the backlog.
@@ -50,18 +79,14 @@ def _available_groups(sql: Sql, queue: str, now_ms: int, lowest_id: int) -> Iter
     ).fetchall()
     checked_groups: set[str] = set()
     for message_id, group in oldest_messages:
-        if group not in checked_groups and _is_available(sql, queue, group, message_id, now_ms):
-            yield group
+        if group not in checked_groups and (head := _read_head(sql, queue, message_id, now_ms, is_exclusive)):
+            yield head
         checked_groups.add(group)
     if len(oldest_messages) < SCANNED_MESSAGES_MAX:
         return
-    available = [
-        (first_id, group)
-        for first_id, group in _group_heads(sql, queue, lowest_id)
-        if group not in checked_groups and _is_available(sql, queue, group, first_id, now_ms)
-    ]
-    for _, group in sorted(available):
-        yield group
+    for first_id, group in sorted(_group_heads(sql, queue, lowest_id)):
+        if group not in checked_groups and (head := _read_head(sql, queue, first_id, now_ms, is_exclusive)):
+            yield head
 
 
 def _group_heads(sql: Sql, queue: str, lowest_id: int) -> Iterator[tuple[int, str]]:
@@ -83,10 +108,13 @@ def _group_heads(sql: Sql, queue: str, lowest_id: int) -> Iterator[tuple[int, st
             yield first_id, group
 
 
-def _is_available(sql: Sql, queue: str, group: str, first_id: int, now_ms: int) -> bool:
-    """Return whether the group's first message is visible and none of its messages is in flight."""
-    in_flight = (
-        "SELECT 1 FROM message INDEXED BY message_taken WHERE queue=? AND grp=? AND due>? AND grp<>'' AND receives>0"
-    )
-    query = f"SELECT 1 FROM message m WHERE id=? AND due<=? AND {NOT_LOCKED} AND NOT EXISTS ({in_flight})"
-    return sql(query, (first_id, now_ms, queue, group, now_ms)).fetchone() is not None
+def _read_head(sql: Sql, queue: str, first_id: int, now_ms: int, is_exclusive: bool) -> Head | None:
+    """Return a group's first message if it is visible and, with `is_exclusive`, none of the group is in flight."""
+    in_flight = """SELECT 1 FROM message INDEXED BY message_taken
+        WHERE queue=:queue AND grp=m.grp AND due>:now AND grp<>'' AND receives>0"""
+    row = sql(
+        f"""SELECT due, id, receives, grp FROM message m
+            WHERE id=:id AND due<=:now AND {NOT_LOCKED} AND NOT (:exclusive AND EXISTS ({in_flight}))""",
+        {"id": first_id, "now": now_ms, "queue": queue, "exclusive": is_exclusive},
+    ).fetchone()
+    return Head(*row) if row is not None else None

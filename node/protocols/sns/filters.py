@@ -2,16 +2,17 @@
 
 A policy matches if all its keys do. A key has a list of conditions, of which one must match, or a nested policy. The
 key `$or` has a list of policies, of which one must match. An array in a message matches if one of its elements does.
+In a body and in its policy, the key `a.b` means the same as `b` inside `a`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections import ChainMap
+from collections.abc import Callable, Iterator, Mapping
 from math import prod
 from typing import NamedTuple
 
-from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.aws.shapes import QUOTED_MAX, JsonValue
 from tenfold.node.protocols.sns.conditions import Missing, parse_condition
 from tenfold.node.protocols.sns.errors import invalid_parameter
@@ -23,11 +24,14 @@ POLICY_BYTES_MAX = 256 * 1024
 DEPTH_MAX = 32
 """The nesting of a policy. It is far above what the other limits leave of any use."""
 
+Fields = Mapping[str, JsonValue]
+"""The attributes of a message, or an object in its body."""
+
 
 class Filter(NamedTuple):
     """A parsed policy or a part of one, with the two measures of its complexity."""
 
-    matches: Callable[[Json], bool]
+    matches: Callable[[Fields], bool]
     keys: int
     combinations: int
 
@@ -59,6 +63,9 @@ def _parse_object(policy: JsonValue, allows_nesting: bool, level: int, depth: in
     for key, rule in policy.items():
         if key == "$or" and isinstance(rule, list) and len(rule) > 1:
             parts.append(_any_of([_parse_object(choice, allows_nesting, level, depth + 1) for choice in rule]))
+        elif allows_nesting and "." in key:
+            outer, _, inner = key.partition(".")
+            parts.append(_nested(outer, _parse_object({inner: rule}, allows_nesting, level, depth + 1)))
         elif isinstance(rule, list):
             parts.append(_parse_conditions(key, rule, level))
         elif not isinstance(rule, dict):
@@ -85,9 +92,11 @@ def _any_of(choices: list[Filter]) -> Filter:
 def _nested(key: str, policy: Filter) -> Filter:
     """Apply a policy to the object under a key. If there is none, only `"exists": false` can match."""
 
-    def matches(fields: Json) -> bool:
+    def matches(fields: Fields) -> bool:
         objects = [element for element in _elements(fields.get(key)) if isinstance(element, dict)]
-        return any(map(policy.matches, objects or [{}]))
+        prefix = f"{key}."
+        dotted = {name.removeprefix(prefix): value for name, value in fields.items() if name.startswith(prefix)}
+        return any(policy.matches(ChainMap(members, dotted)) for members in objects or [{}])
 
     return policy._replace(matches=matches)
 
@@ -97,7 +106,7 @@ def _parse_conditions(key: str, rule: list[JsonValue], level: int) -> Filter:
         raise ValueError("Empty arrays are not allowed")
     conditions = [parse_condition(condition) for condition in rule]
 
-    def matches(fields: Json) -> bool:
+    def matches(fields: Fields) -> bool:
         scalars = [element for element in _elements(fields.get(key, [])) if not isinstance(element, dict)]
         return any(condition(value) for value in scalars or [Missing.KEY] for condition in conditions)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 
 from tenfold.client.client import Client
+from tenfold.cluster.protocols import USER
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.aws.query import QueryService, XmlMap
@@ -163,7 +164,7 @@ class TopicOperations(QueryService):
             _describe_subscription(request, name, arns.subscription_id(request), subscription),
             PendingConfirmation="false",
             ConfirmationWasAuthenticated="true",
-            SubscriptionPrincipal=format_arn("iam", "", "root"),
+            SubscriptionPrincipal=format_arn("iam", "", f"user/{USER}"),
         )
         values.update({**attributes.SUBSCRIPTION_DEFAULTS, **subscription.attributes})
         if "FilterPolicy" not in values:

@@ -64,7 +64,18 @@ def validate_attributes(attributes: Mapping[str, str], *, fifo: bool) -> dict[st
             raise SqsError("InvalidAttributeName", f"Unknown Attribute {name}.")
         if not fifo and name in ("DeduplicationScope", "FifoThroughputLimit"):
             raise SqsError("InvalidAttributeName", f"You can specify the {name} only when FifoQueue is set to true.")
-    return {name: _validate_value(name, value) for name, value in attributes.items()}
+    return _with_one_encryption({name: _validate_value(name, value) for name, value in attributes.items()})
+
+
+def _with_one_encryption(changes: dict[str, str]) -> dict[str, str]:
+    """Turn off the other kind of encryption if `changes` turn on one. Neither has an effect."""
+    uses_kms = bool(changes.get("KmsMasterKeyId"))
+    uses_managed_key = changes.get("SqsManagedSseEnabled") == "true"
+    if uses_kms and uses_managed_key:
+        raise SqsError("InvalidAttributeName", "KmsMasterKeyId and SqsManagedSseEnabled cannot both be set.")
+    if uses_kms:
+        return changes | {"SqsManagedSseEnabled": "false"}
+    return changes | {"KmsMasterKeyId": ""} if uses_managed_key else changes
 
 
 def _validate_value(name: str, value: str) -> str:

@@ -30,7 +30,7 @@ from tenfold.node.protocols.sqs.errors import (
 )
 from tenfold.node.protocols.sqs.policy import add_permission, remove_permission
 from tenfold.node.protocols.sqs.redrive import MoveTasks
-from tenfold.node.protocols.sqs.settings import DEFAULTS, queue_attributes, queue_metadata, save_settings
+from tenfold.node.protocols.sqs.settings import DEFAULTS, KMS_DEFAULTS, queue_attributes, queue_metadata, save_settings
 from tenfold.node.protocols.sqs.validation import NAME, check_queue_name, queue_arn, queue_name
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueState
 
@@ -198,7 +198,7 @@ def _check_unpartitioned(state: QueueState) -> None:
 def _check_same_queue(state: QueueState, requested: Mapping[str, str], tags: Mapping[str, str]) -> None:
     """Raise QueueNameExists unless an existing queue has the attributes and tags that CreateQueue requests."""
     _check_unpartitioned(state)
-    current = queue_attributes(state)
+    current = {**KMS_DEFAULTS, **queue_attributes(state)}
     for name, value in requested.items():
         if not are_equivalent(name, current.get(name, ""), value):
             message = f"A queue already exists with the same name and a different value for attribute {name}"

@@ -32,9 +32,11 @@ DEFAULTS: Mapping[str, str] = MappingProxyType(
         "MessageRetentionPeriod": "345600",
         "ReceiveMessageWaitTimeSeconds": "0",
         "VisibilityTimeout": "30",
-        "SqsManagedSseEnabled": "false",
+        "SqsManagedSseEnabled": "true",
     }
 )
+KMS_DEFAULTS: Mapping[str, str] = MappingProxyType({"KmsDataKeyReusePeriodSeconds": "300"})
+"""These are reported only for a queue that has a KMS key."""
 FIFO_DEFAULTS: Mapping[str, str] = MappingProxyType(
     {"FifoQueue": "true", "ContentBasedDeduplication": "false", "FifoThroughputLimit": "perQueue"}
 )
@@ -63,6 +65,10 @@ def queue_attributes(state: QueueState, region: str = DEFAULT_REGION) -> dict[st
     values["MaximumMessageSize"] = str(settings.bytes_max or MESSAGE_BYTES_MAX)
     if settings.fifo:
         values["DeduplicationScope"] = "messageGroup" if settings.once_per_group else "queue"
+    if values.get("KmsMasterKeyId"):
+        values = {**KMS_DEFAULTS, **values}
+    else:
+        values = {name: value for name, value in values.items() if value != KMS_DEFAULTS.get(name)}
     values["RedrivePolicy"] = _redrive_policy(settings, values.get("RedrivePolicy", ""), region)
     return {name: value for name, value in values.items() if value} | {
         "QueueArn": queue_arn(region, state.queue),

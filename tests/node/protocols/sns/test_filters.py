@@ -52,6 +52,12 @@ def test_nested_keys_must_match_in_one_element_of_an_array():
     assert matches({"lines": {"sku": [{"exists": False}]}}, {})
 
 
+def test_a_dot_in_a_key_means_nesting():
+    forms = [{"a": {"b": {"c": [1]}}}, {"a.b": {"c": [1]}}, {"a": {"b.c": [1]}}, {"a.b.c": [1]}]
+    assert all(matches(policy, body) for policy in forms for body in forms)
+    assert not matches(forms[3], {"a": {"c": 1}})
+
+
 @pytest.mark.parametrize(
     ("policy", "reason"),
     [

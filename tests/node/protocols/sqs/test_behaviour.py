@@ -78,6 +78,29 @@ async def test_a_fifo_receive_fills_its_batch_group_by_group(sqs):
     assert await sqs.bodies("jobs.fifo") == ["c1", "d1"], "b2 waits for b1"
 
 
+async def test_a_released_fifo_message_returns_alone_after_the_groups_that_were_waiting(sqs):
+    for body in ("a1", "a2", "b1"):
+        await sqs.put("jobs.fifo", body, group=body[0])
+    first, _ = await sqs.take("jobs.fifo", MaxNumberOfMessages=2)
+    sqs.advance(1)
+    receipt = {"QueueUrl": "jobs.fifo", "ReceiptHandle": first["ReceiptHandle"]}
+    await sqs.call("ChangeMessageVisibility", **receipt, VisibilityTimeout=0)
+    sqs.advance(1)
+    await sqs.put("jobs.fifo", "c1", group="c")
+    assert await sqs.bodies("jobs.fifo") == ["b1", "a1", "c1"]
+
+
+async def test_a_queue_has_one_kind_of_encryption_and_stores_its_policy(sqs):
+    assert (await sqs.attributes("jobs"))["SqsManagedSseEnabled"] == "true"
+    key = {"KmsMasterKeyId": "alias/jobs"}
+    both = key | {"SqsManagedSseEnabled": "true"}
+    assert "cannot both" in await sqs.refusal("SetQueueAttributes", QueueUrl="jobs", Attributes=both)
+    assert "JSON" in await sqs.refusal("SetQueueAttributes", QueueUrl="jobs", Attributes={"Policy": "[]"})
+    await sqs.call("SetQueueAttributes", QueueUrl="jobs", Attributes=key | {"Policy": '{"Statement": []}'})
+    expected = {"SqsManagedSseEnabled": "false", "KmsDataKeyReusePeriodSeconds": "300", "Policy": '{"Statement": []}'}
+    assert (key | expected).items() <= (await sqs.attributes("jobs")).items()
+
+
 async def test_a_native_receive_still_returns_one_group(sqs):
     for group in "ab":
         await sqs.put("jobs.fifo", group, group=group)
