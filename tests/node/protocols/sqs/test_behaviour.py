@@ -279,7 +279,7 @@ REFUSALS = [
     (setting(RedriveAllowPolicy='{"redrivePermission": "byQueue"}'), "sourceQueueArns"),
     (setting(ContentBasedDeduplication="true"), "Unknown Attribute ContentBasedDeduplication"),
     (setting(DeduplicationScope="queue"), "only when FifoQueue"),
-    (setting(Policy="{}"), "Policy. Reason: It is not supported"),
+    (setting(Policy="{"), "Policy. Reason: Must be a JSON object"),
     (("TagQueue", {"Tags": {"aws:owner": "x"}}), "reserved"),
     (("TagQueue", {"Tags": {"a": "x" * 257}}), "256"),
     (("TagQueue", {"Tags": {"a": "[x]"}}), "may only contain"),
