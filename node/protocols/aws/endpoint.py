@@ -36,6 +36,8 @@ BODY_BYTES_MAX = 16 * 1024 * 1024
 FORM_NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
 """The XML namespace of errors in the form-encoded Query protocol."""
 QUERY_SERVICES = "sns", "sts"
+S3_CONTROL_HEADER = "x-amz-account-id"
+"""Marks a request of S3 Control, which is signed like one of S3."""
 
 Service = Callable[[Request], Awaitable[Response]]
 
@@ -73,6 +75,10 @@ class _Router:
         signed_for = signed_scope(request).service
         if not target and signed_for in QUERY_SERVICES and signed_for in self.services:
             return await self._handle_query(self.services[signed_for], request)
+        if S3_CONTROL_HEADER in request.headers:
+            # After this error code, Terraform's provider manages the tags of a bucket through S3 itself.
+            error = AwsError("MethodNotAllowed", "Tenfold does not serve the AWS service 's3control'.", 405)
+            return error_response(error, FORM_NAMESPACE)
         if not target and not signed_for.startswith("s3"):
             if _is_form_encoded(request) and signed_for in ("", "sqs"):
                 message = "Form-encoded requests are not supported. Use an SDK of November 2023 or later."

@@ -20,12 +20,15 @@ provider "aws" {
   s3_use_path_style       = true
   skip_metadata_api_check = true
 
+  # Requests for S3 Control go to the host ACCOUNT.localhost, which not every system resolves.
+  http_proxy = var.endpoint
+
   endpoints {
     dynamodb  = var.endpoint
     iam       = var.endpoint
     kms       = var.endpoint
     s3        = var.endpoint
-    s3control = var.endpoint
+    s3control = replace(var.endpoint, "127.0.0.1", "localhost")
     sns       = var.endpoint
     sqs       = var.endpoint
     sts       = var.endpoint

@@ -102,6 +102,7 @@ async def test_a_json_request_is_accepted_only_with_the_signed_body_and_the_righ
         ("iam", "/", {"Content-Type": "application/x-www-form-urlencoded"}),
         ("kinesis", "/", {"X-Amz-Target": "Kinesis_20131202.ListStreams"}),
         ("lambda", "/2015-03-31/functions", {}),
+        ("s3control", "/v20180820/tags/arn", {"X-Amz-Account-Id": "000000000000"}),
     ],
 )
 async def test_a_request_for_another_service_is_refused_by_the_name_of_that_service(service, path, headers):
@@ -109,7 +110,7 @@ async def test_a_request_for_another_service_is_refused_by_the_name_of_that_serv
         request = AWSRequest("POST", address + path, headers, b"")
         SigV4Auth(Credentials(USER, SECRET), service, "us-east-1").add_auth(request)
         async with session.post(request.url, headers=dict(request.headers)) as response:
-            assert response.status == 400
+            assert response.status == (405 if service == "s3control" else 400)
             assert f"does not serve the AWS service '{service}'" in await response.text()
 
 
