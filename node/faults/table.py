@@ -197,6 +197,8 @@ class FaultTable:
         entry.hits[self._process_id] += 1
         request = entry.matching_part(request) or request
         resource = next(filter(entry.matches_resource, request.resources), "")
+        # An object's key describes its request, but is already part of a resource such as BUCKET/KEY.
+        is_in_resource = resource.partition("/")[2] == request.description
         hit = Hit(
             time=time.time(),
             rule=entry.rule.id,
@@ -205,7 +207,7 @@ class FaultTable:
             protocol=request.protocol,
             operation=_shorten(request.operation),
             resource=_shorten(resource),
-            request=_shorten(request.description),
+            request="" if is_in_resource else _shorten(request.description),
             position=position,
         )
         self.hits.append(hit)

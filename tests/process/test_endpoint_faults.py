@@ -231,9 +231,10 @@ def test_s3_rejects_delays_and_loses_requests(faults, aws):
     def put(client, key, **conditions):
         return client.put_object(Bucket="photos", Key=key, Body=b"x" * 100_000, **conditions)
 
-    with faults.throttle("s3", op="PutObject", resource="photos/raw/*"):
+    with faults.throttle("s3", op="PutObject", resource="photos/raw/*") as fault:
         assert aws_error(lambda: put(s3, "raw/1")) == ("SlowDown", 503)
         put(s3, "small")
+    assert [(hit.resource, hit.request) for hit in fault.hits()] == [("photos/raw/1", "")]  # The key appears once.
     with faults.error("s3", resource="photos"):
         assert aws_error(lambda: s3.list_objects_v2(Bucket="photos")) == ("InternalError", 500)
     with faults.slow("s3", by=SLOW_S):

@@ -26,7 +26,7 @@ from tenfold.node.protocols.s3 import acls, actions
 from tenfold.node.protocols.s3.bucket_policy import ROOT_ARN, USER_ARN_PREFIX, Effect, Question, parse_policy
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.errors import S3Error
-from tenfold.node.protocols.s3.policy_conditions import HEADER_KEYS, OBJECT_TAG, QUERY_KEYS
+from tenfold.node.protocols.s3.policy_conditions import CREATION_KEYS, HEADER_KEYS, OBJECT_TAG, QUERY_KEYS
 from tenfold.node.protocols.s3.responses import ACCOUNT, bucket_arn
 from tenfold.proto.gen.blob_pb2 import BlobAcl, BlobObject, BlobSettings
 
@@ -34,6 +34,7 @@ OPEN_TO_USERS_OF_A_BUCKET = frozenset(("HeadBucket", "GetBucketLocation"))
 """Clients send these before anything else, so a right on any key of the bucket suffices."""
 CHECKED_BY_HANDLER = frozenset(("PostObject", "DeleteObjects"))
 """Their keys are in the body."""
+CONTINUE_AN_UPLOAD = frozenset(("UploadPart", "UploadPartCopy", "CompleteMultipartUpload"))
 
 
 class Need(NamedTuple):
@@ -154,8 +155,8 @@ def _granted_name(call: Call, need: Need) -> str:
 
 
 def _bucket_acl_allows(call: Call, action: str, settings: BlobSettings) -> bool:
-    """Return whether the bucket's ACL allows an action. Whoever may create an object may choose its first ACL."""
-    if action == "PutObjectAcl" and call.request.operation != "PutObjectAcl":
+    """Return whether the bucket's ACL allows an action. A new object may come with an ACL and tags."""
+    if action in ("PutObjectAcl", "PutObjectTagging") and call.request.operation != action:
         action = "PutObject"
     permission = actions.BUCKET_PERMISSIONS.get(action, "")
     return acls.are_in_force(settings) and acls.grants(settings.acl, permission, is_anonymous=call.is_anonymous)
@@ -214,4 +215,5 @@ def _question(call: Call, need: Need, stored: BlobObject | None) -> Question:
     if stored is not None:
         values |= {OBJECT_TAG + tag.name: tag.value for tag in stored.about.tags}
     context = {key: value for key, value in values.items() if value is not None}
-    return Question(user, need.action, _resource(need), context)
+    continues_upload = request.operation in CONTINUE_AN_UPLOAD and need.action == "PutObject"
+    return Question(user, need.action, _resource(need), context, CREATION_KEYS if continues_upload else frozenset())

@@ -56,6 +56,8 @@ class Question(NamedTuple):
     resource: str
     context: Mapping[str, str]
     """The values of the condition keys, by their names in lower case."""
+    settled_keys: frozenset[str] = frozenset()
+    """The keys that an earlier request has already been judged by. Conditions on them count in this one's favour."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +76,13 @@ class Statement:
             (question.action in self.actions.values) != self.actions.is_negated
             and has_resource != self.resources.is_negated
             and self._names(question.user) != self.principals.is_negated
-            and all(condition.holds(question.context) for condition in self.conditions)
+            and all(self._is_met(condition, question) for condition in self.conditions)
         )
+
+    def _is_met(self, condition: Condition, question: Question) -> bool:
+        if condition.key in question.settled_keys:
+            return self.effect is Effect.ALLOW
+        return condition.holds(question.context)
 
     def _names(self, user: str) -> bool:
         """Return whether the user is among the principals. As on AWS, denying the account denies all its users."""

@@ -20,7 +20,7 @@ from tenfold.proto.gen.blob_pb2 import BlobQuery
 async def run_under_faults(hook: RequestHook, call: Call, handler: Callable[[Call], Awaitable[Response]]) -> Response:
     """Run an operation's handler unless a fault rejects it. Raises S3Error."""
     resources = [call.bucket, f"{call.bucket}/{call.key}"] if call.key else [call.bucket]
-    request = hook.describe(call.request.operation, resources)
+    request = hook.describe(call.request.operation, resources, call.key)
     fault = await hook.intercept(request)
     if fault is Kind.THROTTLE:
         raise S3Error("SlowDown", f"Please reduce your request rate ({INJECTED}).")

@@ -13,6 +13,7 @@ from aiohttp import BodyPartReader
 from tenfold.client.blob.state import from_pairs
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.formats.aws_signatures import verify_form
+from tenfold.node.protocols.aws.documents import xml_response
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.node.protocols.s3 import access, checksums, parameters, policy, tags
 from tenfold.node.protocols.s3.call import Call, check_key
@@ -20,7 +21,6 @@ from tenfold.node.protocols.s3.description import CONTENT_HEADERS, NEW_OBJECT_HE
 from tenfold.node.protocols.s3.errors import S3Error
 from tenfold.node.protocols.s3.objects import store_object
 from tenfold.node.protocols.s3.payload import BYTES_MAX, Payload
-from tenfold.node.protocols.s3.responses import xml
 from tenfold.proto.gen.blob_pb2 import BlobOp
 
 FIELDS_BYTES_MAX = 20 * 1024
@@ -152,4 +152,4 @@ def _respond(call: Call, fields: Mapping[str, str], headers: dict[str, str]) -> 
     if status != "201":
         return Response(200 if status == "200" else 204, headers)
     result = [("Location", location), ("Bucket", call.bucket), ("Key", call.key), ("ETag", headers["ETag"])]
-    return xml("PostResponse", result, headers, status=201)
+    return xml_response("PostResponse", result, headers, namespace="", status=201)

@@ -39,6 +39,10 @@ HEADER_KEYS = {
     )
 }
 """The keys whose value is a request header."""
+CREATION_KEYS = frozenset(
+    key for key in HEADER_KEYS if any(word in key for word in ("acl", "grant", "encryption", "storage", "website"))
+)
+"""The header keys that describe a new object. A multipart upload has them only in its first request."""
 QUERY_KEYS = {"s3:delimiter": "delimiter", "s3:max-keys": "max-keys", "s3:prefix": "prefix"}
 SENDER_KEYS = frozenset(
     {"aws:principalaccount", "aws:principalarn", "aws:sourceip", "aws:username"}

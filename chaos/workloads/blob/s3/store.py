@@ -3,7 +3,8 @@
 An object's content is generated from the value in the history, so it need not be kept. A reader computes the ETag of
 the bytes that it receives, and that ETag identifies the write. The buckets are versioned, because version ids count the
 writes of a key; only a few old versions are kept. Some buckets are encrypted, and some are erasure-coded. Large objects
-are uploaded in parts in random order, and are read either at once or in ranges.
+are uploaded in parts in random order, and are read either at once or in ranges. The buckets have Object Lock, which
+holds.py checks.
 """
 
 from __future__ import annotations
@@ -18,11 +19,13 @@ from typing import Any, NamedTuple
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
+from tenfold.chaos.workloads.blob.s3.holds import Witness, find_violation, store_witness
 from tenfold.chaos.workloads.generic.aws import AwsClientFactory
 from tenfold.client.blob import Blob
 from tenfold.client.kv.results import KvValue
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ring.ring import shard_of
+from tenfold.proto.gen.blob_pb2 import BlobOp
 
 PART_BYTES = 8 * 1024 * 1024
 SMALLEST_BYTES = 1024
@@ -40,6 +43,8 @@ VERSION_TIMESTAMP_DIGITS = 13
 """A version id is a hexadecimal timestamp of this length, followed by the number of writes to its key."""
 THREADS = 16
 VERSIONS_KEPT = 10
+WITNESS_VERSION = 2
+"""The write that creates this version of a key also stores a witness."""
 
 Response = Mapping[str, Any]
 """A response of boto3, or an entry in one."""
@@ -75,8 +80,10 @@ class S3Registers:
         self._value_by_etag: dict[str, str] = {}
         self._versions: dict[str, dict[int, Version]] = {}
         """The versions that any response has shown, by key and version number."""
+        self._witnesses: dict[str, Witness] = {}
+        """By the key of their register."""
         self.always_read_data = False
-        """If set, no read uses a listing."""
+        """If set, no read uses a listing, and each checks the key's witness."""
         self.close = self._aws.close
 
     async def open(self) -> None:
@@ -87,6 +94,8 @@ class S3Registers:
             variant = BUCKET_VARIANTS[shard % len(BUCKET_VARIANTS)]
             coding = CODING if variant == "erasure-coded" else ""
             await self._blob.create(bucket, versions=True, encrypted=variant == "encrypted", coding=coding)
+            # Not through S3, which refuses this setting while a node has not been reached yet.
+            await self._blob.execute(BlobOp.SET, bucket, settings={"object_lock": {}}, fields=["object_lock"])
 
     async def put(self, key: str, value: str, *, deadline_s: float) -> int:
         """Write a value and return the new version."""
@@ -101,6 +110,9 @@ class S3Registers:
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
         """Return the value and version of a key, or None."""
+        witness = self._witnesses.get(key) if self.always_read_data else None
+        if witness is not None and (violation := await self._aws.call(find_violation, self._client, witness)):
+            return KvValue(f"{witness.location['Key']} {violation}".encode(), 0)  # The checker rejects this value.
         reads_data = self.always_read_data or self._read_rng.random() < GET_FRACTION
         value: KvValue | None = await self._aws.call(self._read_object if reads_data else self._read_listing, key)
         return value
@@ -135,6 +147,9 @@ class S3Registers:
             response = self._upload_in_parts(key, value, size, condition, rng)
         version = self._record_version(key, response)
         self._delete_old_version(key, version - VERSIONS_KEPT)
+        if version == WITNESS_VERSION:
+            with suppress(Exception):  # A witness that is not completely acknowledged promises nothing.
+                self._witnesses[key] = store_witness(self._client_without_retries, self._location(key)["Bucket"], value)
         return version
 
     def _put_object(self, key: str, value: str, size: int, condition: dict[str, str]) -> Response:

@@ -114,6 +114,16 @@ def test_the_owner_is_denied_too_but_can_always_remove_the_policy(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k")
 
 
+def test_a_multipart_upload_states_its_encryption_only_at_the_start(s3, bucket):
+    unencrypted = {"Null": {"s3:x-amz-server-side-encryption": "true"}}
+    set_policy(s3, bucket, {"Effect": "Deny", "Action": "s3:PutObject", "Condition": unencrypted})
+    upload = {"Bucket": bucket, "Key": "k"}
+    assert error_of(s3.create_multipart_upload, **upload) == DENIED
+    upload["UploadId"] = s3.create_multipart_upload(**upload, ServerSideEncryption="AES256")["UploadId"]
+    etag = s3.upload_part(**upload, PartNumber=1, Body=b"data")["ETag"]
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+
+
 @pytest.mark.parametrize(
     ("condition", "is_allowed"),
     [
