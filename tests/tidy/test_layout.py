@@ -9,12 +9,16 @@ from tests.tidy import tree
 INTERNAL_ENGINES = frozenset({"access", "database", "reset", "two_phase_commit"})
 """These serve other engines, and hold no data of programs."""
 
+PROTOCOL_ENGINES = frozenset({"fanout"})
+"""Only a protocol uses these, so they have no native client and no commands."""
+
 OTHER_NAMES = {"postgres": "sql"}
 """The command group and the workload of an engine, where they are not named like it."""
 
 
 def engines():
-    return sorted(set(re.findall(r"^node/engines/(\w+)/", "\n".join(tree.files()), re.MULTILINE)) - INTERNAL_ENGINES)
+    names = set(re.findall(r"^node/engines/(\w+)/", "\n".join(tree.files()), re.MULTILINE))
+    return sorted(names - INTERNAL_ENGINES - PROTOCOL_ENGINES)
 
 
 def missing_parts(engine, paths):
