@@ -177,14 +177,17 @@ class Topics:
         """Create a topic from low-level settings. Return its partition count, or None if it already existed."""
         if await self._find_topic(topic) is not None:
             return None
-        data = (settings or StreamSettings()).SerializeToString()
+        new_settings = StreamSettings()
+        new_settings.CopyFrom(settings or new_settings)
+        new_settings.incarnation = self._context.identity.getrandbits(64)
+        data = new_settings.SerializeToString()
         await self._run_in_partitions(StreamOp(kind=StreamOp.PARTITION, topic=topic, data=data), range(partitions))
         result = await self._run_in_catalog(StreamOp(kind=StreamOp.TOPIC, topic=topic, partition=partitions, data=data))
         if result.error:
             return None
         # An interrupted or concurrent attempt may have created the partitions with other settings.
         no_new_partitions = range(partitions, partitions)
-        await self.update_topic(topic, no_new_partitions, StreamSettings.FromString(data))
+        await self.update_topic(topic, no_new_partitions, new_settings)
         return result.offset
 
     async def change(

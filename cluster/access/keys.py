@@ -22,6 +22,7 @@ SYSTEM_PREFIXES = (
     b"{search-templates}/",
     b"{postgres}/",
     b"edge-limit/",
+    b"{kafka}/",
 )
 STREAM_SNAPSHOT = re.compile(rb"\{([^{}]+)\}/tenfold-states/")
 """The states that were replayed from a topic."""

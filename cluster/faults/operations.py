@@ -93,7 +93,7 @@ KAFKA = _operations(
         JoinGroup SyncGroup Heartbeat LeaveGroup ConsumerGroupHeartbeat DeleteGroups OffsetDelete InitProducerId
         AddPartitionsToTxn AddOffsetsToTxn""",
     other_reads="""Metadata ListOffsets OffsetFetch OffsetForLeaderEpoch FindCoordinator DescribeGroups ListGroups
-        DescribeConfigs""",
+        DescribeConfigs DescribeCluster ConsumerGroupDescribe""",
 )
 
 REDIS = _operations(

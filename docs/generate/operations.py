@@ -30,8 +30,6 @@ from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
 
 S3_EXPRESS = "ListDirectoryBuckets"
 """It has the same request line as ListBuckets, but is sent to another AWS service."""
-CONSUMER_GROUP_HEARTBEAT = 68
-"""This Kafka API is advertised only so that clients get an error instead of waiting. Every request is refused."""
 
 
 def blocks() -> Iterator[str]:
@@ -96,11 +94,10 @@ def _aws_json(title: str, shapes: Mapping[str, Structure], *services: str) -> It
 
 
 def _kafka() -> Iterator[str]:
-    handlers = KafkaServer(build_apis(Mock(), Mock())).apis
-    requests = {key: api for key, api in handlers.items() if key != CONSUMER_GROUP_HEARTBEAT}
+    requests = KafkaServer(build_apis(Mock(), Mock())).apis
     names = {key: name.title().replace("_", "") for key, name in api_key_map.items()}
     yield "## Kafka"
-    versions = {key: " to ".join(map(str, sorted({api.oldest, api.newest}))) for key, api in requests.items()}
+    versions = {key: " to ".join(map(str, sorted({api.oldest, api.versions[-1]}))) for key, api in requests.items()}
     rows = [(f"`{names[key]}`", str(key), versions[key]) for key in sorted(requests)]
     yield table(("API", "Key", "Versions"), rows)
     yield _listed("Not supported", (name for key, name in names.items() if key not in requests))

@@ -202,12 +202,15 @@ class StreamSettings(_message.Message):
     KEPT_BYTES_FIELD_NUMBER: _builtins.int
     COMPACTED_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
     kept_ms: _builtins.int
     """retention in shard time since the append; 0 means no limit"""
     kept_bytes: _builtins.int
     """each partition keeps at least this many of its newest bytes; 0 means all"""
     compacted: _builtins.bool
     """only the newest record of each key is kept"""
+    incarnation: _builtins.int
+    """A random number that is chosen when the topic is created. Kafka's topic id is a hash of it and the name."""
     @_builtins.property
     def configs(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamConfig]:
         """The topic configs that a Kafka client has set, sorted by name. The fields above decide retention, because older
@@ -221,10 +224,11 @@ class StreamSettings(_message.Message):
         kept_bytes: _builtins.int = ...,
         compacted: _builtins.bool = ...,
         configs: _abc.Iterable[Global___StreamConfig] | None = ...,
+        incarnation: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted", b"compacted", "configs", b"configs", "kept_bytes", b"kept_bytes", "kept_ms", b"kept_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compacted", b"compacted", "configs", b"configs", "incarnation", b"incarnation", "kept_bytes", b"kept_bytes", "kept_ms", b"kept_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import signal
+import sys
 
 import psutil
 import psycopg
@@ -11,6 +12,7 @@ import pytest
 
 from tenfold.client.client import Client
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.programs import find
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
 from tenfold.node.engines.postgres.superuser import query
@@ -140,3 +142,42 @@ async def test_a_primary_that_is_paused_right_after_its_first_start_is_replaced_
         stack.push_async_callback(cluster.resume, paused)
         async with asyncio.timeout(15):  # that lease was for 20 s
             await connect(cluster, stack)
+
+
+async def run_sql_command(cluster, *arguments):
+    """Return the exit code and the error output of `tenfold sql`."""
+    command = sys.executable, "-m", "tenfold", "sql", *arguments, "--dir", cluster.layout.root
+    process = await asyncio.create_subprocess_exec(*command, stderr=asyncio.subprocess.PIPE)
+    _, errors = await process.communicate()
+    return process.returncode, errors.decode()
+
+
+async def test_settings_and_extensions_reach_all_nodes_and_cannot_stop_a_failover(cluster):
+    settings = "work_mem=17MB", "shared_buffers=24MB", "log_statement=all", "default_transaction_isolation=serializable"
+    async with asyncio.timeout(120), contextlib.AsyncExitStack() as stack:
+        assert await run_sql_command(cluster, "enable", "pg_stat_statements") == (0, "")
+        code, message = await run_sql_command(cluster, "config", "jit=on", "work_mem=much")
+        assert code == 2 and '"work_mem": "much"' in message
+        assert await run_sql_command(cluster, "config", *settings) == (0, "")
+        folders = {node: cluster.layout.node_directory(node) / "postgres" for node in cluster.nodes}
+        for folder in folders.values():
+            await wait_until(str(folder / SERVER_SOCKET), "current_setting('work_mem') = '17MB'")
+
+        primary = await read_primary(cluster)
+        await cluster.kill(primary)
+        while await read_primary(cluster) == primary:
+            await asyncio.sleep(0.05)
+        connection = await connect(cluster, stack)
+        cursor = await connection.execute("select current_setting('work_mem'), current_setting('jit')")
+        assert await cursor.fetchall() == [("17MB", "off")]
+        cursor = await connection.execute("select calls from pg_stat_statements where query ~ 'current_setting'")
+        assert await cursor.fetchall() == [(1,)]
+        log = (folders[await read_primary(cluster)] / "postgres.log").read_text()
+        assert "select calls" in log and "alter role" not in log, "only the clients' statements are logged"
+
+        await cluster.restart(primary)
+        while True:
+            with contextlib.suppress(ServerError):
+                assert await query(str(folders[primary] / SERVER_SOCKET), "show shared_buffers") == [("24MB",)]
+                break
+            await asyncio.sleep(0.05)

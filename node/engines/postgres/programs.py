@@ -31,6 +31,10 @@ class Programs(NamedTuple):
     folder: Path
     major: int
 
+    def has_library(self, name: str) -> bool:
+        """Return whether a module of the server is installed, in one of the places that distributions use."""
+        return any((self.folder.parent / place / f"{name}.so").exists() for place in ("lib", "lib/postgresql"))
+
 
 def find(cluster_folder: Path = Path("..")) -> Programs:
     """Return the installation for the cluster whose nodes have their folders in `cluster_folder`.

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from psycopg import sql
 
 from tenfold.cluster.protocols import USER
@@ -14,7 +16,7 @@ DEFAULT_ROLE = sql.Identifier(USER)
 CREATE_DEFAULT_ROLE = sql.SQL("create role {role} login createdb").format(role=DEFAULT_ROLE)
 CREATE_DEFAULT_DATABASE = sql.SQL("create database {role} owner {role}").format(role=DEFAULT_ROLE)
 
-INSTALL_EXTRA_EXTENSIONS = sql.SQL("""
+INSTALL_EXTENSIONS = sql.SQL("""
     alter role {role} superuser;
     set role {role};
     do $$ declare extension_name name; begin
@@ -24,8 +26,8 @@ INSTALL_EXTRA_EXTENSIONS = sql.SQL("""
     end $$;
     reset role;
     alter role {role} nosuperuser
-""").format(role=DEFAULT_ROLE, extensions=sql.SQL(", ").join(map(sql.Literal, EXTRA_TRUSTED_EXTENSIONS)))
-"""Installs the extra extensions as the default role, which must own them to dump and restore them.
+""")
+"""Installs extensions as the default role, which must own them to dump and restore them.
 
 The role is a superuser only within this transaction.
 """
@@ -63,6 +65,11 @@ TERM_RECORD = sql.SQL("""
 
 The term is a setting of the superuser, so a standby can read it and no client can change it.
 """
+
+
+def compose_install_extensions(names: Iterable[str]) -> sql.Composed:
+    """Return the transaction that creates those of the extensions that the host has."""
+    return INSTALL_EXTENSIONS.format(role=DEFAULT_ROLE, extensions=sql.SQL(", ").join(map(sql.Literal, names)))
 
 
 def compose_term_record(term: int, secret: str) -> sql.Composed:

@@ -100,6 +100,8 @@ class Server:
             OLD_DATA.rename(DATA)
         self._cleanup_task = asyncio.create_task(_remove_tree(OLD_DATA))  # not awaited, since it may take seconds
         _write_atomically("clients.conf", settings.render_authentication_rules(require_password=bool(secret)))
+        if not (FOLDER / settings.USER_SETTINGS_FILE).exists():
+            self.write_user_settings("")
         self._programs = _find_programs()
         self._quorum = IMPOSSIBLE_QUORUM
         self._process: subprocess.Popen[bytes] | None = None
@@ -196,10 +198,26 @@ class Server:
         The file is outside the data directory, because that is copied between nodes.
         """
         self._quorum = quorum
-        text = settings.render_settings(self._programs.major, self._folder, self.node, quorum)
+        text = settings.render_settings(
+            self._programs.major,
+            self._folder,
+            self.node,
+            quorum,
+            has_statistics_library=self._programs.has_library("pg_stat_statements"),
+        )
         _write_atomically("tenfold.conf", text)
         if self._process is not None and self.is_running:
             self._process.send_signal(signal.SIGHUP)
+
+    def read_user_settings(self) -> str:
+        return (FOLDER / settings.USER_SETTINGS_FILE).read_text()
+
+    def write_user_settings(self, text: str) -> None:
+        """Replace the users' settings. They apply when the server next starts or reloads."""
+        _write_atomically(settings.USER_SETTINGS_FILE, text)
+
+    def program_path(self, program: str) -> str:
+        return str(self._programs.folder / program)
 
     async def start(self, *, as_primary: bool = False) -> None:
         """Start the server and wait until it answers, which a standby does once its data is consistent.
@@ -245,7 +263,7 @@ class Server:
                 self._process.wait(STOP_WITHIN_S)
 
     async def _spawn(self, program: str, *arguments: str, death_signal: signal.Signals) -> subprocess.Popen[bytes]:
-        command = [str(self._programs.folder / program), *arguments]
+        command = [self.program_path(program), *arguments]
         return await processes.spawn(command, uid=self._uid, folder_fd=self._folder_fd, death_signal=death_signal)
 
     async def _run_program(self, program: str, *arguments: str) -> bool:
@@ -307,7 +325,7 @@ class Server:
         if self._programs.major < EXTENSION_PATH_SINCE_MAJOR:
             await query(
                 self.socket_path,
-                roles.INSTALL_EXTRA_EXTENSIONS,
+                roles.compose_install_extensions(roles.EXTRA_TRUSTED_EXTENSIONS),
                 database="template1",
                 search_path="public",
                 synchronous_commit="local",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 SUPERUSER = "postgres"
 """The role of the node itself. No client ever gets it."""
 IMPOSSIBLE_QUORUM = "ANY 1 (nobody)"
@@ -38,6 +40,8 @@ hot_standby_feedback = on
 """The template of the main configuration file. Port 1 is the server's socket and 2 the relay's (see sockets.py)."""
 SETTINGS_SINCE_17 = "allow_alter_system = off\n"
 SETTINGS_SINCE_18 = "extension_control_path = '{folder}:$system'\nio_method = sync\n"
+STATEMENT_STATISTICS = "shared_preload_libraries = 'pg_stat_statements'\n"
+USER_SETTINGS_FILE = "user.conf"
 
 AUTHENTICATION_RULES = """
 local all {superuser} trust
@@ -46,14 +50,23 @@ local all all {method}
 """
 
 
-def render_settings(major: int, folder: str, node: str, quorum: str) -> str:
+def render_settings(major: int, folder: str, node: str, quorum: str, *, has_statistics_library: bool) -> str:
     """Return the main configuration file for Postgres `major`. `quorum` is its `synchronous_standby_names`."""
     template = SETTINGS
     if major >= 17:
         template += SETTINGS_SINCE_17
     if major >= 18:
         template += SETTINGS_SINCE_18
+    if has_statistics_library:
+        template += STATEMENT_STATISTICS
+    template += f"include '{{folder}}/{USER_SETTINGS_FILE}'\n"
     return template.format(folder=folder, node=node, superuser=SUPERUSER, quorum=quorum)
+
+
+def render_user_settings(values: Mapping[str, str]) -> str:
+    """Return the file with the users' settings, which cluster/postgres_config.py has accepted."""
+    escaped = {name: value.replace("'", "''") for name, value in values.items()}
+    return "".join(f"{name} = '{value}'\n" for name, value in sorted(escaped.items()))
 
 
 def render_authentication_rules(*, require_password: bool) -> str:

@@ -24,7 +24,19 @@ from tenfold.node.engines.postgres.errors import CONNECTION_FAILURE, ServerError
 from tenfold.node.engines.postgres.settings import SUPERUSER
 
 MAINTENANCE_DATABASE = "postgres"
-SESSION_SETTINGS = {"search_path": "pg_catalog", "synchronous_commit": "on"}
+SESSION_SETTINGS = {
+    "search_path": "pg_catalog",
+    "synchronous_commit": "on",
+    # These override the users' settings, which must neither stop the election nor log the password.
+    "statement_timeout": "0",
+    "lock_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+    "default_transaction_isolation": "read committed",
+    "log_statement": "none",
+    "log_duration": "off",
+    "log_min_duration_statement": "-1",
+    "pg_stat_statements.track": "none",
+}
 """The defaults for the node's sessions.
 
 The search path omits `public`: before Postgres 15, any role may create functions there that shadow the catalog's.
@@ -56,7 +68,7 @@ async def query(
     """Run `statement` on a new connection to the socket `path`, and return the rows of its last result.
 
     Without `parameters`, it may consist of several statements, which form one transaction. `settings` apply to the
-    session, and their values must not contain spaces. There is no timeout: cancel the call to close the connection.
+    session. There is no timeout: cancel the call to close the connection.
 
     Raises ServerError, also if a commit has stopped waiting for the standbys.
     """
@@ -94,6 +106,7 @@ async def _connect(path: str, database: str, settings: Mapping[str, str]) -> _Co
     """Open a superuser session in autocommit mode. Raises ServerError."""
     _remove_libpq_variables()
     socket_path = Path(path)
+    session_settings = {**SESSION_SETTINGS, **settings}
     try:
         # libpq needs an absolute folder name that is short and has no comma. The name of a descriptor always is.
         folder_fd = os.open(socket_path.parent, os.O_PATH)
@@ -105,7 +118,7 @@ async def _connect(path: str, database: str, settings: Mapping[str, str]) -> _Co
             port=socket_path.suffix.removeprefix("."),
             user=SUPERUSER,
             dbname=database,
-            options=" ".join(f"-c {name}={value}" for name, value in {**SESSION_SETTINGS, **settings}.items()),
+            options=" ".join("-c " + f"{name}={value}".replace(" ", "\\ ") for name, value in session_settings.items()),
             client_encoding="UTF8",
             autocommit=True,
             prepare_threshold=None,

@@ -10,6 +10,7 @@ from psycopg import sql
 from psycopg.abc import Params, QueryNoTemplate
 from psycopg.rows import TupleRow
 
+from tenfold.cluster.postgres_config import EXTENSIONS
 from tenfold.cluster.protocols import USER
 from tenfold.node.engines.postgres import roles
 from tenfold.node.engines.postgres.errors import ServerError
@@ -24,8 +25,6 @@ PUBLIC_SCHEMA_RESTRICTED_SINCE_MAJOR = 15
 SESSION_SETTINGS = {
     # These override what a client has set for its database.
     "default_transaction_read_only": "off",
-    "statement_timeout": "0",
-    "idle_in_transaction_session_timeout": "0",
     "role": "none",
     "lock_timeout": "2s",  # A session has taken a lock meanwhile. The next attempt ends that session.
     "client_min_messages": "warning",
@@ -49,6 +48,8 @@ LIST_DATABASES_AND_ROLES = sql.SQL("""
     select array(select datname::text from pg_database where datname not in ('template0', 'template1', {maintenance})),
            array(select rolname::text from pg_roles where rolname !~ '^pg_' and rolname <> {superuser})
 """).format(maintenance=MAINTENANCE_DATABASE, superuser=SUPERUSER)
+
+ENABLED_EXTENSIONS = "select extname from pg_extension where extname = any(%s)"
 
 DROP_SCHEMAS = sql.SQL("""
     do $$ declare schema_name name; begin
@@ -128,8 +129,12 @@ class ServerWiper:
         await _run(path, RESTORE_DEFAULT_DATABASE)
         is_restricted = self._server.major >= PUBLIC_SCHEMA_RESTRICTED_SINCE_MAJOR
         statements = [DROP_SCHEMAS, drop_owned, CREATE_PUBLIC_SCHEMA if is_restricted else CREATE_OPEN_PUBLIC_SCHEMA]
+        enabled = await _run(path, ENABLED_EXTENSIONS, [list(EXTENSIONS)], database="template1")
+        extensions = [name for (name,) in enabled]
         if self._server.major < EXTENSION_PATH_SINCE_MAJOR:
-            statements += [sql.SQL("set local search_path = public"), roles.INSTALL_EXTRA_EXTENSIONS]
+            extensions += roles.EXTRA_TRUSTED_EXTENSIONS
+        if extensions:
+            statements += [sql.SQL("set local search_path = public"), roles.compose_install_extensions(extensions)]
         try:
             await _run(path, _join(*statements), database=USER)
         except ServerError as error:

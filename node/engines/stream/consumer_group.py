@@ -46,9 +46,10 @@ class GroupState(StrEnum):
 class GroupError(Exception):
     """A request that the group rejects. `code` is one of Kafka's error codes."""
 
-    def __init__(self, code: int) -> None:
+    def __init__(self, code: int, message: str | None = None) -> None:
         super().__init__(code)
         self.code = code
+        self.message = message
 
 
 class MemberIdentity(NamedTuple):

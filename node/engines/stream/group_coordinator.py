@@ -13,11 +13,14 @@ from functools import partial
 from itertools import count
 from typing import Protocol
 
+import msgspec
+
 from tenfold.client.stream import Stream
 from tenfold.node.app import Node
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.engines.stream import error_codes, offsets
 from tenfold.node.engines.stream.consumer_group import ConsumerGroup, GroupError
+from tenfold.node.engines.stream.incremental_group import IncrementalGroup, StoredIncrementalGroup
 from tenfold.node.replication.replica import Replica
 from tenfold.node.services.stream import is_valid_name, propose_locally
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp
@@ -25,6 +28,9 @@ from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp
 TICK_S = 0.1
 DELETE_OFFSET = -1
 """The offset whose commit deletes the stored one."""
+
+Group = ConsumerGroup | IncrementalGroup
+"""A group uses one rebalance protocol at a time. While it is empty, the next member to join chooses it."""
 
 
 class LocalBroker(Protocol):
@@ -43,11 +49,11 @@ class GroupCoordinator(ResetHook):
     def __init__(self, broker: LocalBroker) -> None:
         self._broker = broker
         self._member_numbers = count(1)
-        self._groups: dict[str, ConsumerGroup] = {}
+        self._groups: dict[str, Group] = {}
         self._store_tasks: dict[str, asyncio.Task[None]] = {}
         self._tick()
 
-    def group(self, name: str) -> ConsumerGroup:
+    def group(self, name: str) -> Group:
         """Return a group, loading it if necessary. Raises GroupError if another node coordinates it."""
         if not is_valid_name(name):
             raise GroupError(error_codes.INVALID_GROUP_ID)
@@ -57,10 +63,52 @@ class GroupCoordinator(ResetHook):
         if replica is None:
             raise GroupError(error_codes.NOT_COORDINATOR)
         if name not in self._groups:
-            stored = offsets.get_membership(name, replica.state.view("stream"))
-            store = partial(self._store_membership, name)
-            self._groups[name] = ConsumerGroup(replica.core.term, stored, store, self._member_numbers)
+            self._groups[name] = self._load(name, replica)
         return self._groups[name]
+
+    def _load(self, name: str, replica: Replica) -> Group:
+        stored = offsets.get_membership(name, replica.state.view("stream"))
+        store = partial(self._store_membership, name)
+        if stored and (incremental := msgspec.msgpack.decode(stored, type=StoredIncrementalGroup)).group_epoch:
+            return IncrementalGroup(replica.core.term, incremental, store)
+        return ConsumerGroup(replica.core.term, stored, store, self._member_numbers)
+
+    def classic_group(self, name: str, *, is_joining: bool = False) -> ConsumerGroup:
+        """Return a group for a request of the classic protocol. Raises GroupError if it uses the other one."""
+        group = self.group(name)
+        if isinstance(group, ConsumerGroup):
+            return group
+        if not is_joining:
+            raise GroupError(error_codes.UNKNOWN_MEMBER_ID)
+        if group.members:
+            raise GroupError(error_codes.INCONSISTENT_GROUP_PROTOCOL)
+        classic = ConsumerGroup(group.term, None, partial(self._store_membership, name), self._member_numbers)
+        self._replace(name, classic)
+        return classic
+
+    def incremental_group(self, name: str, *, is_joining: bool) -> IncrementalGroup:
+        """Return a group for a heartbeat of KIP-848. Raises GroupError if it uses the classic protocol."""
+        group = self.group(name)
+        if isinstance(group, IncrementalGroup):
+            return group
+        if not is_joining:
+            raise GroupError(error_codes.UNKNOWN_MEMBER_ID)
+        if group.members:
+            message = f"the group {name!r} has members with group.protocol=classic; stop them first"
+            raise GroupError(error_codes.GROUP_ID_NOT_FOUND, message)
+        incremental = IncrementalGroup(group.term, StoredIncrementalGroup(), partial(self._store_membership, name))
+        self._replace(name, incremental)
+        return incremental
+
+    def _replace(self, name: str, successor: Group) -> None:
+        """Change the protocol of an empty group."""
+        successor.generation = self._groups[name].generation
+        successor.has_stored_members = self._groups[name].has_stored_members
+        self._groups[name] = successor
+
+    def new_member_id(self, client_id: str, group: Group) -> str:
+        """Return an id that no member has had."""
+        return f"{client_id}-{group.term}-{next(self._member_numbers)}"
 
     def group_names(self) -> list[str]:
         """Return the groups with members in memory or with rows in a shard that this node leads."""

@@ -33,7 +33,7 @@ EVENT_INDEX = b"e"
 # -- rows of a consumer group ------------------------------------------------------------------------------------------
 
 GROUP = b"g"
-"""group name -> the group's membership, as `ConsumerGroup` encodes it"""
+"""group name -> the group's membership, as `ConsumerGroup` or `IncrementalGroup` encodes it"""
 OFFSET = b"o"
 """G, partition name -> StreamOp with the committed offset"""
 PENDING_OFFSET = b"q"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.access.credential import Credential
@@ -11,19 +13,33 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.faults import LISTING_FIELDS, OPERATION_NAMES, resources_of
 from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.node.protocols.kafka.topic_configs import TOPIC_RESOURCE
 
 SERVICE = "stream"
-OPEN_APIS = frozenset((ApiKey.API_VERSIONS, ApiKey.METADATA))
-"""The handler of Metadata checks each topic itself."""
+OPEN_APIS = frozenset((ApiKey.API_VERSIONS, ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER))
+"""The handler of Metadata checks each topic itself. DescribeCluster reports nothing that Metadata does not."""
 APIS_THAT_MAY_NAME_NOTHING = frozenset((ApiKey.FETCH, ApiKey.INIT_PRODUCER_ID))
 OFFSETS_IN_TRANSACTIONS = frozenset((ApiKey.TXN_OFFSET_COMMIT, ApiKey.ADD_OFFSETS_TO_TXN))
 """These write a transaction, but only read their group and its topics."""
-GROUP_APIS = frozenset((ApiKey.FIND_COORDINATOR, ApiKey.DESCRIBE_GROUPS, ApiKey.LIST_GROUPS, ApiKey.DELETE_GROUPS))
+GROUP_APIS = frozenset(
+    (
+        ApiKey.FIND_COORDINATOR,
+        ApiKey.DESCRIBE_GROUPS,
+        ApiKey.LIST_GROUPS,
+        ApiKey.DELETE_GROUPS,
+        ApiKey.CONSUMER_GROUP_DESCRIBE,
+    )
+)
 TRANSACTION_KEY_TYPE = 1
 
 
-def refusal_of(hook: RequestHook, credential: Credential, key: int, request: object) -> KafkaError | None:
-    """Return the error for a request that a credential must not send, or None. It fails as a whole."""
+def refusal_of(
+    hook: RequestHook, credential: Credential, key: int, request: object, unknown_names: Collection[str] = ()
+) -> KafkaError | None:
+    """Return the error for a request that a credential must not send, or None. It fails as a whole.
+
+    `unknown_names` stand for topic ids that do not exist, and need no right.
+    """
     if key in OPEN_APIS:
         return None
     code = ErrorCode.cluster_authorization_failed
@@ -34,16 +50,25 @@ def refusal_of(hook: RequestHook, credential: Credential, key: int, request: obj
             credential.require(max(right, Right.WRITE), SERVICE, transactional_id)
         if key in OFFSETS_IN_TRANSACTIONS:
             right = Right.READ
-        if group := getattr(request, "group_id", None):
-            code = ErrorCode.group_authorization_failed
-            credential.require(right, SERVICE, group)
+        for row in (request, *getattr(request, "groups", ())):
+            if group := getattr(row, "group_id", None):
+                code = ErrorCode.group_authorization_failed
+                credential.require(right, SERVICE, group)
         code = _code_for_other_names(key, request)
         names = resources_of(request)
-        if _has_unnamed_rows(request) or not (names or key in APIS_THAT_MAY_NAME_NOTHING):
+        has_pattern = getattr(request, "subscribed_topic_regex", None)  # which can select any topic
+        names_broker = any(row.resource_type != TOPIC_RESOURCE for row in getattr(request, "resources", ()))
+        if (
+            has_pattern
+            or (names_broker and right is Right.ADMIN)
+            or _has_unnamed_rows(request)
+            or not (names or key in APIS_THAT_MAY_NAME_NOTHING)
+        ):
             names.append("")
         credential.require_some(right, SERVICE)
         for name in names:
-            credential.require(right, SERVICE, name)
+            if name not in unknown_names:
+                credential.require(right, SERVICE, name)
     except PermissionDenied as error:
         return KafkaError(code, error.message)
     return None

@@ -17,6 +17,7 @@ from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.access.grants import Right
 from tenfold.node.protocols.kafka import fields
 from tenfold.node.protocols.kafka.errors import KafkaError, result_or_error
+from tenfold.node.protocols.kafka.topic_ids import IdVersions, Translation, topic_ids_in
 
 Request = TypeVar("Request")
 T = TypeVar("T")
@@ -62,7 +63,7 @@ class Api(Generic[Request]):
     oldest: int
     """The lowest version that is served."""
     newest: int
-    """The highest version that is served."""
+    """The highest version that the handler takes."""
     handler: Callable[[Request, Caller], Awaitable[Entity | None]]
     """Returns the response, or None if the client expects none."""
     error_response: Callable[[Request, KafkaError], Entity]
@@ -70,6 +71,19 @@ class Api(Generic[Request]):
     retriable_code: ErrorCode
     """The error to report when the cluster does not answer."""
     effect: Effect = Effect.NONE
+    by_id: IdVersions | None = None
+
+    @property
+    def versions(self) -> range:
+        """All versions that are served."""
+        return range(self.oldest, (self.by_id or self).newest + 1)
+
+    async def translation_for(self, key: int, request: Entity, caller: Caller) -> Translation | None:
+        """Look up the topic ids of a request, in the order of the connection. Return None if it has names."""
+        if self.by_id is None or request.__version__ <= self.newest:
+            return None
+        async with caller.lookup_lock:
+            return Translation(key, request, await self.by_id.directory.names(set(topic_ids_in(request))))
 
     async def handle(self, request: Any, caller: Caller) -> Entity | KafkaError | None:
         """Check the fields of a request of any version, and return the handler's result or the error."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
+from uuid import UUID
 from zlib import crc32
 
 from kio.schema.types import BrokerId
@@ -21,8 +22,9 @@ from tenfold.cluster.formats.record_batches import CATALOG_KEY, TOPIC_NAME
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.stream import catalog
 from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.kafka.topic_ids import TopicDirectory, layout_of
 from tenfold.node.replication.replica import Replica
-from tenfold.proto.gen.stream_pb2 import StreamSettings
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamSettings
 
 NO_BROKER = BrokerId(-1)
 LEADER_LOOKUP_TIMEOUT_S = 1.0
@@ -59,6 +61,7 @@ class Broker:
         self.node_name = self.node.config.node
         self.cluster_id = self.node.map.current.cluster_id.hex()
         self.stream = stream
+        self.topics = TopicDirectory(stream, self._is_outdated_id)
         self._endpoints = endpoints
 
     async def client(self) -> Client:
@@ -94,9 +97,19 @@ class Broker:
 
     def _cached_partition_count(self, topic: str) -> int:
         """Return a topic's partition count in the local replica of the catalog, or 0. It may be stale."""
-        replica = self.local_replica(CATALOG_KEY)
-        row = None if replica is None else catalog.get_topic(topic, replica.state.view("stream"))
+        row = self._cached_topic(topic)
         return 0 if row is None else row.partition
+
+    def _is_outdated_id(self, topic: str, topic_id: UUID) -> bool:
+        """Return whether the local replica of the catalog, if there is one, contradicts a topic's id."""
+        if self.local_replica(CATALOG_KEY) is None:
+            return False
+        row = self._cached_topic(topic)
+        return row is None or layout_of(row).topic_id != topic_id.bytes
+
+    def _cached_topic(self, topic: str) -> StreamOp | None:
+        replica = self.local_replica(CATALOG_KEY)
+        return None if replica is None else catalog.get_topic(topic, replica.state.view("stream"))
 
     async def leaders(self, keys: Iterable[bytes]) -> dict[int, BrokerId]:
         """Return the leader of each key's shard, by shard.

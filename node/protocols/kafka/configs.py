@@ -14,12 +14,18 @@ from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from kio.schema.errors import ErrorCode
+from kio.static.primitive import i8
 
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.proto.gen.stream_pb2 import StreamConfig, StreamSettings
 
 INT_MAX = 2**31 - 1
 LONG_MAX = 2**63 - 1
+# Where the value of a config comes from.
+SOURCE_TOPIC = i8(1)
+SOURCE_CLUSTER = i8(3)
+SOURCE_DEFAULT = i8(5)
+
 BATCH_BYTES_MAX = 1024 * 1024 + 12
 """Kafka's default `message.max.bytes`: 1 MiB and the offset and length of a batch."""
 RETENTION_MAX = 1 << 60

@@ -18,6 +18,7 @@ from tenfold.node.protocols.kafka import (
     fetch,
     group_admin,
     groups,
+    incremental_groups,
     log_offsets,
     metadata,
     offsets,
@@ -30,6 +31,7 @@ from tenfold.node.protocols.kafka.api import Api, Effect, fail_all
 from tenfold.node.protocols.kafka.broker import Broker
 from tenfold.node.protocols.kafka.messages import ApiKey, preload_schemas
 from tenfold.node.protocols.kafka.server import KafkaServer
+from tenfold.node.protocols.kafka.topic_ids import IdVersions
 
 ApiTable = dict[int, Api[Any]]
 
@@ -51,7 +53,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     endpoints.reset_hooks["kafka"] = coordinator
     apis = build_apis(broker, coordinator)
     # Most clients choose the newest version.
-    await asyncio.to_thread(preload_schemas, {key: api.newest for key, api in apis.items()})
+    await asyncio.to_thread(preload_schemas, {key: api.versions[-1] for key, api in apis.items()})
     stop_server = await KafkaServer(apis, endpoints.hook("kafka"), endpoints.settings).listen(sockets)
 
     async def stop() -> None:
@@ -66,6 +68,9 @@ def build_apis(broker: Broker, coordinator: GroupCoordinator) -> ApiTable:
 
     Clients fall back to an older version without a warning. A range must therefore reach every version whose absence
     would change a result, such as TxnOffsetCommit 3 and OffsetFetch 7 (KIP-447).
+
+    The transaction APIs end before the versions of KIP-890's second part and of KIP-939. Clients use those only with
+    brokers that announce the feature.
     """
     apis = (
         _record_apis(broker)
@@ -85,15 +90,21 @@ def _record_apis(broker: Broker) -> ApiTable:
     # Each entry has the oldest and the newest version, the handler, the error response, and the retriable error.
     return {
         ApiKey.PRODUCE: Api(
-            3, 8, writer.produce, fail_all(produce.build_produce_response), NOT_LEADER, Effect.PIPELINED_WRITE
+            3,
+            12,
+            writer.produce,
+            fail_all(produce.build_produce_response),
+            NOT_LEADER,
+            Effect.PIPELINED_WRITE,
+            IdVersions(13, broker.topics),
         ),
-        ApiKey.FETCH: Api(4, 11, reader.fetch, fetch.fetch_error, NOT_LEADER),
+        ApiKey.FETCH: Api(4, 12, reader.fetch, fetch.fetch_error, NOT_LEADER, by_id=IdVersions(18, broker.topics)),
         ApiKey.LIST_OFFSETS: Api(
-            1, 7, bounds.list_offsets, fail_all(log_offsets.build_list_offsets_response), NOT_LEADER
+            1, 11, bounds.list_offsets, fail_all(log_offsets.build_list_offsets_response), NOT_LEADER
         ),
         ApiKey.DELETE_RECORDS: Api(
             0,
-            1,
+            2,
             bounds.delete_records,
             fail_all(log_offsets.build_delete_records_response),
             NOT_LEADER,
@@ -101,7 +112,7 @@ def _record_apis(broker: Broker) -> ApiTable:
         ),
         ApiKey.OFFSET_FOR_LEADER_EPOCH: Api(
             2,
-            3,
+            4,
             bounds.offset_for_leader_epoch,
             fail_all(log_offsets.build_offset_for_leader_epoch_response),
             NOT_LEADER,
@@ -116,48 +127,55 @@ def _topic_apis(broker: Broker) -> ApiTable:
     configs = topic_configs.ConfigHandlers(broker)
     alter_error = fail_all(topic_configs.build_alter_configs_response)
     return {
-        ApiKey.METADATA: Api(0, 8, cluster.metadata, metadata.metadata_error, NO_LEADER),
+        ApiKey.METADATA: Api(0, 13, cluster.metadata, metadata.metadata_error, NO_LEADER),
+        ApiKey.DESCRIBE_CLUSTER: Api(0, 2, cluster.describe_cluster, metadata.describe_cluster_error, TIMED_OUT),
         ApiKey.CREATE_TOPICS: Api(
-            2, 4, admin.create_topics, fail_all(topics.build_create_topics_response), TIMED_OUT, Effect.TIMED_WRITE
+            2, 7, admin.create_topics, fail_all(topics.build_create_topics_response), TIMED_OUT, Effect.TIMED_WRITE
         ),
         ApiKey.DELETE_TOPICS: Api(
-            1, 3, admin.delete_topics, fail_all(topics.build_delete_topics_response), TIMED_OUT, Effect.TIMED_WRITE
+            1, 6, admin.delete_topics, fail_all(topics.build_delete_topics_response), TIMED_OUT, Effect.TIMED_WRITE
         ),
         ApiKey.CREATE_PARTITIONS: Api(
             0,
-            1,
+            3,
             admin.create_partitions,
             fail_all(topics.build_create_partitions_response),
             TIMED_OUT,
             Effect.TIMED_WRITE,
         ),
         ApiKey.DESCRIBE_CONFIGS: Api(
-            1, 3, configs.describe_configs, fail_all(topic_configs.build_describe_configs_response), TIMED_OUT
+            1, 4, configs.describe_configs, fail_all(topic_configs.build_describe_configs_response), TIMED_OUT
         ),
-        ApiKey.ALTER_CONFIGS: Api(0, 1, configs.alter_configs, alter_error, TIMED_OUT, Effect.WRITE),
-        ApiKey.INCREMENTAL_ALTER_CONFIGS: Api(0, 0, configs.alter_configs, alter_error, TIMED_OUT, Effect.WRITE),
+        ApiKey.ALTER_CONFIGS: Api(0, 2, configs.alter_configs, alter_error, TIMED_OUT, Effect.WRITE),
+        ApiKey.INCREMENTAL_ALTER_CONFIGS: Api(0, 1, configs.alter_configs, alter_error, TIMED_OUT, Effect.WRITE),
     }
 
 
 def _group_apis(broker: Broker, coordinator: GroupCoordinator) -> ApiTable:
     """Return the APIs that manage consumer groups and their members."""
     members = groups.GroupHandlers(broker, coordinator)
+    incremental = incremental_groups.IncrementalGroupHandlers(broker.topics, coordinator)
     admin = group_admin.GroupAdminHandlers(coordinator)
     return {
-        ApiKey.FIND_COORDINATOR: Api(0, 2, members.find_coordinator, groups.find_coordinator_error, NO_COORDINATOR),
-        ApiKey.JOIN_GROUP: Api(0, 5, members.join_group, groups.join_group_error, NOT_COORDINATOR),
-        ApiKey.HEARTBEAT: Api(0, 3, members.heartbeat, groups.heartbeat_error, NOT_COORDINATOR),
-        ApiKey.LEAVE_GROUP: Api(0, 3, members.leave_group, groups.leave_group_error, NOT_COORDINATOR),
-        ApiKey.SYNC_GROUP: Api(0, 3, members.sync_group, groups.sync_group_error, NOT_COORDINATOR),
+        ApiKey.FIND_COORDINATOR: Api(
+            0, 6, members.find_coordinator, fail_all(groups.build_find_coordinator_response), NO_COORDINATOR
+        ),
+        ApiKey.JOIN_GROUP: Api(0, 9, members.join_group, groups.join_group_error, NOT_COORDINATOR),
+        ApiKey.HEARTBEAT: Api(0, 4, members.heartbeat, groups.heartbeat_error, NOT_COORDINATOR),
+        ApiKey.LEAVE_GROUP: Api(0, 5, members.leave_group, groups.leave_group_error, NOT_COORDINATOR),
+        ApiKey.SYNC_GROUP: Api(0, 5, members.sync_group, groups.sync_group_error, NOT_COORDINATOR),
         ApiKey.CONSUMER_GROUP_HEARTBEAT: Api(
-            0, 1, members.consumer_group_heartbeat, groups.consumer_group_heartbeat_error, NOT_COORDINATOR
+            0, 1, incremental.heartbeat, incremental_groups.heartbeat_error, NOT_COORDINATOR, Effect.WRITE
+        ),
+        ApiKey.CONSUMER_GROUP_DESCRIBE: Api(
+            0, 1, incremental.describe, fail_all(incremental_groups.build_describe_response), NOT_COORDINATOR
         ),
         ApiKey.DESCRIBE_GROUPS: Api(
-            0, 4, admin.describe_groups, fail_all(group_admin.build_describe_groups_response), NOT_COORDINATOR
+            0, 6, admin.describe_groups, fail_all(group_admin.build_describe_groups_response), NOT_COORDINATOR
         ),
         ApiKey.LIST_GROUPS: Api(0, 5, admin.list_groups, group_admin.list_groups_error, NOT_COORDINATOR),
         ApiKey.DELETE_GROUPS: Api(
-            0, 1, admin.delete_groups, fail_all(group_admin.build_delete_groups_response), NOT_COORDINATOR, Effect.WRITE
+            0, 2, admin.delete_groups, fail_all(group_admin.build_delete_groups_response), NOT_COORDINATOR, Effect.WRITE
         ),
     }
 
@@ -165,11 +183,16 @@ def _group_apis(broker: Broker, coordinator: GroupCoordinator) -> ApiTable:
 def _offset_apis(broker: Broker, coordinator: GroupCoordinator) -> ApiTable:
     """Return the APIs that commit, fetch and delete the offsets of consumer groups."""
     handlers = offsets.OffsetHandlers(broker, coordinator)
+    by_id = IdVersions(10, broker.topics)
     commit_error = fail_all(offsets.build_offset_commit_response)
     return {
-        ApiKey.OFFSET_COMMIT: Api(2, 7, handlers.offset_commit, commit_error, NOT_COORDINATOR, Effect.PIPELINED_WRITE),
-        ApiKey.TXN_OFFSET_COMMIT: Api(0, 3, handlers.txn_offset_commit, commit_error, NOT_COORDINATOR, Effect.WRITE),
-        ApiKey.OFFSET_FETCH: Api(1, 7, handlers.offset_fetch, offsets.offset_fetch_error, NOT_COORDINATOR),
+        ApiKey.OFFSET_COMMIT: Api(
+            2, 9, handlers.offset_commit, commit_error, NOT_COORDINATOR, Effect.PIPELINED_WRITE, by_id
+        ),
+        ApiKey.TXN_OFFSET_COMMIT: Api(0, 4, handlers.txn_offset_commit, commit_error, NOT_COORDINATOR, Effect.WRITE),
+        ApiKey.OFFSET_FETCH: Api(
+            1, 9, handlers.offset_fetch, fail_all(offsets.build_offset_fetch_response), NOT_COORDINATOR, by_id=by_id
+        ),
         ApiKey.OFFSET_DELETE: Api(
             0, 0, handlers.offset_delete, offsets.offset_delete_error, NOT_COORDINATOR, Effect.WRITE
         ),
@@ -182,13 +205,13 @@ def _transaction_apis(broker: Broker) -> ApiTable:
     add_partitions_error = fail_all(transactions.build_add_partitions_to_txn_response)
     return {
         ApiKey.INIT_PRODUCER_ID: Api(
-            0, 4, handlers.init_producer_id, transactions.init_producer_id_error, NO_COORDINATOR, Effect.WRITE
+            0, 5, handlers.init_producer_id, transactions.init_producer_id_error, NO_COORDINATOR, Effect.WRITE
         ),
         ApiKey.ADD_PARTITIONS_TO_TXN: Api(
-            0, 2, handlers.add_partitions_to_txn, add_partitions_error, NO_COORDINATOR, Effect.WRITE
+            0, 3, handlers.add_partitions_to_txn, add_partitions_error, NO_COORDINATOR, Effect.WRITE
         ),
         ApiKey.ADD_OFFSETS_TO_TXN: Api(
-            0, 2, handlers.add_offsets_to_txn, transactions.add_offsets_to_txn_error, NO_COORDINATOR, Effect.WRITE
+            0, 4, handlers.add_offsets_to_txn, transactions.add_offsets_to_txn_error, NO_COORDINATOR, Effect.WRITE
         ),
-        ApiKey.END_TXN: Api(0, 2, handlers.end_txn, transactions.end_txn_error, NO_COORDINATOR, Effect.WRITE),
+        ApiKey.END_TXN: Api(0, 4, handlers.end_txn, transactions.end_txn_error, NO_COORDINATOR, Effect.WRITE),
     }

@@ -43,7 +43,7 @@ async def result_or_error(work: Awaitable[T], retriable_code: ErrorCode) -> T | 
     except KafkaError as error:
         return error
     except GroupError as error:
-        return KafkaError(error.code)
+        return KafkaError(error.code, error.message)
     except TenfoldError as error:
         return KafkaError(_PERMANENT_ERRORS.get(error.code, retriable_code), error.message)
 

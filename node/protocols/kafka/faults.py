@@ -26,7 +26,18 @@ NAMING_FIELDS = (
     "v3_and_below_transactional_id",
     "key",
 )
-LISTING_FIELDS = ("topic_data", "topics", "topic_names", "resources", "groups", "groups_names", "v3_and_below_topics")
+LISTING_FIELDS = (
+    "topic_data",
+    "topics",
+    "topic_names",
+    "resources",
+    "groups",
+    "groups_names",
+    "v3_and_below_topics",
+    "group_ids",
+    "coordinator_keys",
+    "subscribed_topic_names",
+)
 
 
 def resources_of(request: object) -> list[str]:

@@ -58,6 +58,7 @@ ISOLATION = Restriction(lambda level: level in (0, 1), "0 (read_uncommitted) or 
 NOT_EMPTY = Restriction(lambda name: name != "", "a name that is not empty")
 SAME_LOG = "Only committed records are visible, so followers and consumers see the same log."
 ANY_NODE = "Every node answers with a linearizable read, so a stale leader cannot give a stale answer."
+ONLY_A_LABEL = "It only labels the broker's log."
 
 # Paths that several APIs share.
 PRODUCER = ("transactional_id", "producer_id", "producer_epoch")
@@ -70,19 +71,6 @@ OFFSETS = (
     "topics.partitions.committed_leader_epoch",
 )
 RESOURCE = ("resources.resource_type", "resources.resource_name")
-CONSUMER_HEARTBEAT = (
-    "group_id",
-    "member_id",
-    "member_epoch",
-    "instance_id",
-    "rack_id",
-    "rebalance_timeout",
-    "subscribed_topic_names",
-    "subscribed_topic_regex",
-    "server_assignor",
-    "topic_partitions.topic_id",
-    "topic_partitions.partitions",
-)
 
 DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
     {
@@ -122,6 +110,8 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
                 "forgotten_topics_data.partitions": "It applies to incremental fetches, which are refused.",
                 "topics.partitions.log_start_offset": "It applies to followers, which are refused.",
                 "rack_id": "The leader serves every fetch, as in Kafka without a replica selector.",
+                "cluster_id": "It applies to followers, which are refused.",
+                "topics.partitions.last_fetched_epoch": "A record that was read is never truncated.",
             },
         ),
         ApiKey.LIST_OFFSETS: Declaration(
@@ -132,11 +122,16 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
                 "topics.partitions.timestamp",
             ),
             restricted={"isolation_level": ISOLATION},
-            no_effect={"replica_id": SAME_LOG, "topics.partitions.current_leader_epoch": ANY_NODE},
+            no_effect={
+                "replica_id": SAME_LOG,
+                "topics.partitions.current_leader_epoch": ANY_NODE,
+                "timeout": "It limits reads from tiered storage, and there is none.",
+            },
         ),
         ApiKey.METADATA: Declaration(
             honoured=(
                 "topics.name",
+                "topics.topic_id",
                 "allow_auto_topic_creation",
                 "include_cluster_authorized_operations",
                 "include_topic_authorized_operations",
@@ -147,10 +142,20 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
             no_effect={"retention_time": "Offsets never expire, so they are kept for at least that long."},
         ),
         ApiKey.OFFSET_FETCH: Declaration(
-            honoured=("group_id", "require_stable", "topics.name", "topics.partition_indexes")
+            honoured=(
+                "group_id",
+                "require_stable",
+                "topics.name",
+                "topics.partition_indexes",
+                "groups.group_id",
+                "groups.member_id",
+                "groups.member_epoch",
+                "groups.topics.name",
+                "groups.topics.partition_indexes",
+            )
         ),
         ApiKey.FIND_COORDINATOR: Declaration(
-            honoured=("key",),
+            honoured=("key", "coordinator_keys"),
             restricted={"key_type": Restriction(lambda kind: kind in (0, 1), "0 (group) or 1 (transaction)")},
         ),
         ApiKey.JOIN_GROUP: Declaration(
@@ -172,12 +177,16 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
                 ),
                 "protocol_type": NOT_EMPTY._replace(error=ErrorCode.inconsistent_group_protocol),
             },
+            no_effect={"reason": ONLY_A_LABEL},
         ),
         ApiKey.HEARTBEAT: Declaration(honoured=MEMBER),
         ApiKey.LEAVE_GROUP: Declaration(
-            honoured=("group_id", "member_id", "members.member_id", "members.group_instance_id")
+            honoured=("group_id", "member_id", "members.member_id", "members.group_instance_id"),
+            no_effect={"members.reason": ONLY_A_LABEL},
         ),
-        ApiKey.SYNC_GROUP: Declaration(honoured=(*MEMBER, "assignments.member_id", "assignments.assignment")),
+        ApiKey.SYNC_GROUP: Declaration(
+            honoured=(*MEMBER, "protocol_type", "protocol_name", "assignments.member_id", "assignments.assignment")
+        ),
         ApiKey.DESCRIBE_GROUPS: Declaration(honoured=("groups", "include_authorized_operations")),
         ApiKey.LIST_GROUPS: Declaration(honoured=("states_filter", "types_filter")),
         ApiKey.API_VERSIONS: Declaration(
@@ -198,7 +207,7 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
                 ("topics.assignments.partition_index", "topics.assignments.broker_ids"), "Assignments are refused."
             ),
         ),
-        ApiKey.DELETE_TOPICS: Declaration(honoured=("topic_names", "timeout")),
+        ApiKey.DELETE_TOPICS: Declaration(honoured=("topic_names", "topics.name", "topics.topic_id", "timeout")),
         ApiKey.DELETE_RECORDS: Declaration(
             honoured=("timeout", "topics.name", "topics.partitions.partition_index", "topics.partitions.offset")
         ),
@@ -242,9 +251,29 @@ DECLARATIONS: Mapping[int, Declaration] = MappingProxyType(
             )
         ),
         ApiKey.OFFSET_DELETE: Declaration(honoured=("group_id", "topics.name", "topics.partitions.partition_index")),
-        ApiKey.CONSUMER_GROUP_HEARTBEAT: Declaration(
-            no_effect=dict.fromkeys(CONSUMER_HEARTBEAT, "The handler refuses every request.")
+        ApiKey.DESCRIBE_CLUSTER: Declaration(
+            honoured=("include_cluster_authorized_operations",),
+            restricted={
+                "endpoint_type": Restriction(lambda kind: kind == 1, "1 (brokers)", ErrorCode.mismatched_endpoint_type)
+            },
+            no_effect={"include_fenced_brokers": "A broker is never fenced. One that is down is not registered."},
         ),
+        ApiKey.CONSUMER_GROUP_HEARTBEAT: Declaration(
+            honoured=(
+                "group_id",
+                "member_id",
+                "member_epoch",
+                "instance_id",
+                "rack_id",
+                "rebalance_timeout",
+                "subscribed_topic_names",
+                "subscribed_topic_regex",
+                "server_assignor",
+                "topic_partitions.topic_id",
+                "topic_partitions.partitions",
+            )
+        ),
+        ApiKey.CONSUMER_GROUP_DESCRIBE: Declaration(honoured=("group_ids", "include_authorized_operations")),
     }
 )
 

@@ -15,15 +15,13 @@ from kio.schema.list_groups.v5.response import ListedGroup, ListGroupsResponse
 from kio.schema.types import GroupId
 from kio.static.primitive import i32
 
-from tenfold.node.engines.stream.consumer_group import GroupError, GroupState, Member
+from tenfold.node.engines.stream.consumer_group import ConsumerGroup, GroupError, GroupState, Member
 from tenfold.node.engines.stream.group_coordinator import GroupCoordinator
 from tenfold.node.protocols.kafka.acls import GROUP_OPERATIONS, NOT_REQUESTED, authorized_operations
 from tenfold.node.protocols.kafka.api import Caller, gather_results
 from tenfold.node.protocols.kafka.errors import KafkaError, code_of
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
 
-GROUP_TYPE = "classic"
-"""The rebalance protocol of all groups."""
 DEAD = "Dead"
 """The state that Kafka reports for a group that does not exist."""
 
@@ -39,19 +37,18 @@ class GroupAdminHandlers:
         names = self._coordinator.group_names()
         states = {state.strip().lower() for state in getattr(request, "states_filter", ())}
         types = {group_type.strip().lower() for group_type in getattr(request, "types_filter", ())}
-        if types and GROUP_TYPE not in types:
-            names = []
         groups = []
         for name in names:
             with suppress(GroupError):  # another node has become its coordinator
                 group = self._coordinator.group(name)
-                if not states or group.state.lower() in states:
+                group_type = "classic" if isinstance(group, ConsumerGroup) else "consumer"
+                if (not states or group.state.lower() in states) and (not types or group_type in types):
                     groups.append(
                         ListedGroup(
                             group_id=GroupId(name),
                             protocol_type=group.protocol_type,
                             group_state=group.state.value,
-                            group_type=GROUP_TYPE,
+                            group_type=group_type,
                         )
                     )
         return ListGroupsResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode.none, groups=tuple(groups))
@@ -60,14 +57,16 @@ class GroupAdminHandlers:
         """Return the state and the members of groups."""
         requested = getattr(request, "include_authorized_operations", False)
         operations = authorized_operations(GROUP_OPERATIONS, requested=requested)
-        work = [self._describe(name, operations) for name in request.groups]
+        work = [self._describe(name, operations, request.__version__) for name in request.groups]
         return build_describe_groups_response(request, await gather_results(work, ErrorCode.not_coordinator))
 
-    async def _describe(self, name: GroupId, operations: i32) -> DescribedGroup:
-        """Describe a group. Only a stable group has a protocol and assignments."""
-        if not await self._coordinator.exists(name):
-            return _describe_without_members(name, ErrorCode.none, DEAD, operations)
+    async def _describe(self, name: GroupId, operations: i32, version: int) -> DescribedGroup:
+        """Describe a group of the classic protocol. Only a stable group has a protocol and assignments."""
+        exists = await self._coordinator.exists(name)
         group = self._coordinator.group(name)
+        if not exists or not isinstance(group, ConsumerGroup):
+            code = ErrorCode.group_id_not_found if version >= 6 else ErrorCode.none  # KIP-1043
+            return _describe_without_members(name, code, DEAD, operations)
         protocol = group.protocol if group.state is GroupState.STABLE else ""
         return DescribedGroup(
             error_code=ErrorCode.none,

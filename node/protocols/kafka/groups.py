@@ -1,36 +1,37 @@
 """The APIs by which consumers find their coordinator, and join, stay in and leave a group.
 
-The handlers only translate. The rebalance protocol is in `node/engines/stream/consumer_group.py`.
+The handlers only translate. The classic rebalance protocol is in `node/engines/stream/consumer_group.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from datetime import timedelta
+from collections.abc import Iterator, Sequence
 from itertools import repeat
 
-from kio.schema.consumer_group_heartbeat.v1.request import ConsumerGroupHeartbeatRequest
-from kio.schema.consumer_group_heartbeat.v1.response import ConsumerGroupHeartbeatResponse
 from kio.schema.errors import ErrorCode
-from kio.schema.find_coordinator.v2.request import FindCoordinatorRequest
-from kio.schema.find_coordinator.v2.response import FindCoordinatorResponse
+from kio.schema.find_coordinator.v3.response import FindCoordinatorResponse as SingleCoordinatorResponse
+from kio.schema.find_coordinator.v6.request import FindCoordinatorRequest
+from kio.schema.find_coordinator.v6.response import Coordinator, FindCoordinatorResponse
 from kio.schema.heartbeat.v3.request import HeartbeatRequest
 from kio.schema.heartbeat.v3.response import HeartbeatResponse
-from kio.schema.join_group.v5.request import JoinGroupRequest
-from kio.schema.join_group.v5.response import JoinGroupResponse, JoinGroupResponseMember
+from kio.schema.join_group.v9.request import JoinGroupRequest
+from kio.schema.join_group.v9.response import JoinGroupResponse, JoinGroupResponseMember
 from kio.schema.leave_group.v3.request import LeaveGroupRequest
 from kio.schema.leave_group.v3.response import LeaveGroupResponse, MemberResponse
-from kio.schema.sync_group.v3.request import SyncGroupRequest
-from kio.schema.sync_group.v3.response import SyncGroupResponse
+from kio.schema.sync_group.v5.request import SyncGroupRequest
+from kio.schema.sync_group.v5.response import SyncGroupResponse
 from kio.schema.types import BrokerId
-from kio.static.primitive import i32, i32Timedelta
+from kio.static.primitive import i32
+from kio.static.protocol import Entity
 
 from tenfold.node.engines.stream.consumer_group import JoinRequest, MemberIdentity
 from tenfold.node.engines.stream.group_coordinator import GroupCoordinator
 from tenfold.node.protocols.kafka.api import Caller
-from tenfold.node.protocols.kafka.broker import Broker
-from tenfold.node.protocols.kafka.errors import KafkaError
-from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.protocols.kafka.broker import Broker, BrokerAddress
+from tenfold.node.protocols.kafka.errors import KafkaError, code_of, message_of
+from tenfold.node.protocols.kafka.messages import NO_THROTTLE, convert
+
+NO_COORDINATOR = BrokerAddress(BrokerId(-1), "", i32(-1))
 
 
 def member_identity(message: object) -> MemberIdentity:
@@ -45,21 +46,15 @@ class GroupHandlers:
         self._broker = broker
         self._coordinator = coordinator
 
-    async def find_coordinator(self, request: FindCoordinatorRequest, caller: Caller) -> FindCoordinatorResponse:
-        """Return the leader of the shard of a group or a transactional id."""
-        leaders_by_shard = await self._broker.leaders([request.key.encode()])
-        (leader,) = leaders_by_shard.values()
-        for broker in self._broker.live_brokers(caller.local_host):
-            if broker.node_id == leader:
-                return FindCoordinatorResponse(
-                    throttle_time=NO_THROTTLE,
-                    error_code=ErrorCode.none,
-                    error_message=None,
-                    node_id=broker.node_id,
-                    host=broker.host,
-                    port=broker.port,
-                )
-        raise KafkaError(ErrorCode.coordinator_not_available)
+    async def find_coordinator(self, request: FindCoordinatorRequest, caller: Caller) -> Entity:
+        """Return the leader of the shard of each group or transactional id."""
+        keys = [key.encode() for key in _coordinator_keys(request)]
+        leaders = await self._broker.leaders(keys)
+        brokers = {broker.node_id: broker for broker in self._broker.live_brokers(caller.local_host)}
+        unavailable = KafkaError(ErrorCode.coordinator_not_available)
+        return build_find_coordinator_response(
+            request, (brokers.get(leaders[self._broker.shard_of(key)], unavailable) for key in keys)
+        )
 
     async def join_group(self, request: JoinGroupRequest, caller: Caller) -> JoinGroupResponse:
         """Add a member to a group, and respond when its generation begins."""
@@ -72,7 +67,7 @@ class GroupHandlers:
             session_timeout_s=request.session_timeout.total_seconds(),
             rebalance_timeout_s=getattr(request, "rebalance_timeout", request.session_timeout).total_seconds(),
         )
-        result = await self._coordinator.group(request.group_id).join(join)
+        result = await self._coordinator.classic_group(request.group_id, is_joining=True).join(join)
         members = [
             JoinGroupResponseMember(member_id=member_id, group_instance_id=instance_id or None, metadata=metadata)
             for (member_id, instance_id), metadata in result.members
@@ -81,6 +76,7 @@ class GroupHandlers:
             throttle_time=NO_THROTTLE,
             error_code=ErrorCode.none,
             generation_id=i32(result.generation),
+            protocol_type=request.protocol_type,
             protocol_name=result.protocol,
             leader=result.leader_id,
             member_id=result.member_id,
@@ -89,28 +85,65 @@ class GroupHandlers:
 
     async def sync_group(self, request: SyncGroupRequest, caller: Caller) -> SyncGroupResponse:
         """Return a member's assignment, once the group's leader has sent it."""
-        group = self._coordinator.group(request.group_id)
+        group = self._coordinator.classic_group(request.group_id)
+        if group.members and not (
+            getattr(request, "protocol_type", None) in (None, group.protocol_type)
+            and getattr(request, "protocol_name", None) in (None, group.protocol)
+        ):
+            group.heartbeat(member_identity(request), request.generation_id)  # a stale member gets the usual error
+            raise KafkaError(ErrorCode.inconsistent_group_protocol)
         assignments = {row.member_id: row.assignment for row in request.assignments}
         assignment = await group.sync(member_identity(request), request.generation_id, assignments)
-        return SyncGroupResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode.none, assignment=assignment)
+        return SyncGroupResponse(
+            throttle_time=NO_THROTTLE,
+            error_code=ErrorCode.none,
+            protocol_type=group.protocol_type,
+            protocol_name=group.protocol,
+            assignment=assignment,
+        )
 
     async def heartbeat(self, request: HeartbeatRequest, caller: Caller) -> HeartbeatResponse:
         """Renew a member's session. An error asks it to rejoin."""
-        self._coordinator.group(request.group_id).heartbeat(member_identity(request), request.generation_id)
+        self._coordinator.classic_group(request.group_id).heartbeat(member_identity(request), request.generation_id)
         return HeartbeatResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode.none)
 
     async def leave_group(self, request: LeaveGroupRequest, caller: Caller) -> LeaveGroupResponse:
         """Remove members. Before version 3, a request names one member, whose error is that of the response."""
-        group = self._coordinator.group(request.group_id)
+        group = self._coordinator.classic_group(request.group_id)
         if request.__version__ < 3:
             (code,) = await group.leave([member_identity(request)])
             return _build_leave_group_response(request, iter(()), ErrorCode(code))
         codes = await group.leave([member_identity(member) for member in request.members])
         return _build_leave_group_response(request, map(ErrorCode, codes), ErrorCode.none)
 
-    async def consumer_group_heartbeat(self, request: ConsumerGroupHeartbeatRequest, caller: Caller) -> None:
-        """Reject the newer group protocol (KIP-848). If it were not advertised, librdkafka would wait silently."""
-        raise KafkaError(ErrorCode.unsupported_version, "only group.protocol=classic")
+
+def _coordinator_keys(request: FindCoordinatorRequest) -> Sequence[str]:
+    """Return the groups or transactional ids of a request. Before version 4, it has one."""
+    key: str | None = getattr(request, "key", None)
+    return request.coordinator_keys if key is None else [key]
+
+
+def build_find_coordinator_response(
+    request: FindCoordinatorRequest, results: Iterator[BrokerAddress | KafkaError]
+) -> Entity:
+    """Build the response from the coordinator or the error of each key, in the order of the request."""
+    coordinators = []
+    for key, result in zip(_coordinator_keys(request), results, strict=False):  # endless if the whole request failed
+        error = result if isinstance(result, KafkaError) else None
+        node_id, host, port = NO_COORDINATOR if isinstance(result, KafkaError) else result
+        coordinators.append(
+            Coordinator(
+                key=key,
+                node_id=node_id,
+                host=host,
+                port=port,
+                error_code=code_of(error),
+                error_message=message_of(error),
+            )
+        )
+    if request.__version__ < 4:
+        return convert(coordinators[0], SingleCoordinatorResponse, lambda _row, _throttle_time: NO_THROTTLE)
+    return FindCoordinatorResponse(throttle_time=NO_THROTTLE, coordinators=tuple(coordinators))
 
 
 def _build_leave_group_response(
@@ -127,17 +160,6 @@ def _build_leave_group_response(
 
 
 # -- responses to requests that failed as a whole ----------------------------------------------------------------------
-
-
-def find_coordinator_error(request: FindCoordinatorRequest, error: KafkaError) -> FindCoordinatorResponse:
-    return FindCoordinatorResponse(
-        throttle_time=NO_THROTTLE,
-        error_code=error.code,
-        error_message=error.message,
-        node_id=BrokerId(0),
-        host="",
-        port=i32(0),
-    )
 
 
 def join_group_error(request: JoinGroupRequest, error: KafkaError) -> JoinGroupResponse:
@@ -161,15 +183,3 @@ def heartbeat_error(request: HeartbeatRequest, error: KafkaError) -> HeartbeatRe
 
 def leave_group_error(request: LeaveGroupRequest, error: KafkaError) -> LeaveGroupResponse:
     return _build_leave_group_response(request, repeat(error.code), error.code)
-
-
-def consumer_group_heartbeat_error(
-    request: ConsumerGroupHeartbeatRequest, error: KafkaError
-) -> ConsumerGroupHeartbeatResponse:
-    return ConsumerGroupHeartbeatResponse(
-        throttle_time=NO_THROTTLE,
-        error_code=error.code,
-        error_message=error.message,
-        member_epoch=i32(0),
-        heartbeat_interval=i32Timedelta.parse(timedelta()),
-    )

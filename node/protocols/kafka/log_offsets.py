@@ -6,6 +6,7 @@ They use the node's own client, so any node can answer them, with a linearizable
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import MappingProxyType
 from typing import NamedTuple
 
 from kio.schema.delete_records.v1.request import DeleteRecordsPartition, DeleteRecordsRequest
@@ -38,10 +39,17 @@ from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamOp, StreamQuery
 
-# The special timestamps of ListOffsets. The last needs version 7 (KIP-734).
+# The special timestamps of ListOffsets.
 LATEST = -1
 EARLIEST = -2
 MAX_TIMESTAMP = -3
+EARLIEST_LOCAL = -4
+LATEST_TIERED = -5
+EARLIEST_PENDING_UPLOAD = -6
+FIRST_VERSIONS = MappingProxyType(
+    {LATEST: 0, EARLIEST: 0, MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9, EARLIEST_PENDING_UPLOAD: 11}
+)
+"""The version of ListOffsets that each special timestamp needs. There is no tiered storage: all records are local."""
 
 HIGH_WATERMARK = -1
 """The offset by which DeleteRecords asks to delete all records."""
@@ -84,18 +92,20 @@ class LogOffsetHandlers:
         With `read_committed`, the records from the first open transaction on are ignored.
         """
         time_ms: int = row.timestamp
+        if time_ms < 0 and (time_ms not in FIRST_VERSIONS or request.__version__ < FIRST_VERSIONS[time_ms]):
+            raise KafkaError(ErrorCode.unsupported_version)
         if time_ms >= 0:
             answer = await query_partition(self._stream, topic, row.partition_index, StreamQuery.TIME, time_ms)
-        elif time_ms == MAX_TIMESTAMP and request.__version__ >= 7:
+        elif time_ms == MAX_TIMESTAMP:
             answer = await query_partition(self._stream, topic, row.partition_index, StreamQuery.MAX_TIME)
-        elif time_ms in (EARLIEST, LATEST):
-            answer = await query_partition(self._stream, topic, row.partition_index)
         else:
-            raise KafkaError(ErrorCode.unsupported_version)
+            answer = await query_partition(self._stream, topic, row.partition_index)
+        if time_ms in (LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
+            return TimestampedOffset()
         # `stable` is the last stable offset, and `data` is the batch that a query by time has found.
         end = answer.stable if getattr(request, "isolation_level", 0) == READ_COMMITTED else answer.end
-        if time_ms in (EARLIEST, LATEST):
-            return TimestampedOffset(answer.start if time_ms == EARLIEST else end)
+        if time_ms in (EARLIEST, EARLIEST_LOCAL, LATEST):
+            return TimestampedOffset(end if time_ms == LATEST else answer.start)
         if time_ms == MAX_TIMESTAMP and answer.data:
             time_ms = max_time_ms(answer.data, answer.start)
         try:

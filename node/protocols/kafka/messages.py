@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import MISSING, fields, is_dataclass
 from datetime import timedelta
 from enum import IntEnum
 from functools import cache
 from io import BytesIO
 from types import MappingProxyType
-from typing import NamedTuple, get_args, get_type_hints
+from typing import Any, NamedTuple, get_args, get_type_hints
 
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader, entity_writer
@@ -59,7 +59,9 @@ class ApiKey(IntEnum):
     DELETE_GROUPS = 42
     INCREMENTAL_ALTER_CONFIGS = 44
     OFFSET_DELETE = 47
+    DESCRIBE_CLUSTER = 60
     CONSUMER_GROUP_HEARTBEAT = 68
+    CONSUMER_GROUP_DESCRIBE = 69
 
 
 class _RequestReader(NamedTuple):
@@ -101,15 +103,34 @@ def encode_response(key: int, version: int, correlation_id: int, response: Entit
     return frame.getvalue()
 
 
-def convert(message: Entity, schema: type[Entity]) -> Entity:
-    """Copy a message into `schema`, whose fields must be a subset of its own, such as those of an older version."""
+def convert(message: Entity, schema: type[Entity], derive: Callable[[Entity, str], object] | None = None) -> Entity:
+    """Copy a message into the schema of another version.
+
+    A field that the message lacks gets the value that `derive` returns for its struct and its name. If that is MISSING,
+    it gets its default.
+    """
     if type(message) is schema:
         return message
-    values = {field.name: getattr(message, field.name) for field in fields(schema)}
-    for name, row_schema in nested_schemas(schema).items():
-        if values[name] is not None:
-            values[name] = tuple([convert(row, row_schema) for row in values[name]])
+    nested = nested_schemas(schema)
+    values: dict[str, object] = {}
+    for name in _field_names(schema):
+        value: Any = getattr(message, name, MISSING)
+        if value is MISSING and derive is not None:
+            value = derive(message, name)
+        if value is MISSING:
+            continue
+        if value is None or name not in nested:
+            values[name] = value
+        elif isinstance(value, tuple):
+            values[name] = tuple([convert(row, nested[name], derive) for row in value])
+        else:
+            values[name] = convert(value, nested[name], derive)
     return schema(**values)
+
+
+@cache
+def _field_names(schema: type[Entity]) -> tuple[str, ...]:
+    return tuple(field.name for field in fields(schema))
 
 
 @cache

@@ -1,12 +1,17 @@
-"""The Metadata API, from which clients learn the brokers, the topics and the leader of each partition."""
+"""Metadata and DescribeCluster, from which clients learn the brokers, the topics and the leader of each partition."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence, Set
+from dataclasses import replace
+from uuid import UUID
 
+from kio.schema.describe_cluster.v2.request import DescribeClusterRequest
+from kio.schema.describe_cluster.v2.response import DescribeClusterBroker, DescribeClusterResponse
 from kio.schema.errors import ErrorCode
-from kio.schema.metadata.v8.request import MetadataRequest
-from kio.schema.metadata.v8.response import (
+from kio.schema.metadata.v10.response import MetadataResponse as ResponseWithClusterOperations
+from kio.schema.metadata.v13.request import MetadataRequest
+from kio.schema.metadata.v13.response import (
     MetadataResponse,
     MetadataResponseBroker,
     MetadataResponsePartition,
@@ -14,14 +19,18 @@ from kio.schema.metadata.v8.response import (
 )
 from kio.schema.types import BrokerId, TopicName
 from kio.static.primitive import i32
+from kio.static.protocol import Entity
 
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.formats.record_batches import TOPIC_NAME, partition_name
+from tenfold.node.engines.stream.assignors import TopicLayout
+from tenfold.node.protocols.kafka import broker_configs
 from tenfold.node.protocols.kafka.acls import CLUSTER_OPERATIONS, TOPIC_OPERATIONS, authorized_operations
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.broker import NO_BROKER, Broker, broker_id
 from tenfold.node.protocols.kafka.errors import KafkaError
-from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.protocols.kafka.messages import NO_THROTTLE, convert
+from tenfold.node.protocols.kafka.topic_ids import names_by_id
 from tenfold.node.protocols.kafka.topics import find_colliding_topic
 
 TOPIC_REFUSED = ErrorCode.topic_authorization_failed
@@ -34,68 +43,92 @@ class MetadataHandler:
         self._broker = broker
         self._stream = broker.stream
 
-    async def metadata(self, request: MetadataRequest, caller: Caller) -> MetadataResponse:
-        """Describe the requested topics or all topics. Missing ones are created, unless the client forbids that."""
-        partition_counts = {topic.topic: topic.partitions for topic in await self._stream.list()}
-        wants_all = request.topics is None or (request.__version__ == 0 and not request.topics)
-        names: list[str] = list(partition_counts) if wants_all else [topic.name for topic in request.topics or ()]
-        may_create = getattr(request, "allow_auto_topic_creation", True)
-        errors = dict.fromkeys((name for name in names if not caller.may(Right.READ, name)), TOPIC_REFUSED)
-        partition_counts = {name: count for name, count in partition_counts.items() if name not in errors}
-        if wants_all:
-            names = list(partition_counts)
-        for name in dict.fromkeys(names).keys() - errors.keys() - partition_counts.keys():
-            if not caller.may(Right.ADMIN, name):  # It must not be created.
-                errors[name] = ErrorCode.unknown_topic_or_partition
-        allowed = [name for name in names if name not in errors]
-        errors |= await self._create_missing_topics(allowed, partition_counts, may_create=may_create)
-        keys = {name: [partition_name(name, index) for index in range(partition_counts.get(name, 0))] for name in names}
-        leaders = await self._broker.leaders(key for topic_keys in keys.values() for key in topic_keys)
-        brokers = self._broker.live_brokers(caller.local_host)
-        live_ids = {broker.node_id for broker in brokers}
-        wants_topic_operations = getattr(request, "include_topic_authorized_operations", False)
-        wants_cluster_operations = getattr(request, "include_cluster_authorized_operations", False)
-        topics = [
-            MetadataResponseTopic(
-                name=TopicName(name),
-                error_code=errors.get(name, ErrorCode.none),
-                partitions=tuple(
-                    self._describe_partition(index, key, leaders, live_ids) for index, key in enumerate(topic_keys)
-                ),
-                topic_authorized_operations=authorized_operations(TOPIC_OPERATIONS, requested=wants_topic_operations),
-            )
-            for name, topic_keys in keys.items()
+    async def describe_cluster(self, request: DescribeClusterRequest, caller: Caller) -> DescribeClusterResponse:
+        """Describe the brokers that are up (KIP-700)."""
+        brokers = [
+            DescribeClusterBroker(broker_id=node, host=host, port=port, is_fenced=False)
+            for node, host, port in self._broker.live_brokers(caller.local_host)
         ]
-        return MetadataResponse(
+        wants_operations = request.include_cluster_authorized_operations
+        return DescribeClusterResponse(
+            throttle_time=NO_THROTTLE,
+            error_code=ErrorCode.none,
+            cluster_id=self._broker.cluster_id,
+            controller_id=broker_id(self._broker.node_name),
+            brokers=tuple(brokers),
+            cluster_authorized_operations=authorized_operations(CLUSTER_OPERATIONS, requested=wants_operations),
+        )
+
+    async def metadata(self, request: MetadataRequest, caller: Caller) -> Entity:
+        """Describe the requested topics or all topics. Missing ones are created, unless the client forbids that."""
+        catalog = await self._broker.topics.read()
+        layouts = {name: layout for name, layout in catalog.items() if caller.may(Right.READ, name)}
+        names, unknown_topics = _requested_topics(request, layouts)
+        errors = dict.fromkeys((name for name in names if not caller.may(Right.READ, name)), TOPIC_REFUSED)
+        missing = [name for name in names if name not in layouts and name not in errors]
+        may_create = getattr(request, "allow_auto_topic_creation", True)
+        if missing:
+            errors |= await self._create_missing_topics(missing, layouts, caller, may_create=may_create)
+        wants_operations = getattr(request, "include_topic_authorized_operations", False)
+        operations = authorized_operations(TOPIC_OPERATIONS, requested=wants_operations)
+        topics = await self._describe_topics({name: layouts[name] for name in names if name not in errors}, operations)
+        topics |= {name: _topic_error(TopicName(name), None, code) for name, code in errors.items()}
+        brokers = self._broker.live_brokers(caller.local_host)
+        response = MetadataResponse(
             throttle_time=NO_THROTTLE,
             brokers=tuple(MetadataResponseBroker(node_id=node, host=host, port=port) for node, host, port in brokers),
             cluster_id=self._broker.cluster_id,
             controller_id=broker_id(self._broker.node_name),  # every node accepts admin requests
-            topics=tuple(topics),
-            cluster_authorized_operations=authorized_operations(CLUSTER_OPERATIONS, requested=wants_cluster_operations),
+            topics=(*(topics[name] for name in names), *unknown_topics),
+            error_code=ErrorCode.none,
+        )
+        if not getattr(request, "include_cluster_authorized_operations", False):  # versions 8 to 10
+            return response
+        cluster_operations = authorized_operations(CLUSTER_OPERATIONS, requested=True)
+        return replace(
+            convert(response, ResponseWithClusterOperations), cluster_authorized_operations=cluster_operations
         )
 
     async def _create_missing_topics(
-        self, names: Sequence[str], partition_counts: dict[str, int], *, may_create: bool
+        self, names: Sequence[str], layouts: dict[str, TopicLayout], caller: Caller, *, may_create: bool
     ) -> dict[str, ErrorCode]:
-        """Create the topics that are not in `partition_counts`, if allowed, and add them there.
-
-        Return the error of each topic that is still missing.
-        """
+        """Create topics, if allowed, and add them to `layouts`. Return the error of each one that is still missing."""
         errors = {}
-        for name in dict.fromkeys(names):
-            if name in partition_counts:
-                continue
-            if not TOPIC_NAME.match(name) or (may_create and find_colliding_topic(name, partition_counts)):
+        defaults = await broker_configs.read_values(self._broker) if may_create else {}
+        for name in names:
+            is_created = defaults.get(broker_configs.AUTO_CREATE) == "true" and caller.may(Right.ADMIN, name)
+            if not TOPIC_NAME.match(name) or (is_created and find_colliding_topic(name, layouts)):
                 errors[name] = ErrorCode.invalid_topic_exception
                 continue
-            if may_create:
-                # The count is None if another client has just created the topic.
-                created_count = await self._stream.create_if_absent(name, partitions=1)
-                partition_counts[name] = created_count or await self._stream.partition_count(name) or 0
-            if not partition_counts.get(name):
+            if is_created:
+                await self._stream.create_if_absent(name, partitions=int(defaults[broker_configs.PARTITIONS]))
+                if layout := (await self._broker.topics.read()).get(name):
+                    layouts[name] = layout
+            if name not in layouts:
                 errors[name] = ErrorCode.unknown_topic_or_partition
         return errors
+
+    async def _describe_topics(
+        self, layouts: Mapping[str, TopicLayout], operations: i32
+    ) -> dict[str, MetadataResponseTopic]:
+        keys = {
+            name: [partition_name(name, index) for index in range(layout.partition_count)]
+            for name, layout in layouts.items()
+        }
+        leaders = await self._broker.leaders(key for topic_keys in keys.values() for key in topic_keys)
+        live_ids = self._broker.live_broker_ids()
+        return {
+            name: MetadataResponseTopic(
+                name=TopicName(name),
+                topic_id=UUID(bytes=layouts[name].topic_id),
+                error_code=ErrorCode.none,
+                partitions=tuple(
+                    self._describe_partition(index, key, leaders, live_ids) for index, key in enumerate(topic_keys)
+                ),
+                topic_authorized_operations=operations,
+            )
+            for name, topic_keys in keys.items()
+        }
 
     def _describe_partition(
         self, partition: int, key: bytes, leaders: Mapping[int, BrokerId], live_ids: Set[BrokerId]
@@ -115,9 +148,45 @@ class MetadataHandler:
         )
 
 
+def _requested_topics(
+    request: MetadataRequest, layouts: Mapping[str, TopicLayout]
+) -> tuple[list[str], list[MetadataResponseTopic]]:
+    """Return the names of the requested topics, and an error for each requested id that is not in `layouts`."""
+    if request.topics is None or (request.__version__ == 0 and not request.topics):
+        return list(layouts), []
+    known = names_by_id(layouts)
+    names: list[str] = []
+    unknown = []
+    for topic in request.topics:
+        topic_id: UUID | None = getattr(topic, "topic_id", None)
+        if topic_id is None or topic.name:
+            names.append(topic.name or "")
+        elif topic_id in known:
+            names.append(known[topic_id])
+        else:
+            unknown.append(_topic_error(_no_name(request), topic_id, ErrorCode.unknown_topic_id))
+    return list(dict.fromkeys(names)), unknown
+
+
+def _no_name(request: MetadataRequest) -> TopicName | None:
+    """Return the name of a topic that is known only by its id. It can be null from version 12 on."""
+    return None if request.__version__ >= 12 else TopicName("")
+
+
+def _topic_error(name: TopicName | None, topic_id: UUID | None, code: ErrorCode) -> MetadataResponseTopic:
+    return MetadataResponseTopic(name=name, topic_id=topic_id, error_code=code, partitions=())
+
+
 def metadata_error(request: MetadataRequest, error: KafkaError) -> MetadataResponse:
-    """Report an error for each requested topic."""
+    """Report an error for each requested topic. One for the whole response would make clients bootstrap again."""
     topics = [
-        MetadataResponseTopic(name=topic.name, error_code=error.code, partitions=()) for topic in request.topics or ()
+        _topic_error(topic.name or _no_name(request), getattr(topic, "topic_id", None), error.code)
+        for topic in request.topics or ()
     ]
-    return MetadataResponse(throttle_time=NO_THROTTLE, brokers=(), topics=tuple(topics))
+    return MetadataResponse(throttle_time=NO_THROTTLE, brokers=(), topics=tuple(topics), error_code=ErrorCode.none)
+
+
+def describe_cluster_error(request: DescribeClusterRequest, error: KafkaError) -> DescribeClusterResponse:
+    return DescribeClusterResponse(
+        throttle_time=NO_THROTTLE, error_code=error.code, error_message=error.message, cluster_id="", brokers=()
+    )

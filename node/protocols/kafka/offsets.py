@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import repeat
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from kio.schema.errors import ErrorCode
 from kio.schema.offset_commit.v7.request import OffsetCommitRequest, OffsetCommitRequestPartition
@@ -27,25 +27,29 @@ from kio.schema.offset_delete.v0.response import (
     OffsetDeleteResponsePartition,
     OffsetDeleteResponseTopic,
 )
-from kio.schema.offset_fetch.v7.request import OffsetFetchRequest
-from kio.schema.offset_fetch.v7.response import (
+from kio.schema.offset_fetch.v7.response import OffsetFetchResponse as SingleGroupResponse
+from kio.schema.offset_fetch.v9.request import OffsetFetchRequest, OffsetFetchRequestGroup
+from kio.schema.offset_fetch.v9.response import (
     OffsetFetchResponse,
-    OffsetFetchResponsePartition,
-    OffsetFetchResponseTopic,
+    OffsetFetchResponseGroup,
+    OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopics,
 )
 from kio.schema.txn_offset_commit.v3.request import TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition
 from kio.schema.types import TopicName
 from kio.static.primitive import i32, i64
+from kio.static.protocol import Entity
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.grouping import group_by_key
-from tenfold.node.engines.stream.consumer_group import CONSUMER_PROTOCOL_TYPE, ConsumerGroup
-from tenfold.node.engines.stream.group_coordinator import DELETE_OFFSET, GroupCoordinator
-from tenfold.node.protocols.kafka.api import Caller
+from tenfold.node.engines.stream.consumer_group import CONSUMER_PROTOCOL_TYPE, MemberIdentity
+from tenfold.node.engines.stream.group_coordinator import DELETE_OFFSET, Group, GroupCoordinator
+from tenfold.node.engines.stream.incremental_group import IncrementalGroup
+from tenfold.node.protocols.kafka.api import Caller, gather_results
 from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.errors import KafkaError, code_of
 from tenfold.node.protocols.kafka.groups import member_identity
-from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.protocols.kafka.messages import NO_THROTTLE, convert
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 
 METADATA_MAX = 4096
@@ -147,21 +151,33 @@ class OffsetHandlers:
 
     # -- fetching and deleting -----------------------------------------------------------------------------------------
 
-    async def offset_fetch(self, request: OffsetFetchRequest, caller: Caller) -> OffsetFetchResponse:
-        """Return committed offsets. A request without topics asks for all offsets of the group."""
+    async def offset_fetch(self, request: OffsetFetchRequest, caller: Caller) -> Entity:
+        """Return the committed offsets of groups."""
+        require_stable = getattr(request, "require_stable", False)
+        work = [self._fetch_group(group, require_stable=require_stable) for group in _requested_groups(request)]
+        return build_offset_fetch_response(request, await gather_results(work, ErrorCode.not_coordinator))
+
+    async def _fetch_group(self, request: OffsetFetchRequestGroup, *, require_stable: bool) -> OffsetFetchResponseGroup:
+        """Return one group's offsets, or all of them if no topics are given. A member must have its current epoch."""
+        member_id = getattr(request, "member_id", None)
+        epoch = getattr(request, "member_epoch", -1)
+        if member_id and epoch >= 0:
+            group = self._coordinator.group(request.group_id)
+            if isinstance(group, IncrementalGroup):
+                group.check_commit(MemberIdentity(member_id), epoch)
         committed, pending = await self._broker.stream.offsets_and_pending(request.group_id)
         offsets = {}
         for row in committed:
             leader_epoch = row.leader_epoch if row.HasField("leader_epoch") else -1
             offset = FetchedOffset(row.offset, leader_epoch, row.data.decode())
             offsets[TopicPartition(row.topic, row.partition)] = offset
-        if getattr(request, "require_stable", False):
+        if require_stable:
             unstable = FetchedOffset(error_code=ErrorCode.unstable_offset_commit)
             offsets |= {TopicPartition(row.topic, row.partition): unstable for row in pending}
         indexes_by_topic = (
             list(group_by_key(offsets).items()) if request.topics is None else _requested_partitions(request)
         )
-        return _build_offset_fetch_response(indexes_by_topic, offsets, default=FetchedOffset())
+        return _build_group_offsets(request, indexes_by_topic, offsets, default=FetchedOffset())
 
     async def offset_delete(self, request: OffsetDeleteRequest, caller: Caller) -> OffsetDeleteResponse:
         """Delete offsets, except in topics to which a member subscribes."""
@@ -204,12 +220,19 @@ def _leader_epoch(row: CommitRow) -> int | None:
     return leader_epoch if leader_epoch >= 0 or row.committed_offset < 0 else None
 
 
-def _requested_partitions(request: OffsetFetchRequest) -> Sequence[tuple[str, Sequence[int]]]:
+def _requested_groups(request: OffsetFetchRequest) -> Sequence[OffsetFetchRequestGroup]:
+    """Return the groups of a request. Before version 8, the request itself has the fields of its one group."""
+    return request.groups if request.__version__ >= 8 else [cast(OffsetFetchRequestGroup, request)]
+
+
+def _requested_partitions(request: OffsetFetchRequestGroup) -> Sequence[tuple[str, Sequence[int]]]:
     return [(topic.name, topic.partition_indexes) for topic in request.topics or ()]
 
 
-def _subscribed_topics(group: ConsumerGroup) -> set[str]:
+def _subscribed_topics(group: Group) -> set[str]:
     """Return the topics to which a group's members subscribe. Raises NON_EMPTY_GROUP if that cannot be known."""
+    if isinstance(group, IncrementalGroup):
+        return {topic for member in group.members.values() for topic in member.topics}
     if group.members and group.protocol_type != CONSUMER_PROTOCOL_TYPE:
         raise KafkaError(ErrorCode.non_empty_group)
     subscriptions = [metadata for member in group.members.values() for metadata in member.protocols.values()]
@@ -247,11 +270,12 @@ def build_offset_commit_response(request: CommitRequest, errors: Iterator[KafkaE
     return OffsetCommitResponse(throttle_time=NO_THROTTLE, topics=tuple(topics))
 
 
-def _build_offset_fetch_response(
+def _build_group_offsets(
+    request: OffsetFetchRequestGroup,
     indexes_by_topic: Sequence[tuple[str, Sequence[int]]],
     offsets: Mapping[TopicPartition, FetchedOffset],
     default: FetchedOffset,
-) -> OffsetFetchResponse:
+) -> OffsetFetchResponseGroup:
     """Report the requested partitions of each topic. `default` is for those that are not in `offsets`."""
     topics = []
     for topic, indexes in indexes_by_topic:
@@ -259,7 +283,7 @@ def _build_offset_fetch_response(
         for index in indexes:
             offset = offsets.get(TopicPartition(topic, index), default)
             partitions.append(
-                OffsetFetchResponsePartition(
+                OffsetFetchResponsePartitions(
                     partition_index=i32(index),
                     committed_offset=i64(offset.offset),
                     committed_leader_epoch=i32(offset.leader_epoch),
@@ -267,13 +291,24 @@ def _build_offset_fetch_response(
                     error_code=offset.error_code,
                 )
             )
-        topics.append(OffsetFetchResponseTopic(name=TopicName(topic), partitions=tuple(partitions)))
-    return OffsetFetchResponse(throttle_time=NO_THROTTLE, topics=tuple(topics), error_code=default.error_code)
+        topics.append(OffsetFetchResponseTopics(name=TopicName(topic), partitions=tuple(partitions)))
+    return OffsetFetchResponseGroup(group_id=request.group_id, topics=tuple(topics), error_code=default.error_code)
 
 
-def offset_fetch_error(request: OffsetFetchRequest, error: KafkaError) -> OffsetFetchResponse:
-    failure = FetchedOffset(offset=0, metadata=None, error_code=error.code)
-    return _build_offset_fetch_response(_requested_partitions(request), {}, default=failure)
+def build_offset_fetch_response(
+    request: OffsetFetchRequest, results: Iterator[OffsetFetchResponseGroup | KafkaError]
+) -> Entity:
+    """Build the response from the offsets or the error of each group, in the order of the request."""
+    groups = []
+    for group, result in zip(_requested_groups(request), results, strict=False):  # endless if the request failed
+        if isinstance(result, KafkaError):
+            failure = FetchedOffset(error_code=result.code)
+            groups.append(_build_group_offsets(group, _requested_partitions(group), {}, default=failure))
+        else:
+            groups.append(result)
+    if request.__version__ < 8:
+        return convert(groups[0], SingleGroupResponse, lambda _row, _throttle_time: NO_THROTTLE)
+    return OffsetFetchResponse(throttle_time=NO_THROTTLE, groups=tuple(groups))
 
 
 def _build_offset_delete_response(

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from time import perf_counter
 from typing import Any, cast
@@ -22,6 +22,7 @@ from kio.schema.api_versions.v4.request import ApiVersionsRequest
 from kio.schema.api_versions.v4.response import ApiVersion, ApiVersionsResponse
 from kio.schema.errors import ErrorCode
 from kio.static.primitive import i16
+from kio.static.protocol import Entity
 
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.protocols import ProtocolSettings
@@ -97,16 +98,18 @@ class KafkaServer:
     def effect_of(self, key: int) -> Effect:
         return self.apis[key].effect if key in self.apis else Effect.NONE
 
-    async def choose_fault(self, frame: bytes) -> Kind | None:
+    async def choose_fault(self, frame: bytes, caller: Caller) -> Kind | None:
         """Return the fault that hits a request, after any delay. `respond` deals with a frame that is invalid."""
         key, version = struct.unpack_from(">hh", frame)
         api = self.apis.get(key)
-        if api is None or not api.oldest <= version <= api.newest:
+        if api is None or version not in api.versions:
             return None
         try:
             client_id, request = decode_request(key, version, frame)
         except Exception:  # kio does not limit what it raises for malformed input
             return None
+        if translation := await api.translation_for(key, request, caller):
+            request = translation.request_with_names(api.newest)
         fault = await self.hook.intercept(
             self.hook.describe(faults.OPERATION_NAMES[key], faults.resources_of(request), client_id)
         )
@@ -118,7 +121,7 @@ class KafkaServer:
         """Return the bytes to send in response to a frame, or None if the connection must be closed."""
         key, version, correlation_id = struct.unpack_from(">hhi", frame)
         api = self.apis.get(key)
-        if api is None or not api.oldest <= version <= api.newest:
+        if api is None or version not in api.versions:
             return self._unsupported_version(key, correlation_id)
         try:
             caller.client_id, request = decode_request(key, version, frame)
@@ -127,8 +130,16 @@ class KafkaServer:
             return None
         started_at = perf_counter()
         failed = True
+        if translation := await api.translation_for(key, request, caller):
+            request = translation.request_with_names(api.newest)
+
+        def encode(response: Entity) -> bytes:
+            versioned = translation.response_with_ids(response) if translation else response
+            return encode_response(key, version, correlation_id, versioned)
+
         try:
-            response = self._refuse(key, request, caller, fault) or await api.handle(request, caller)
+            unknown_names = translation.unknown_names if translation else ()
+            response = self._refuse(key, request, caller, fault, unknown_names) or await api.handle(request, caller)
             if fault is Kind.LOSE_REPLY:
                 return None
             failed = fault is not None or (isinstance(response, KafkaError) and response.code == api.retriable_code)
@@ -136,20 +147,22 @@ class KafkaServer:
                 response = api.error_response(request, response)
             if fault is Kind.THROTTLE and response is not None:
                 response = faults.with_throttle_time(response)
-            return b"" if response is None else encode_response(key, version, correlation_id, response)
+            return b"" if response is None else encode(response)
         except Disconnect:
             return None
         except Exception as error:  # a bug in a handler fails only this request
             log.error("request failed", key=key, version=version, client=caller.client_id, exc_info=error)
-            response = api.error_response(request, KafkaError(ErrorCode.unknown_server_error))
-            return encode_response(key, version, correlation_id, response)
+            return encode(api.error_response(request, KafkaError(ErrorCode.unknown_server_error)))
         finally:
             if key != ApiKey.API_VERSIONS:
                 self.hook.count(faults.OPERATION_NAMES[key], perf_counter() - started_at, failed=failed)
 
-    def _refuse(self, key: int, request: object, caller: Caller, fault: Kind | None) -> KafkaError | None:
+    def _refuse(
+        self, key: int, request: object, caller: Caller, fault: Kind | None, unknown_names: Collection[str]
+    ) -> KafkaError | None:
         """Return the error for a request that lacks a right or that a fault rejects. Raises Disconnect."""
-        if caller.credential is not None and (error := access.refusal_of(self.hook, caller.credential, key, request)):
+        credential = caller.credential
+        if credential is not None and (error := access.refusal_of(self.hook, credential, key, request, unknown_names)):
             if getattr(request, "acks", None) == 0:
                 raise Disconnect
             return error
@@ -167,7 +180,7 @@ class KafkaServer:
 
     def _build_versions_response(self, error_code: ErrorCode) -> ApiVersionsResponse:
         """List every served API with its range of versions."""
-        ranges = {key: (api.oldest, api.newest) for key, api in self.apis.items()}
+        ranges = {key: (api.oldest, api.versions[-1]) for key, api in self.apis.items()}
         ranges |= {key: (0, newest) for key, newest in sasl.NEWEST_VERSIONS.items()}
         versions = tuple(
             ApiVersion(api_key=i16(key), min_version=i16(oldest), max_version=i16(newest))
@@ -227,7 +240,7 @@ class Connection:
             if running_writes and key != pipelined_key:
                 await asyncio.wait(running_writes)
             # A delay holds up the requests behind this one too, so that they keep their order.
-            fault = await self._server.choose_fault(frame) if self._server.hook.has_rules else None
+            fault = await self._server.choose_fault(frame, self._caller) if self._server.hook.has_rules else None
             task = asyncio.ensure_future(self._server.respond(frame, self._caller, fault))
             effect = self._server.effect_of(key)
             if effect is not Effect.NONE:

@@ -18,20 +18,16 @@ from kio.schema.errors import ErrorCode
 from kio.static.primitive import i8
 
 from tenfold.cluster.formats.record_batches import CATALOG_KEY
-from tenfold.node.protocols.kafka import configs
+from tenfold.node.protocols.kafka import broker_configs, configs
 from tenfold.node.protocols.kafka.api import Caller, gather_results
 from tenfold.node.protocols.kafka.broker import Broker
-from tenfold.node.protocols.kafka.configs import TOPIC_CONFIGS, ConfigType
+from tenfold.node.protocols.kafka.configs import SOURCE_CLUSTER, SOURCE_DEFAULT, SOURCE_TOPIC, TOPIC_CONFIGS, ConfigType
 from tenfold.node.protocols.kafka.errors import KafkaError, code_of, message_of
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE, ApiKey
 from tenfold.node.protocols.kafka.topics import check_named_once, lock_topic, replication_factor, require_topic
 
 TOPIC_RESOURCE = 2
 BROKER_RESOURCE = 4
-
-# Where the value of a config comes from.
-SOURCE_TOPIC = i8(1)
-SOURCE_DEFAULT = i8(5)
 
 
 class ConfigEntry(NamedTuple):
@@ -45,7 +41,7 @@ class ConfigEntry(NamedTuple):
 
 
 class ConfigHandlers:
-    """Handles each resource of a request on its own. Only the configs of topics can change."""
+    """Handles each resource of a request on its own."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -60,10 +56,9 @@ class ConfigHandlers:
         if resource.resource_type == TOPIC_RESOURCE:
             entries = await self._topic_configs(resource.resource_name)
         elif resource.resource_type == BROKER_RESOURCE:
-            entries = self._broker_configs(resource.resource_name)
+            entries = await self._broker_configs(resource.resource_name)
         else:
-            message = f"resource_type={resource.resource_type}, must be 2 (topic) or 4 (broker)"
-            raise KafkaError(ErrorCode.invalid_request, message)
+            raise _invalid_resource_type(resource.resource_type)
         names = resource.configuration_keys
         return [entry for entry in entries if not names or entry.name in names]
 
@@ -76,18 +71,23 @@ class ConfigHandlers:
             for name, config in TOPIC_CONFIGS.items()
         ]
 
-    def _broker_configs(self, node_id: str) -> list[ConfigEntry]:
-        """Return the fixed values that tools look up. The empty name asks for dynamic defaults, and there are none."""
+    async def _broker_configs(self, node_id: str) -> list[ConfigEntry]:
+        """Return the values that tools look up. The empty name asks for those that were set for all brokers."""
+        overrides = await broker_configs.read_overrides(self._broker)
+        types = {broker_configs.AUTO_CREATE: ConfigType.BOOLEAN, broker_configs.PARTITIONS: ConfigType.INT}
+        changeable = [
+            ConfigEntry(name, types[name], default, overrides.get(name))
+            for name, default in broker_configs.DEFAULTS.items()
+        ]
         if not node_id:
-            return []
+            return [entry for entry in changeable if entry.override is not None]
         if node_id not in map(str, self._broker.live_broker_ids()):
             raise KafkaError(ErrorCode.invalid_request, f"resource_name={node_id[:100]!r}, must be the id of a broker")
         return [
             ConfigEntry("broker.id", ConfigType.INT, node_id),
             ConfigEntry("node.id", ConfigType.INT, node_id),
-            ConfigEntry("auto.create.topics.enable", ConfigType.BOOLEAN, "true"),
+            *changeable,
             ConfigEntry("delete.topic.enable", ConfigType.BOOLEAN, "true"),
-            ConfigEntry("num.partitions", ConfigType.INT, "1"),
             ConfigEntry("default.replication.factor", ConfigType.INT, str(len(self._broker.replica_ids(CATALOG_KEY)))),
             ConfigEntry("min.insync.replicas", ConfigType.INT, "1"),
             ConfigEntry("message.max.bytes", ConfigType.INT, str(configs.BATCH_BYTES_MAX)),
@@ -102,8 +102,22 @@ class ConfigHandlers:
 
         Their messages have the same fields, except that each incremental change also has an operation.
         """
-        work = [self._alter_topic(resource, request) for resource in request.resources]
+        work = [self._alter(resource, request) for resource in request.resources]
         return build_alter_configs_response(request, await gather_results(work, ErrorCode.request_timed_out))
+
+    async def _alter(self, resource: AlterConfigsResource, request: AlterConfigsRequest) -> None:
+        """Change a topic, or the defaults of all brokers. A change that names one broker applies to all of them too."""
+        if len({change.name for change in resource.configs}) < len(resource.configs):
+            raise KafkaError(ErrorCode.invalid_request, "configs must not name a config twice")
+        if resource.resource_type == TOPIC_RESOURCE:
+            await self._alter_topic(resource, request)
+        elif resource.resource_type == BROKER_RESOURCE:
+            await self._broker_configs(resource.resource_name)  # checks the name
+            await broker_configs.alter(
+                self._broker, resource.configs, replaces_all=_replaces_all(request), validate_only=request.validate_only
+            )
+        else:
+            raise _invalid_resource_type(resource.resource_type)
 
     async def _alter_topic(self, resource: AlterConfigsResource, request: AlterConfigsRequest) -> None:
         """Validate the changes to one topic and store them, unless the request only asks for validation.
@@ -112,20 +126,24 @@ class ConfigHandlers:
         the read to the write.
         """
         topic = resource.resource_name
-        if resource.resource_type != TOPIC_RESOURCE:
-            raise KafkaError(ErrorCode.invalid_request, "resource_type must be 2: only topics have configs that change")
         topics = [other.resource_name for other in request.resources if other.resource_type == TOPIC_RESOURCE]
         check_named_once(topic, topics)
-        if len({change.name for change in resource.configs}) < len(resource.configs):
-            raise KafkaError(ErrorCode.invalid_request, "configs must not name a config twice")
         async with lock_topic(self._broker, topic) as stored:
-            replaces_all = ApiKey(request.__api_key__) is ApiKey.ALTER_CONFIGS
-            current = {} if replaces_all else configs.overrides(stored.settings)
+            current = {} if _replaces_all(request) else configs.overrides(stored.settings)
             updated = configs.apply_changes(current, resource.configs)
             settings = configs.to_settings(updated, replication_factor(self._broker, topic))
+            settings.incarnation = stored.settings.incarnation
             if not request.validate_only:
                 no_new_partitions = range(0)
                 await self._broker.stream.update_topic(topic, no_new_partitions, settings)
+
+
+def _replaces_all(request: AlterConfigsRequest) -> bool:
+    return ApiKey(request.__api_key__) is ApiKey.ALTER_CONFIGS
+
+
+def _invalid_resource_type(resource_type: int) -> KafkaError:
+    return KafkaError(ErrorCode.invalid_request, f"resource_type={resource_type}, must be 2 (topic) or 4 (broker)")
 
 
 def build_describe_configs_response(
@@ -154,14 +172,16 @@ def _describe_entry(
 ) -> DescribeConfigsResourceResult:
     """Describe one config. Its synonyms are the candidate values in order of precedence."""
     synonyms = [DescribeConfigsSynonym(name=entry.name, value=entry.default, source=SOURCE_DEFAULT)]
+    is_broker = resource.resource_type == BROKER_RESOURCE
     if entry.override is not None:
-        synonyms.insert(0, DescribeConfigsSynonym(name=entry.name, value=entry.override, source=SOURCE_TOPIC))
+        source = SOURCE_CLUSTER if is_broker else SOURCE_TOPIC
+        synonyms.insert(0, DescribeConfigsSynonym(name=entry.name, value=entry.override, source=source))
     wants_synonyms = request.include_synonyms
     wants_documentation = getattr(request, "include_documentation", False)  # absent before version 3
     return DescribeConfigsResourceResult(
         name=entry.name,
         value=synonyms[0].value,
-        read_only=resource.resource_type == BROKER_RESOURCE,
+        read_only=is_broker and entry.name not in broker_configs.DEFAULTS,
         config_source=synonyms[0].source,
         is_sensitive=False,
         synonyms=tuple(synonyms) if wants_synonyms else (),

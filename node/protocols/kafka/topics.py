@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 from kio.schema.create_partitions.v1.request import CreatePartitionsRequest, CreatePartitionsTopic
 from kio.schema.create_partitions.v1.response import CreatePartitionsResponse, CreatePartitionsTopicResult
-from kio.schema.create_topics.v4.request import CreatableTopic, CreateTopicsRequest
-from kio.schema.create_topics.v4.response import CreatableTopicResult, CreateTopicsResponse
-from kio.schema.delete_topics.v3.request import DeleteTopicsRequest
-from kio.schema.delete_topics.v3.response import DeletableTopicResult, DeleteTopicsResponse
+from kio.schema.create_topics.v7.request import CreatableTopic, CreateTopicsRequest
+from kio.schema.create_topics.v7.response import CreatableTopicConfigs, CreatableTopicResult, CreateTopicsResponse
+from kio.schema.delete_topics.v6.request import DeleteTopicsRequest, DeleteTopicState
+from kio.schema.delete_topics.v6.response import DeletableTopicResult, DeleteTopicsResponse
 from kio.schema.errors import ErrorCode
+from kio.schema.types import TopicName
+from kio.static.primitive import i16, i32
 from xxhash import xxh3_64_hexdigest
 
 from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.cluster.formats.record_batches import TOPIC_NAME, partition_name
-from tenfold.node.protocols.kafka import configs
+from tenfold.node.protocols.kafka import broker_configs, configs
 from tenfold.node.protocols.kafka.api import Caller, gather_results
 from tenfold.node.protocols.kafka.broker import Broker, Topic, get_topic
 from tenfold.node.protocols.kafka.errors import KafkaError, code_of, message_of
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.protocols.kafka.topic_ids import names_by_id, topic_id_of
 
 BROKER_DEFAULT = -1
 """The partition count or replication factor of a client that leaves the choice to the broker."""
@@ -38,7 +42,7 @@ class TopicHandlers:
         work = [self._create(topic, request) for topic in request.topics]
         return build_create_topics_response(request, await gather_results(work, ErrorCode.request_timed_out))
 
-    async def _create(self, topic: CreatableTopic, request: CreateTopicsRequest) -> None:
+    async def _create(self, topic: CreatableTopic, request: CreateTopicsRequest) -> CreatableTopicResult:
         """Validate one topic and create it, unless the request only asks for validation."""
         replicas = replication_factor(self._broker, topic.name)
         check_named_once(topic.name, [other.name for other in request.topics])
@@ -47,16 +51,29 @@ class TopicHandlers:
         if topic.replication_factor != BROKER_DEFAULT and not 1 <= topic.replication_factor <= replicas:
             message = f"replication_factor={topic.replication_factor}, must be -1 or 1 to {replicas}"
             raise KafkaError(ErrorCode.invalid_replication_factor, message)
-        partitions = 1 if topic.num_partitions == BROKER_DEFAULT else topic.num_partitions
+        partitions: int = topic.num_partitions
+        if partitions == BROKER_DEFAULT:
+            partitions = int((await broker_configs.read_values(self._broker))[broker_configs.PARTITIONS])
         if not 1 <= partitions <= PARTITIONS_MAX:
             message = f"num_partitions={partitions}, must be -1 or 1 to {PARTITIONS_MAX}"
             raise KafkaError(ErrorCode.invalid_partitions, message)
         settings = configs.to_settings(configs.apply_changes({}, topic.configs), replicas)
+        result = CreatableTopicResult(
+            name=topic.name,
+            topic_id=None,
+            error_code=ErrorCode.none,
+            error_message=None,
+            num_partitions=i32(partitions),
+            replication_factor=i16(replicas),
+            configs=_describe_configs(configs.overrides(settings)),
+        )
         if request.validate_only:
-            return
+            return result
         created_count = await self._stream.create_if_absent(topic.name, partitions, settings)
         if created_count is None:
             raise _already_exists(topic.name)
+        created = await get_topic(self._stream, topic.name)
+        return replace(result, topic_id=topic_id_of(topic.name, created.settings))
 
     async def _check_name_is_free(self, name: str) -> None:
         """Raise KafkaError if a name is invalid, is in use, or collides with that of another topic."""
@@ -92,12 +109,40 @@ class TopicHandlers:
 
     async def delete_topics(self, request: DeleteTopicsRequest, caller: Caller) -> DeleteTopicsResponse:
         """Delete topics with their records and the offsets of their consumers."""
-        work = [self._delete(name) for name in request.topic_names]
+        work = [self._delete(topic) for topic in _topics_to_delete(request)]
         return build_delete_topics_response(request, await gather_results(work, ErrorCode.request_timed_out))
 
-    async def _delete(self, name: str) -> None:
-        await require_topic(self._broker, name)
+    async def _delete(self, topic: DeleteTopicState) -> DeletableTopicResult:
+        """Delete a topic that is given by its name or by its id."""
+        name: str | None = topic.name
+        if (name is None) == (topic.topic_id is None):
+            raise KafkaError(ErrorCode.invalid_request, "either name or topic_id must be set")
+        if topic.topic_id is not None:
+            name = names_by_id(await self._broker.topics.read()).get(topic.topic_id)
+        if name is None:
+            raise KafkaError(ErrorCode.unknown_topic_id, f"there is no topic with the id {topic.topic_id}")
+        topic_id = topic_id_of(name, (await require_topic(self._broker, name)).settings)
         await self._stream.drop(name)
+        return DeletableTopicResult(name=TopicName(name), topic_id=topic_id, error_code=ErrorCode.none)
+
+
+def _topics_to_delete(request: DeleteTopicsRequest) -> Sequence[DeleteTopicState]:
+    """Return the topics of a request. Before version 6, it has only names."""
+    names: Sequence[TopicName] | None = getattr(request, "topic_names", None)
+    return request.topics if names is None else [DeleteTopicState(name=name, topic_id=None) for name in names]
+
+
+def _describe_configs(overrides: Mapping[str, str]) -> tuple[CreatableTopicConfigs, ...]:
+    return tuple(
+        CreatableTopicConfigs(
+            name=name,
+            value=configs.value_of(overrides, name),
+            read_only=False,
+            config_source=configs.SOURCE_TOPIC if name in overrides else configs.SOURCE_DEFAULT,
+            is_sensitive=False,
+        )
+        for name in configs.TOPIC_CONFIGS
+    )
 
 
 async def require_topic(broker: Broker, name: str) -> Topic:
@@ -143,14 +188,18 @@ def _already_exists(name: str) -> KafkaError:
 
 
 def build_create_topics_response(
-    request: CreateTopicsRequest, errors: Iterator[KafkaError | None]
+    request: CreateTopicsRequest, results: Iterator[CreatableTopicResult | KafkaError]
 ) -> CreateTopicsResponse:
-    """Build the response from the error, if any, of each topic, in the order of the request."""
-    results = [
-        CreatableTopicResult(name=topic.name, error_code=code_of(error), error_message=message_of(error))
-        for topic, error in zip(request.topics, errors, strict=False)  # endless if the whole request failed
+    """Build the response from the description or the error of each topic, in the order of the request."""
+    topics = [
+        CreatableTopicResult(
+            name=topic.name, topic_id=None, error_code=result.code, error_message=result.message, configs=()
+        )
+        if isinstance(result, KafkaError)
+        else result
+        for topic, result in zip(request.topics, results, strict=False)  # endless if the whole request failed
     ]
-    return CreateTopicsResponse(throttle_time=NO_THROTTLE, topics=tuple(results))
+    return CreateTopicsResponse(throttle_time=NO_THROTTLE, topics=tuple(topics))
 
 
 def build_create_partitions_response(
@@ -165,8 +214,15 @@ def build_create_partitions_response(
 
 
 def build_delete_topics_response(
-    request: DeleteTopicsRequest, errors: Iterator[KafkaError | None]
+    request: DeleteTopicsRequest, results: Iterator[DeletableTopicResult | KafkaError]
 ) -> DeleteTopicsResponse:
-    """Build the response from the error, if any, of each topic, in the order of the request."""
-    results = [DeletableTopicResult(name=name, error_code=code_of(next(errors))) for name in request.topic_names]
-    return DeleteTopicsResponse(throttle_time=NO_THROTTLE, responses=tuple(results))
+    """Build the response from the result or the error of each topic, in the order of the request."""
+    topics = [
+        DeletableTopicResult(
+            name=topic.name, topic_id=topic.topic_id, error_code=result.code, error_message=result.message
+        )
+        if isinstance(result, KafkaError)
+        else result
+        for topic, result in zip(_topics_to_delete(request), results, strict=False)  # endless if the request failed
+    ]
+    return DeleteTopicsResponse(throttle_time=NO_THROTTLE, responses=tuple(topics))

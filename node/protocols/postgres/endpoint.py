@@ -11,6 +11,7 @@ import socket
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 
+from tenfold.node.engines.postgres.configurator import Configurator
 from tenfold.node.engines.postgres.member import Member
 from tenfold.node.engines.postgres.ports import Ports
 from tenfold.node.engines.postgres.processes import stop_inherited_server
@@ -64,8 +65,10 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     endpoints.security.on_secret_changed.append(lambda: member.change_secret(endpoints.settings.secret))
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
     endpoints.reset_hooks["postgres"] = PostgresReset(proxy, endpoints.settings, server)
+    configurator = Configurator(client, server, lambda: proxy.has_local_primary)
     tasks = [
-        asyncio.create_task(work) for work in (member.run(), accept_clients(), proxy.end_sessions_while_isolated())
+        asyncio.create_task(work)
+        for work in (member.run(), configurator.run(), accept_clients(), proxy.end_sessions_while_isolated())
     ]
 
     async def stop() -> None:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kio.schema.offset_fetch.v7.request import OffsetFetchRequest
-from kio.schema.offset_fetch.v7.response import OffsetFetchResponse
+from kio.schema.offset_fetch.v9.request import OffsetFetchRequest
+from kio.static.protocol import Entity
 
 from tenfold.chaos.sim.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.stream.consumer_group import ConsumerGroup, MemberIdentity
@@ -25,9 +25,7 @@ def zombies_commit_offsets(group: ConsumerGroup, identity: MemberIdentity, gener
 
 
 @plant(OffsetHandlers, "offset_fetch", workload="kafka")
-async def offsets_ignore_transactions(
-    handlers: OffsetHandlers, request: OffsetFetchRequest, caller: Caller
-) -> OffsetFetchResponse:
+async def offsets_ignore_transactions(handlers: OffsetHandlers, request: OffsetFetchRequest, caller: Caller) -> Entity:
     """A partition's new owner starts at the committed offset while an open transaction has a later one."""
     return await ORIGINAL_OFFSET_FETCH(handlers, replace(request, require_stable=False), caller)
 

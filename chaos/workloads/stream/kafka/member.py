@@ -39,7 +39,12 @@ STALL_IN_TRANSACTION_S_MAX = 15.0
 COMMITS_BETWEEN_STALLS = (3, 12)
 """The range of the number of committed transactions between two stalls."""
 REBALANCE_ERRORS = frozenset(
-    (KafkaError.ILLEGAL_GENERATION, KafkaError.UNKNOWN_MEMBER_ID, KafkaError.REBALANCE_IN_PROGRESS)
+    (
+        KafkaError.ILLEGAL_GENERATION,
+        KafkaError.UNKNOWN_MEMBER_ID,
+        KafkaError.REBALANCE_IN_PROGRESS,
+        KafkaError.STALE_MEMBER_EPOCH,
+    )
 )
 """The errors which mean that a member has lost its partitions, or is about to."""
 SINGLE_ATTEMPT_S = 0.05
@@ -73,6 +78,13 @@ class MemberConfig(WorkerConfig, kw_only=True):
     @property
     def uses_transactions(self) -> bool:
         return self.number % 2 == 0 and not self.is_final
+
+    @property
+    def group_settings(self) -> ClientSettings:
+        """The settings of the rebalance protocol, which is that of KIP-848 for an even seed and else the classic."""
+        if self.seed % 2 == 0:
+            return {"group.protocol": "consumer"}
+        return {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": HEARTBEAT_INTERVAL_MS}
 
     @property
     def output_topic(self) -> str:
@@ -351,12 +363,9 @@ def consume(config: MemberConfig, workload: BaseWorkload, settings: ClientSettin
         "group.id": config.topic,
         "auto.offset.reset": "earliest",
         "enable.auto.commit": False,
-    }
-    consumer_settings |= {
-        "session.timeout.ms": SESSION_TIMEOUT_MS,
-        "heartbeat.interval.ms": HEARTBEAT_INTERVAL_MS,
         "enable.partition.eof": True,
     }
+    consumer_settings |= config.group_settings
     if config.uses_transactions:
         # Where partitions are few, the range assignor prefers the members whose ids sort first.
         consumer_settings |= {"max.poll.interval.ms": SESSION_TIMEOUT_MS, "client.id": "copier"}

@@ -189,10 +189,10 @@ class Worker:
 
     async def _copy_records(self) -> None:
         """Copy a few records, starting at the group's offset."""
-        topics = [{"name": INPUT_TOPIC, "partition_indexes": [0]}]
+        groups = [{"group_id": self._lane, "topics": [{"name": INPUT_TOPIC, "partition_indexes": [0]}]}]
         while True:
-            response = await self._call(ApiKey.OFFSET_FETCH, group_id=self._lane, topics=topics, require_stable=True)
-            (row,) = response.topics[0].partitions
+            response = await self._call(ApiKey.OFFSET_FETCH, groups=groups, require_stable=True)
+            (row,) = response.groups[0].topics[0].partitions
             if not row.error_code:
                 break
             await self._stream.sweep(self._shard)  # as the shard's leader does in a real node

@@ -1,4 +1,4 @@
-"""`tenfold sql`: query, back up and restore the Postgres databases.
+"""`tenfold sql`: query, configure, back up and restore the Postgres databases.
 
 Postgres's own programs do the work. They find the cluster through their environment, and get all arguments unchanged.
 """
@@ -132,3 +132,58 @@ async def status(client: Client, cluster: ClusterHandle, output: Output) -> None
     summary = {name: state.get(name) for name in ("primary", "open", "term", "since_ms", "why")}
     rows = [["-" if value is None else value for value in server.values()] for server in servers]
     output.table({**summary, "servers": servers}, COLUMNS, rows, replication.describe_primary(state))
+
+
+@command(app)
+async def config(
+    client: Client,
+    cluster: ClusterHandle,
+    output: Output,
+    assignments: Annotated[
+        list[str] | None, typer.Argument(metavar="[NAME=VALUE]...", help="The settings to change.")
+    ] = None,
+    unset: Annotated[
+        list[str] | None, typer.Option(metavar="NAME", help="Restore the default of a setting. Repeatable.")
+    ] = None,
+    list_names: Annotated[bool, typer.Option("--list", help="List the settings that can be changed.")] = False,
+) -> None:
+    """Change server settings on all nodes, and show those that have been changed.
+
+    For example, run `tenfold sql config work_mem=64MB log_statement=all`. If one value is invalid, nothing changes.
+    """
+    from tenfold.client.cli.commands.sql import changes
+    from tenfold.cluster import postgres_config
+
+    settings = changes.parse_assignments(assignments or [], unset or [])
+    if list_names:
+        if settings:
+            fail(Exit.USAGE, "--list cannot be combined with changes")
+        names = sorted(postgres_config.CHANGEABLE)
+        output.result({"changeable": names}, "\n".join(names))
+        return
+    if settings:
+        await changes.submit(postgres_config.ChangeRequest(settings=settings), client, cluster)
+    stored = await client.kv.get(postgres_config.SETTINGS_KEY)
+    values = {} if stored is None else postgres_config.decode_settings(stored.value)
+    needs_restart = [name for name in settings if name in postgres_config.NEEDS_RESTART]
+    advice = "\n".join(f"{name} takes effect on each node when it restarts" for name in needs_restart)
+    document = {"settings": values, "needs_restart": needs_restart}
+    output.table(document, ("setting", "value"), sorted(values.items()), advice)
+
+
+@command(app)
+async def enable(
+    client: Client,
+    cluster: ClusterHandle,
+    output: Output,
+    extension: Annotated[str, typer.Argument(metavar="EXTENSION", help="postgis or pg_stat_statements.")],
+) -> None:
+    """Create an extension that needs a superuser, in all present and future databases.
+
+    It must be installed on every host.
+    """
+    from tenfold.client.cli.commands.sql import changes
+    from tenfold.cluster.postgres_config import ChangeRequest
+
+    await changes.submit(ChangeRequest(extensions=[extension]), client, cluster)
+    output.result({"extension": extension}, f"Enabled {extension} in all databases.")

@@ -38,7 +38,7 @@ class Kafka:
         self.caller = Caller(local_host="127.0.0.1", peer_host="127.0.0.9")
 
     async def call(self, key, version=None, /, **fields):
-        """Send a request, by default in the newest advertised version."""
+        """Send a request, by default in the newest version that names topics."""
         version = self.apis[key].newest if version is None else version
         frame = await self.server.respond(encode_request(key, version, fields), self.caller)
         return decode_response(key, version, frame)
@@ -94,10 +94,9 @@ class Kafka:
 
     async def committed(self, **fields):
         """Return the row of OffsetFetch for the group `g` and the topic `in`."""
-        response = await self.call(
-            ApiKey.OFFSET_FETCH, group_id="g", topics=[{"name": "in", "partition_indexes": [0]}], **fields
-        )
-        return response.topics[0].partitions[0]
+        group = {"group_id": "g", "topics": [{"name": "in", "partition_indexes": [0]}]}
+        response = await self.call(ApiKey.OFFSET_FETCH, groups=[group], **fields)
+        return response.groups[0].topics[0].partitions[0]
 
     async def begin(self, name, group="g"):
         """Begin a transaction that includes a group, and return the fields by which requests name its producer."""

@@ -146,7 +146,7 @@ async def test_an_admin_request_reports_its_timeout_and_still_completes(kafka, m
         await drop(topic)
 
     monkeypatch.setattr(kafka.stream, "drop", slow_drop)
-    assert await kafka.error(ApiKey.DELETE_TOPICS, topic_names=["in"], timeout=SECOND) == ErrorCode.request_timed_out
+    assert await kafka.error(ApiKey.DELETE_TOPICS, 5, topic_names=["in"], timeout=SECOND) == ErrorCode.request_timed_out
     proceed.set()
     while await kafka.stream.count("in"):
         await kafka.world.advance_time(0.01)
@@ -156,7 +156,7 @@ async def test_metadata_lists_all_topics_in_version_0_and_the_allowed_operations
     assert [topic.name for topic in (await kafka.call(ApiKey.METADATA, 0, topics=[])).topics] == ["in"]
     assert not (await kafka.call(ApiKey.METADATA, 1, topics=[])).topics
     flags = {"include_topic_authorized_operations": True, "include_cluster_authorized_operations": True}
-    response = await kafka.call(ApiKey.METADATA, topics=None, **flags)
+    response = await kafka.call(ApiKey.METADATA, 10, topics=None, **flags)
     assert (response.topics[0].topic_authorized_operations, response.cluster_authorized_operations) == (3576, 8096)
 
 
@@ -202,7 +202,8 @@ async def test_offsets_by_timestamp_ignore_deleted_records(kafka, batches):
     assert await kafka.stream.resolve_offset("in", 0, 4.0) == 3
     assert await kafka.list_offset("in", 0) == (2, 3000)
     assert await kafka.list_offset("in", 4600) == (-1, -1)
-    assert await kafka.list_offset("in", -3, 6) == await kafka.list_offset("in", -4) == ErrorCode.unsupported_version
+    assert await kafka.list_offset("in", -3, 6) == await kafka.list_offset("in", -4, 7) == ErrorCode.unsupported_version
+    assert [await kafka.list_offset("in", special) for special in (-4, -5, -6)] == [(2, -1), (-1, -1), (-1, -1)]
 
 
 async def test_a_timestamp_search_with_read_committed_skips_open_transactions(kafka):

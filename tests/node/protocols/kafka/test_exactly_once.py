@@ -56,7 +56,9 @@ async def test_a_stable_fetch_waits_for_the_end_of_the_transaction(commits):
         assert not await send_offset(kafka, producer, await kafka.join(), 5)
         row = await kafka.committed(require_stable=True)
         assert (row.error_code, row.committed_offset) == (ErrorCode.unstable_offset_commit, -1)
-        assert await kafka.error(ApiKey.OFFSET_FETCH, group_id="g", topics=None, require_stable=True) == row.error_code
+        assert (
+            await kafka.error(ApiKey.OFFSET_FETCH, 7, group_id="g", topics=None, require_stable=True) == row.error_code
+        )
         assert not await kafka.error(ApiKey.OFFSET_FETCH, group_id="other", topics=None, require_stable=True)
         assert (await kafka.committed()).committed_offset == 3
         assert not await kafka.error(ApiKey.END_TXN, **producer, committed=commits)

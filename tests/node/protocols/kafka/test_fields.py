@@ -38,11 +38,11 @@ def test_the_declarations_match_the_schemas_of_all_advertised_versions():
 
 
 def test_an_undeclared_field_is_refused_by_name():
-    """LeaveGroup 5 adds `reason`. This is what would happen if it were advertised without a declaration."""
-    schema = load_request_schema(ApiKey.LEAVE_GROUP, 5)
-    fields.check(build_message(schema, {"members": [{"member_id": "m"}]}))
-    with pytest.raises(KafkaError, match=r"LeaveGroupRequest: members\.reason must be unset"):
-        fields.check(build_message(schema, {"members": [{"member_id": "m"}, {"reason": "why"}]}))
+    """InitProducerId 6 adds `enable2_pc`. This is what would happen if it were advertised without a declaration."""
+    schema = load_request_schema(ApiKey.INIT_PRODUCER_ID, 6)
+    fields.check(build_message(schema, {"transactional_id": "t"}))
+    with pytest.raises(KafkaError, match=r"InitProducerIdRequest: enable2_pc must be unset"):
+        fields.check(build_message(schema, {"transactional_id": "t", "enable2_pc": True}))
 
 
 REFUSED = MappingProxyType(
@@ -54,6 +54,7 @@ REFUSED = MappingProxyType(
         (ApiKey.FIND_COORDINATOR, "key_type"): (2, ErrorCode.invalid_request),
         (ApiKey.JOIN_GROUP, "session_timeout"): (SECOND / 10, ErrorCode.invalid_session_timeout),
         (ApiKey.JOIN_GROUP, "protocol_type"): ("", ErrorCode.inconsistent_group_protocol),
+        (ApiKey.DESCRIBE_CLUSTER, "endpoint_type"): (2, ErrorCode.mismatched_endpoint_type),
         (ApiKey.INIT_PRODUCER_ID, "transactional_id"): ("", ErrorCode.invalid_request),
     }
 )
@@ -71,7 +72,7 @@ async def test_the_dispatch_refuses_each_restricted_field():
 
 async def valid_request(kafka, key, name):
     """Prepare the cluster, and return the fields of a request that takes its handler through all of its work."""
-    request = {"group_id": name, "timeout": SECOND, "replica_id": -1, "key": name}
+    request = {"group_id": name, "timeout": SECOND, "replica_id": -1, "key": name, "coordinator_keys": (name,)}
     resource = {"resource_type": 2, "resource_name": "in", "configs": pairs({"segment.ms": "5"})}
     if key in (ApiKey.OFFSET_COMMIT, ApiKey.HEARTBEAT, ApiKey.LEAVE_GROUP, ApiKey.SYNC_GROUP, ApiKey.TXN_OFFSET_COMMIT):
         member = await kafka.join(name, sync=key != ApiKey.SYNC_GROUP, group_instance_id="i")
@@ -91,6 +92,9 @@ async def valid_request(kafka, key, name):
         await kafka.create(name)
     if key in (ApiKey.DELETE_GROUPS, ApiKey.OFFSET_DELETE):
         await kafka.commit(1, {"group_id": name})
+    if key == ApiKey.CONSUMER_GROUP_HEARTBEAT:
+        request |= {"member_id": "m", "rebalance_timeout": SECOND, "subscribed_topic_names": ["in"]}
+        await kafka.call(key, **request, topic_partitions=[])
     records = batch(1, producer=(request.get("producer_id", 1), 0, 0), transactional=True)
     partitions = {"topics": [{"name": "in", "topic": "in", "partitions": [{}], "partition_indexes": [0]}]}
     return request | {
@@ -101,9 +105,12 @@ async def valid_request(kafka, key, name):
             "protocol_type": "consumer",
             "protocols": [{"name": "range"}],
         },
+        ApiKey.CONSUMER_GROUP_DESCRIBE: {"group_ids": [name]},
+        ApiKey.CONSUMER_GROUP_HEARTBEAT: {"member_epoch": 1, "topic_partitions": [{"partitions": [0]}]},
         ApiKey.DESCRIBE_GROUPS: {"groups": [name]},
         ApiKey.CREATE_TOPICS: {"topics": [resource | {"name": name, "num_partitions": 1, "replication_factor": 1}]},
-        ApiKey.DELETE_TOPICS: {"topic_names": [name]},
+        ApiKey.DELETE_TOPICS: {"topic_names": [name], "topics": [{"name": name}]},
+        ApiKey.OFFSET_FETCH: partitions | {"groups": [partitions | {"group_id": name}]},
         ApiKey.INIT_PRODUCER_ID: {"transaction_timeout": SECOND},
         ApiKey.ADD_PARTITIONS_TO_TXN: {"v3_and_below_topics": [{"name": "in", "partitions": [0]}]},
         ApiKey.TXN_OFFSET_COMMIT: {"topics": offsets(1)},
@@ -134,7 +141,7 @@ def traced(struct, reads, prefix=""):
     return Traced()
 
 
-@pytest.mark.parametrize("key", sorted(APIS.keys() - {ApiKey.API_VERSIONS, ApiKey.CONSUMER_GROUP_HEARTBEAT}))
+@pytest.mark.parametrize("key", sorted(APIS.keys() - {ApiKey.API_VERSIONS}))
 async def test_a_handler_reads_every_field_that_it_declares_as_honoured(key, monkeypatch):
     monkeypatch.setattr(fields, "check", lambda request: None)  # its reads do not count
     async with kafka_world() as kafka:

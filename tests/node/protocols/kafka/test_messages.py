@@ -13,7 +13,7 @@ from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.messages import ApiKey, encode_response, nested_schemas
 
 ERROR = 41
-SAMPLE_VALUES = {"string": "7", "bytes": b"", "records": b"", "bool": False, "timedelta_i32": timedelta()}
+SAMPLE_VALUES = {"string": "7", "bytes": b"", "records": b"", "bool": False, "uuid": None, "timedelta_i32": timedelta()}
 ONE_ERROR_PER_PARTITION = {
     ApiKey.PRODUCE,
     ApiKey.FETCH,
@@ -35,6 +35,7 @@ ONE_ERROR_PER_REQUEST = {
     ApiKey.INIT_PRODUCER_ID,
     ApiKey.ADD_OFFSETS_TO_TXN,
     ApiKey.END_TXN,
+    ApiKey.DESCRIBE_CLUSTER,
     ApiKey.CONSUMER_GROUP_HEARTBEAT,
 }
 
@@ -68,5 +69,8 @@ def test_an_error_is_reported_for_every_row_in_every_version():
             frame = encode_response(key, version, 7, api.error_response(request, KafkaError(ERROR)))
             response = decode_response(key, version, frame)
             assert encode_response(key, version, 7, response) == frame, "the frame has no extra bytes"
-            assert set(error_codes(response)) == {ERROR}, response
-            assert len(error_codes(response)) >= row_count(key, version), response
+            codes = error_codes(response)
+            if key == ApiKey.METADATA and version >= 13:
+                assert codes.pop(0) == 0, "an error for the whole response is reserved for bootstrapping again"
+            assert set(codes) == {ERROR}, response
+            assert len(codes) >= row_count(key, version), response

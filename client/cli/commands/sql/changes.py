@@ -1,0 +1,65 @@
+"""Asks the primary's node to change settings or create extensions. cluster/postgres_config.py describes the keys."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from tenfold.client.cli.commands.sql.programs import build_environment, find_program
+from tenfold.client.cli.output import Exit, fail
+from tenfold.cluster import postgres_config as config
+from tenfold.cluster.errors import Code, TenfoldError
+
+if TYPE_CHECKING:
+    from tenfold.client.client import Client
+    from tenfold.cluster.handle import ClusterHandle
+
+POLL_S = 0.1
+POLLS_PER_REQUEST = 20
+"""The request is then stored again, in case another node has become the primary."""
+REQUESTS_MAX = 45
+NO_REPLY = "the primary has not answered, and may still make the change; see `tenfold sql status`"
+
+
+def parse_assignments(assignments: list[str], unset: list[str]) -> dict[str, str | None]:
+    """Return the changes that `NAME=VALUE` arguments and `--unset NAME` options ask for."""
+    changes: dict[str, str | None] = dict.fromkeys(name.lower() for name in unset)
+    for assignment in assignments:
+        name, equals, value = assignment.partition("=")
+        if not equals:
+            fail(Exit.USAGE, f"{assignment[:100]!r} must have the form NAME=VALUE")
+        changes[name.strip().lower()] = value
+    return changes
+
+
+async def submit(request: config.ChangeRequest, client: Client, cluster: ClusterHandle) -> None:
+    """Have a request carried out, or exit with the reason why it is refused."""
+    problem = config.problem_with_request(request)
+    if problem is None:
+        await _start_postgres(cluster)
+        problem = await _exchange(request, client)
+    if problem:
+        fail(Exit.USAGE, problem)
+
+
+async def _start_postgres(cluster: ClusterHandle) -> None:
+    """Connect once, which starts the servers and waits for a primary."""
+    environment = build_environment(cluster)
+    psql = await asyncio.create_subprocess_exec(find_program("psql"), "-Xqc", "", env=environment)
+    await psql.wait()
+
+
+async def _exchange(request: config.ChangeRequest, client: Client) -> str:
+    """Store a request and return the reply, which is empty on success."""
+    request_id = secrets.token_hex(8)
+    request_key = config.REQUEST_KEY_PREFIX + request_id
+    for _ in range(REQUESTS_MAX):
+        await client.kv.put(request_key, msgspec.json.encode(request), ttl=2 * POLLS_PER_REQUEST * POLL_S)
+        for _ in range(POLLS_PER_REQUEST):
+            await asyncio.sleep(POLL_S)
+            if (reply := await client.kv.get(config.REPLY_KEY_PREFIX + request_id)) is not None:
+                return reply.value.decode()
+    raise TenfoldError(Code.DEADLINE_EXCEEDED, NO_REPLY)

@@ -1,0 +1,122 @@
+"""Applies the users' settings to this node's server, and answers requests for changes while it is the primary.
+
+cluster/postgres_config.py describes the keys. The settings are also kept in a file, so a server starts with them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import subprocess
+from collections.abc import Callable, Mapping
+
+import msgspec
+import psutil
+import structlog
+
+from tenfold.client.client import Client
+from tenfold.cluster import postgres_config as config
+from tenfold.cluster.errors import TenfoldError
+from tenfold.node.engines.postgres import roles, settings
+from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.server import Server
+from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE, query
+
+RETRY_S = 1.0
+BUFFER_BYTES = 8192
+SHARED_BUFFERS_BYTES_MIN = 16 * 1024 * 1024
+CONNECTABLE_DATABASES = "select datname from pg_database where datallowconn and datname <> %s"
+EXTENSION_SESSION = {"search_path": "public", "role": "none", "default_transaction_read_only": "off"}
+
+log = structlog.get_logger("postgres")
+
+
+class Configurator:
+    """Follows the stored settings for one server. `is_primary` tells whether that serves clients as the primary."""
+
+    def __init__(self, client: Client, server: Server, is_primary: Callable[[], bool]) -> None:
+        self._kv = client.kv
+        self._server = server
+        self._is_primary = is_primary
+        self._loaded_text = server.read_user_settings()
+
+    async def run(self) -> None:
+        """Act on every change of the keys until cancelled."""
+        while True:
+            try:
+                async with self._kv.watch(prefix=config.KEY_PREFIX) as watch:
+                    await self._step()
+                    async for _ in watch:
+                        await self._step()
+            except (TenfoldError, ServerError, OSError) as error:
+                log.debug("cannot apply the settings yet", error=str(error))
+            await asyncio.sleep(RETRY_S)
+
+    async def _step(self) -> None:
+        await self._apply_stored_settings()
+        if not self._is_primary():
+            return
+        for entry in [entry async for entry in self._kv.scan(prefix=config.REQUEST_KEY_PREFIX)]:
+            reply_key = config.REPLY_KEY_PREFIX.encode() + entry.key.removeprefix(config.REQUEST_KEY_PREFIX.encode())
+            if await self._kv.get(reply_key) is None:
+                problem = await self._carry_out(entry.value)
+                await self._kv.put(reply_key, problem or "", ttl=config.MESSAGE_TTL_S)
+            await self._kv.delete(entry.key)
+
+    async def _apply_stored_settings(self) -> None:
+        stored = await self._kv.get(config.SETTINGS_KEY)
+        text = settings.render_user_settings({} if stored is None else config.decode_settings(stored.value))
+        if text != self._loaded_text:
+            self._server.write_user_settings(text)
+            await query(self._server.socket_path, "select pg_reload_conf()")  # fails until the server has started
+            self._loaded_text = text
+
+    async def _carry_out(self, encoded_request: bytes) -> str | None:
+        """Carry out a request, and return why it is refused, or None."""
+        try:
+            request = msgspec.json.decode(encoded_request, type=config.ChangeRequest)
+        except msgspec.DecodeError as error:
+            return f"the request is invalid: {error}"
+        problem = config.problem_with_request(request)
+        for extension in request.extensions:
+            problem = problem or await self._create_extension(extension)
+        if problem or not request.settings:
+            return problem
+        return await self._change_settings(request.settings)
+
+    async def _change_settings(self, changes: Mapping[str, str | None]) -> str | None:
+        """Store changed settings unless Postgres rejects them, and return its message if it does."""
+        stored = await self._kv.get(config.SETTINGS_KEY)
+        merged = {**({} if stored is None else config.decode_settings(stored.value)), **changes}
+        values = {name: value for name, value in merged.items() if value is not None}
+        if problem := await asyncio.to_thread(_problem_with_values, self._server.program_path("postgres"), values):
+            return problem
+        version = 0 if stored is None else stored.version
+        await self._kv.compare_and_set(config.SETTINGS_KEY, msgspec.json.encode(values), version=version)
+        await self._apply_stored_settings()
+        return None
+
+    async def _create_extension(self, name: str) -> str | None:
+        """Create an extension in every database, including the template of new ones. Return the first problem."""
+        path = self._server.socket_path
+        if not await query(path, "select name from pg_available_extensions where name = %s", [name]):
+            return f"{name} is not installed for Postgres {self._server.major}; install it on every host"
+        for (database,) in await query(path, CONNECTABLE_DATABASES, [MAINTENANCE_DATABASE]):
+            try:
+                statement = roles.compose_install_extensions([name])
+                await query(path, statement, database=database, lock_timeout="10s", **EXTENSION_SESSION)
+            except ServerError as error:
+                return f"cannot create {name} in the database {database!r}: {error}"
+        return None
+
+
+def _problem_with_values(program: str, values: Mapping[str, str]) -> str | None:
+    """Let Postgres parse settings without starting a server, and return why they are invalid, or None."""
+    options = [f"--{name}={value}" for name, value in values.items()]
+    command = [program, "-C", "shared_buffers", "-D", "/", "--config-file=/dev/null", *options]
+    result = subprocess.run(command, capture_output=True, text=True, errors="replace", env={}, cwd="/", check=False)
+    if result.returncode:
+        return "; ".join(line.split(":  ", 1)[-1] for line in result.stderr.splitlines()) or "invalid settings"
+    bytes_max = psutil.virtual_memory().total // 4  # a server with too much would not start
+    if "shared_buffers" in values and not SHARED_BUFFERS_BYTES_MIN <= int(result.stdout) * BUFFER_BYTES <= bytes_max:
+        return f"shared_buffers must be 16MB to {bytes_max >> 20}MB, which is a quarter of the memory"
+    return None

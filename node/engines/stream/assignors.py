@@ -1,0 +1,93 @@
+"""The assignors that divide a group's partitions among its members on the coordinator (KIP-848)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence, Set
+from types import MappingProxyType
+from typing import NamedTuple
+
+
+class TopicLayout(NamedTuple):
+    """The id and the number of partitions of a topic."""
+
+    topic_id: bytes
+    partition_count: int
+
+
+class PartitionId(NamedTuple):
+    """A partition. It names its topic by id, so that a topic that was deleted and created again has other ones."""
+
+    topic_id: bytes
+    partition: int
+
+
+Subscribers = Mapping[TopicLayout, Sequence[str]]
+"""The members that subscribe to each topic. No list is empty, and all have the same stable order."""
+Owners = dict[PartitionId, str]
+"""The member that should own each partition."""
+
+
+def assign_ranges(subscribers: Subscribers, previous: Owners) -> Owners:
+    """Give each member a contiguous range of each topic, so that it gets the same numbers in topics of equal size."""
+    owners: Owners = {}
+    for topic, members in subscribers.items():
+        share, remainder = divmod(topic.partition_count, len(members))
+        slots = [member for rank, member in enumerate(members) for _ in range(share + (rank < remainder))]
+        owners.update((PartitionId(topic.topic_id, partition), member) for partition, member in enumerate(slots))
+    return owners
+
+
+def assign_uniformly(subscribers: Subscribers, previous: Owners) -> Owners:
+    """Balance the number of partitions over all topics, and leave partitions with their previous owners if possible.
+
+    In the result, no partition has a subscriber with at least two partitions fewer than its owner.
+    """
+    candidates = {
+        PartitionId(topic.topic_id, partition): members
+        for topic, members in subscribers.items()
+        for partition in range(topic.partition_count)
+    }
+    owners = {partition: owner for partition, owner in previous.items() if owner in candidates.get(partition, ())}
+    loads = {member: 0 for members in subscribers.values() for member in members}
+    for owner in owners.values():
+        loads[owner] += 1
+    for partition, members in candidates.items():
+        if partition not in owners:
+            owners[partition] = min(members, key=loads.__getitem__)
+            loads[owners[partition]] += 1
+    while _move_to_lighter_members(owners, candidates, loads):
+        pass
+    return owners
+
+
+def _move_to_lighter_members(
+    owners: Owners, candidates: Mapping[PartitionId, Sequence[str]], loads: dict[str, int]
+) -> bool:
+    """Take one partition from the busiest members that can give one away. Return whether any has moved."""
+    moved_at_load = 0
+    for partition in sorted(owners, key=lambda partition: -loads[owners[partition]]):
+        owner = owners[partition]
+        if loads[owner] < moved_at_load:
+            continue
+        lightest = min(candidates[partition], key=loads.__getitem__)
+        if loads[owner] > loads[lightest] + 1:
+            moved_at_load = loads[owner]
+            owners[partition] = lightest
+            loads[owner] -= 1
+            loads[lightest] += 1
+    return moved_at_load > 0
+
+
+def group_by_topic(partitions: Set[PartitionId]) -> dict[bytes, list[int]]:
+    """Return the sorted partition numbers of each topic id."""
+    numbers: dict[bytes, list[int]] = {}
+    for topic_id, partition in sorted(partitions):
+        numbers.setdefault(topic_id, []).append(partition)
+    return numbers
+
+
+DEFAULT_ASSIGNOR = "uniform"
+ASSIGNORS: Mapping[str, Callable[[Subscribers, Owners], Owners]] = MappingProxyType(
+    {DEFAULT_ASSIGNOR: assign_uniformly, "range": assign_ranges}
+)
+"""By the names that `group.remote.assignor` takes."""

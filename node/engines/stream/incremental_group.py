@@ -1,0 +1,369 @@
+"""The state machine of a consumer group in Kafka's incremental rebalance protocol (KIP-848, `group.protocol=consumer`).
+
+A change of the members, their subscriptions or the topics raises the *group epoch*, and the coordinator computes a
+*target* assignment. Each member then moves towards its target with its own heartbeats:
+
+1. It is asked to give up the partitions that it loses, and keeps its old *member epoch* until it confirms that.
+2. It gets the group epoch, and each new partition as soon as the previous owner has given it up.
+
+Invariants:
+
+- No partition is assigned to a member while another one has it or is still giving it up.
+- A member's epoch changes when it gives partitions up, so its earlier offset commits are fenced.
+- A response reveals only what is stored in the shard, so the next coordinator continues without a rebalance.
+- Time passes only through `advance_time`, as in consumer_group.py.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from enum import StrEnum
+from typing import NamedTuple
+
+import msgspec
+import re2
+
+from tenfold.node.engines.stream import error_codes
+from tenfold.node.engines.stream.assignors import ASSIGNORS, DEFAULT_ASSIGNOR, PartitionId, TopicLayout
+from tenfold.node.engines.stream.consumer_group import CONSUMER_PROTOCOL_TYPE, GroupError, MemberIdentity
+
+SESSION_TIMEOUT_S = 10.0
+HEARTBEAT_INTERVAL_S = 1.0
+
+# The member epochs that have a special meaning in a heartbeat.
+JOIN = 0
+LEAVE = -1
+LEAVE_TEMPORARILY = -2
+"""A static member restarts. Its partitions are kept for it until its session expires."""
+
+
+class IncrementalState(StrEnum):
+    """The state of a group, with the names that Kafka's tools show."""
+
+    EMPTY = "Empty"
+    RECONCILING = "Reconciling"
+    STABLE = "Stable"
+
+
+class Heartbeat(NamedTuple):
+    """A member's request. None means that a field has not changed since its last one."""
+
+    identity: MemberIdentity
+    epoch: int
+    client_id: str = ""
+    host: str = ""
+    rack: str | None = None
+    rebalance_timeout_s: float | None = None
+    topics: frozenset[str] | None = None
+    pattern: str | None = None
+    assignor: str | None = None
+    owned: frozenset[PartitionId] | None = None
+
+
+class HeartbeatResult(NamedTuple):
+    """A member's epoch, and the partitions that it may use. They are None if the member knows them already."""
+
+    epoch: int
+    assigned: frozenset[PartitionId] | None = None
+
+
+class Subscription(msgspec.Struct, frozen=True):
+    """What a member asks for: topics by name and by regular expression, and an assignor."""
+
+    topics: frozenset[str] = frozenset()
+    pattern: str = ""
+    assignor: str = ""
+
+
+class IncrementalMember(msgspec.Struct):
+    """A member of a group. `assigned` and `revoking` are disjoint, and together they are what it may still read."""
+
+    id: str
+    instance_id: str = ""
+    client_id: str = ""
+    host: str = ""
+    rack: str | None = None
+    rebalance_timeout_s: float = 0.0
+    subscription: Subscription = Subscription()
+    topics: dict[str, TopicLayout] = {}
+    """The existing topics that the subscription selects."""
+    epoch: int = JOIN
+    previous_epoch: int = JOIN
+    target: frozenset[PartitionId] = frozenset()
+    assigned: frozenset[PartitionId] = frozenset()
+    revoking: frozenset[PartitionId] = frozenset()
+
+
+class StoredIncrementalGroup(msgspec.Struct):
+    """The replicated state of a group. It has no field of `StoredGroup`, so older releases read an empty group."""
+
+    group_epoch: int = 0
+    consumers: list[IncrementalMember] = []
+
+
+def compile_pattern(pattern: str) -> Callable[[str], object]:
+    """Return a function that tests whole names. RE2 needs linear time for any pattern. Raises GroupError."""
+    options = re2.Options()
+    options.log_errors = False
+    try:
+        matches: Callable[[str], object] = re2.compile(pattern, options).fullmatch
+    except re2.error:
+        message = f"subscribed_topic_regex={pattern[:200]!r} is not a valid RE2 expression"
+        raise GroupError(error_codes.INVALID_REGULAR_EXPRESSION, message) from None
+    return matches
+
+
+class IncrementalGroup:
+    """One group during one Raft term of its coordinator. Requests that are rejected raise GroupError.
+
+    `store` replicates the encoded group, and `stored` is what it last received.
+    """
+
+    protocol_type = CONSUMER_PROTOCOL_TYPE
+
+    def __init__(self, term: int, stored: StoredIncrementalGroup, store: Callable[[bytes], Awaitable[None]]) -> None:
+        self.term = term
+        self.generation = stored.group_epoch
+        """The group epoch."""
+        self.members = {member.id: member for member in stored.consumers}
+        self.has_stored_members = bool(self.members)
+        self._store = store
+        self._version = 0
+        """Counts the changes that must be stored."""
+        self._stored_version = 0
+        self._catalog: Mapping[str, TopicLayout] | None = None
+        self._silent_s: dict[str, float] = {}  # by member: the time since its last heartbeat
+        self._revoking_s: dict[str, float] = {}  # by member: the time since it was asked to give partitions up
+
+    @property
+    def state(self) -> IncrementalState:
+        if not self.members:
+            return IncrementalState.EMPTY
+        is_stable = all(
+            member.epoch == self.generation and member.assigned == member.target for member in self.members.values()
+        )
+        return IncrementalState.STABLE if is_stable else IncrementalState.RECONCILING
+
+    @property
+    def assignor(self) -> str:
+        """The assignor that most members ask for."""
+        votes = Counter(member.subscription.assignor for member in self.members.values())
+        return next((name for name, _ in votes.most_common() if name), DEFAULT_ASSIGNOR)
+
+    # -- heartbeats ----------------------------------------------------------------------------------------------------
+
+    async def heartbeat(self, request: Heartbeat, catalog: Mapping[str, TopicLayout] | None) -> HeartbeatResult:
+        """Let a member join, continue or leave. `catalog` has all topics by name, or is None if it cannot be read."""
+        result = self._leave(request) if request.epoch < JOIN else self._renew(request, catalog)
+        if self._stored_version < self._version:
+            await self._save()
+        return result
+
+    def _renew(self, request: Heartbeat, catalog: Mapping[str, TopicLayout] | None) -> HeartbeatResult:
+        """Apply a heartbeat of a member that joins or stays, and take the next step towards its target."""
+        if request.pattern:
+            compile_pattern(request.pattern)
+        group_size = len(self.members)
+        member = self._admit(request) if request.epoch == JOIN else self._require_current_member(request)
+        before = msgspec.structs.replace(member)
+        self._silent_s.pop(member.id, None)
+        _update_member(member, request)
+        needs_target = len(self.members) > group_size or member.subscription != before.subscription
+        if needs_target or catalog not in (None, self._catalog):
+            self._catalog = self._catalog if catalog is None else catalog
+            if self._select_topics() or needs_target:
+                self._compute_targets()
+        self._reconcile(member, request.owned)
+        if member != before:
+            self._version += 1
+        has_missed_response = request.epoch != member.epoch or request.rebalance_timeout_s is not None
+        is_news = has_missed_response or member.assigned != before.assigned
+        return HeartbeatResult(member.epoch, member.assigned if is_news else None)
+
+    def _admit(self, request: Heartbeat) -> IncrementalMember:
+        """Return the member that joins. It may be known already, or succeed a static member that has left."""
+        member_id, instance_id = request.identity
+        predecessor = self._static_member(instance_id)
+        if member_id in self.members and self.members[member_id].instance_id != instance_id:
+            raise GroupError(error_codes.FENCED_INSTANCE_ID, "instance_id must not change")
+        if predecessor is not None and predecessor.id != member_id:
+            if predecessor.epoch != LEAVE_TEMPORARILY:
+                raise GroupError(error_codes.UNRELEASED_INSTANCE_ID, f"instance_id={instance_id[:200]!r} is in use")
+            self._forget(predecessor)
+            predecessor.id = member_id
+            self.members[member_id] = predecessor
+        member = self.members.setdefault(member_id, IncrementalMember(member_id, instance_id))
+        member.epoch = JOIN
+        self._version += 1
+        return member
+
+    def _require_current_member(self, request: Heartbeat) -> IncrementalMember:
+        """Return the sender of a heartbeat. It may have missed the response with its latest epoch."""
+        member = self._require_member(request.identity)
+        has_missed_epoch = request.epoch == member.previous_epoch and member.epoch > JOIN
+        owns_only_its_own = request.owned is not None and request.owned <= member.assigned | member.revoking
+        if request.epoch != member.epoch and not (has_missed_epoch and owns_only_its_own):
+            raise GroupError(error_codes.FENCED_MEMBER_EPOCH, "the member must give up its partitions and join again")
+        return member
+
+    def _leave(self, request: Heartbeat) -> HeartbeatResult:
+        member = self._require_member(request.identity)
+        if request.epoch == LEAVE_TEMPORARILY:
+            member.epoch = LEAVE_TEMPORARILY
+            member.revoking = frozenset()
+            self._version += 1
+        else:
+            self._remove(member)
+        return HeartbeatResult(request.epoch)
+
+    # -- assigning -----------------------------------------------------------------------------------------------------
+
+    def _select_topics(self) -> bool:
+        """Evaluate the subscriptions against the catalog, and return whether the topics of any member have changed."""
+        if self._catalog is None:
+            return False
+        has_changed = False
+        selections: dict[Subscription, dict[str, TopicLayout]] = {}
+        for member in self.members.values():
+            if member.subscription not in selections:
+                selections[member.subscription] = _selected_topics(member.subscription, self._catalog)
+            has_changed |= member.topics != selections[member.subscription]
+            member.topics = selections[member.subscription]
+        return has_changed
+
+    def _compute_targets(self) -> None:
+        """Start a new group epoch, with a target assignment for each member."""
+        members = sorted(self.members.values(), key=lambda member: member.instance_id or member.id)
+        subscribers: dict[TopicLayout, list[str]] = {}
+        for member in members:
+            for topic in member.topics.values():
+                subscribers.setdefault(topic, []).append(member.id)
+        previous = {partition: member.id for member in members for partition in sorted(member.target)}
+        targets: dict[str, set[PartitionId]] = {member.id: set() for member in members}
+        for partition, owner in ASSIGNORS[self.assignor](subscribers, previous).items():
+            targets[owner].add(partition)
+        for member in members:
+            member.target = frozenset(targets[member.id])
+        self.generation += 1
+        self._version += 1
+
+    def _reconcile(self, member: IncrementalMember, owned: frozenset[PartitionId] | None) -> None:
+        """Move a member one step towards its target. `owned` is what it reports to have, if it does."""
+        has_released = bool(member.revoking)
+        if member.revoking and (owned is None or owned & member.revoking):
+            return
+        self._revoking_s.pop(member.id, None)
+        lost = member.assigned - member.target
+        member.assigned -= lost
+        member.revoking = lost if owned is None or owned & lost else frozenset()
+        if not member.revoking:
+            _set_epoch(member, self.generation)
+            if missing := member.target - member.assigned:
+                for other in self.members.values():
+                    missing = missing - other.assigned - other.revoking
+                member.assigned |= missing
+        elif has_released:  # The target has changed again, so this epoch is still below the group's.
+            _set_epoch(member, member.epoch + 1)
+
+    # -- removing members ----------------------------------------------------------------------------------------------
+
+    def advance_time(self, seconds: float) -> None:
+        """Remove the members whose session has expired, or that take too long to give partitions up."""
+        for member in list(self.members.values()):
+            self._silent_s[member.id] = self._silent_s.get(member.id, 0.0) + seconds
+            if member.revoking:
+                self._revoking_s[member.id] = self._revoking_s.get(member.id, 0.0) + seconds
+            is_stuck = member.revoking and self._revoking_s[member.id] > member.rebalance_timeout_s
+            if is_stuck or self._silent_s[member.id] > SESSION_TIMEOUT_S:
+                self._remove(member)
+
+    def _remove(self, member: IncrementalMember) -> None:
+        self._forget(member)
+        self._compute_targets()
+
+    def _forget(self, member: IncrementalMember) -> None:
+        del self.members[member.id]
+        self._silent_s.pop(member.id, None)
+        self._revoking_s.pop(member.id, None)
+
+    def close(self, error_code: int) -> None:
+        """Do nothing, because no request of this protocol waits for other members."""
+
+    # -- checking membership -------------------------------------------------------------------------------------------
+
+    def check_commit(self, identity: MemberIdentity, epoch: int) -> None:
+        """Reject an offset commit without the member's current epoch. An empty group accepts commits from outside."""
+        if epoch < 0 and not self.members:
+            return
+        if self._require_member(identity).epoch != epoch or epoch < 0:
+            raise GroupError(error_codes.STALE_MEMBER_EPOCH)
+
+    def check_transactional_commit(self, identity: MemberIdentity, epoch: int) -> None:
+        """Fence a transactional offset commit (KIP-447). Producers know only the errors of the classic protocol."""
+        names_member = identity.member_id or identity.instance_id
+        if epoch < 0 and not (names_member and self.members):
+            return
+        if self._require_member(identity).epoch != epoch or epoch < 0:
+            raise GroupError(error_codes.ILLEGAL_GENERATION)
+
+    def _require_member(self, identity: MemberIdentity) -> IncrementalMember:
+        """Return a member. Rejects an unknown one, and one whose instance id now belongs to another."""
+        member_id, instance_id = identity
+        member = self._static_member(instance_id) if instance_id else self.members.get(member_id)
+        if member is None:
+            raise GroupError(error_codes.UNKNOWN_MEMBER_ID)
+        if member.id != member_id:
+            raise GroupError(error_codes.FENCED_INSTANCE_ID)
+        return member
+
+    def _static_member(self, instance_id: str) -> IncrementalMember | None:
+        if not instance_id:
+            return None
+        return next((member for member in self.members.values() if member.instance_id == instance_id), None)
+
+    # -- storing -------------------------------------------------------------------------------------------------------
+
+    async def store_departures(self) -> None:
+        """Store the remaining members, so that those that have expired do not return after a failover."""
+        await self._save()
+
+    async def _save(self) -> None:
+        """Replicate the group, and keep `has_stored_members` true as long as the shard may contain members."""
+        version = self._version
+        members = list(self.members.values())
+        if members:
+            self.has_stored_members = True  # before the write, because its outcome may be unknown
+        await self._store(msgspec.msgpack.encode(StoredIncrementalGroup(self.generation, members), order="sorted"))
+        self._stored_version = max(self._stored_version, version)
+        if version == self._version:
+            self.has_stored_members = bool(members)
+
+
+def _update_member(member: IncrementalMember, request: Heartbeat) -> None:
+    """Take over the fields that a heartbeat contains."""
+    member.client_id = request.client_id
+    member.host = request.host
+    if request.rack is not None:
+        member.rack = request.rack
+    if request.rebalance_timeout_s is not None:
+        member.rebalance_timeout_s = request.rebalance_timeout_s
+    previous = Subscription() if request.epoch == JOIN else member.subscription
+    member.subscription = Subscription(
+        topics=previous.topics if request.topics is None else request.topics,
+        pattern=previous.pattern if request.pattern is None else request.pattern,
+        assignor=previous.assignor if request.assignor is None else request.assignor,
+    )
+
+
+def _selected_topics(subscription: Subscription, catalog: Mapping[str, TopicLayout]) -> dict[str, TopicLayout]:
+    names = subscription.topics & catalog.keys()
+    if subscription.pattern:
+        names |= set(filter(compile_pattern(subscription.pattern), catalog))
+    return {name: catalog[name] for name in sorted(names)}
+
+
+def _set_epoch(member: IncrementalMember, epoch: int) -> None:
+    if epoch != member.epoch:
+        member.previous_epoch = member.epoch
+        member.epoch = epoch

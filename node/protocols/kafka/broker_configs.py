@@ -1,0 +1,61 @@
+"""The broker configs that clients can change. They apply to all brokers, and are stored under one key."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
+
+import msgspec
+from kio.schema.errors import ErrorCode
+
+from tenfold.client.stream.topics import PARTITIONS_MAX
+from tenfold.node.protocols.kafka.broker import Broker
+from tenfold.node.protocols.kafka.configs import ConfigChange, Operation
+from tenfold.node.protocols.kafka.errors import KafkaError
+
+KEY = "{kafka}/broker-configs"
+AUTO_CREATE = "auto.create.topics.enable"
+PARTITIONS = "num.partitions"
+DEFAULTS: Mapping[str, str] = MappingProxyType({AUTO_CREATE: "true", PARTITIONS: "1"})
+
+
+async def read_overrides(broker: Broker) -> dict[str, str]:
+    """Return the configs that have been set."""
+    stored = await (await broker.client()).kv.get(KEY)
+    return {} if stored is None else msgspec.json.decode(stored.value, type=dict[str, str])
+
+
+async def read_values(broker: Broker) -> dict[str, str]:
+    return {**DEFAULTS, **await read_overrides(broker)}
+
+
+async def alter(broker: Broker, changes: Sequence[ConfigChange], *, replaces_all: bool, validate_only: bool) -> None:
+    """Validate changes and store them. Raises KafkaError with INVALID_CONFIG."""
+    values = {change.name: _new_value(change) for change in changes}
+    if validate_only:
+        return
+    client = await broker.client()
+    async with client.lock.hold("kafka/broker-configs"):
+        merged = values if replaces_all else {**await read_overrides(broker), **values}
+        overrides = {name: value for name, value in merged.items() if value is not None}
+        await client.kv.put(KEY, msgspec.json.encode(overrides))
+
+
+def _new_value(change: ConfigChange) -> str | None:
+    """Return the value that a change sets, or None if it restores the default."""
+    name = change.name
+    operation = getattr(change, "config_operation", Operation.SET)
+    value = (change.value or "").strip().lower()
+    if name not in DEFAULTS:
+        problem = f"{name[:100]} cannot change; only {' and '.join(DEFAULTS)} can"
+    elif operation == Operation.DELETE:
+        return None
+    elif operation != Operation.SET:
+        problem = f"{name} is not a list"
+    elif name == AUTO_CREATE and value not in ("true", "false"):
+        problem = f"{name}={value[:100]}, must be true or false"
+    elif name == PARTITIONS and not (value.isdecimal() and len(value) < 10 and 1 <= int(value) <= PARTITIONS_MAX):
+        problem = f"{name}={value[:100]}, must be 1 to {PARTITIONS_MAX}"
+    else:
+        return value
+    raise KafkaError(ErrorCode.invalid_config, problem)
