@@ -157,7 +157,7 @@ async def test_settings_and_extensions_reach_all_nodes_and_cannot_stop_a_failove
     async with asyncio.timeout(120), contextlib.AsyncExitStack() as stack:
         assert await run_sql_command(cluster, "enable", "pg_stat_statements") == (0, "")
         code, message = await run_sql_command(cluster, "config", "jit=on", "work_mem=much")
-        assert code == 2 and '"work_mem": "much"' in message
+        assert code == 64 and '"work_mem": "much"' in message
         assert await run_sql_command(cluster, "config", *settings) == (0, "")
         folders = {node: cluster.layout.node_directory(node) / "postgres" for node in cluster.nodes}
         for folder in folders.values():

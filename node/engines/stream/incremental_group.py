@@ -90,6 +90,7 @@ class IncrementalMember(msgspec.Struct):
     """The existing topics that the subscription selects."""
     epoch: int = JOIN
     previous_epoch: int = JOIN
+    """The epoch that the member sent when it got `epoch`. It sends that again if the response was lost."""
     target: frozenset[PartitionId] = frozenset()
     assigned: frozenset[PartitionId] = frozenset()
     revoking: frozenset[PartitionId] = frozenset()
@@ -175,6 +176,8 @@ class IncrementalGroup:
             if self._select_topics() or needs_target:
                 self._compute_targets()
         self._reconcile(member, request.owned)
+        if member.epoch != before.epoch:
+            member.previous_epoch = request.epoch
         if member != before:
             self._version += 1
         has_missed_response = request.epoch != member.epoch or request.rebalance_timeout_s is not None
@@ -258,13 +261,13 @@ class IncrementalGroup:
         member.assigned -= lost
         member.revoking = lost if owned is None or owned & lost else frozenset()
         if not member.revoking:
-            _set_epoch(member, self.generation)
+            member.epoch = self.generation
             if missing := member.target - member.assigned:
                 for other in self.members.values():
                     missing = missing - other.assigned - other.revoking
                 member.assigned |= missing
         elif has_released:  # The target has changed again, so this epoch is still below the group's.
-            _set_epoch(member, member.epoch + 1)
+            member.epoch += 1
 
     # -- removing members ----------------------------------------------------------------------------------------------
 
@@ -361,9 +364,3 @@ def _selected_topics(subscription: Subscription, catalog: Mapping[str, TopicLayo
     if subscription.pattern:
         names |= set(filter(compile_pattern(subscription.pattern), catalog))
     return {name: catalog[name] for name in sorted(names)}
-
-
-def _set_epoch(member: IncrementalMember, epoch: int) -> None:
-    if epoch != member.epoch:
-        member.previous_epoch = member.epoch
-        member.epoch = epoch

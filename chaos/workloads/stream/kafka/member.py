@@ -81,8 +81,8 @@ class MemberConfig(WorkerConfig, kw_only=True):
 
     @property
     def group_settings(self) -> ClientSettings:
-        """The settings of the rebalance protocol, which is that of KIP-848 for an even seed and else the classic."""
-        if self.seed % 2 == 0:
+        """The settings of the rebalance protocol, which is that of KIP-848 for an odd seed and else the classic."""
+        if self.seed % 2:
             return {"group.protocol": "consumer"}
         return {"session.timeout.ms": SESSION_TIMEOUT_MS, "heartbeat.interval.ms": HEARTBEAT_INTERVAL_MS}
 

@@ -4,7 +4,7 @@ Idempotent producers and the members of one consumer group each run in a process
 them is killed, leaves, or is paused, often for longer than its session timeout.
 
 Half of the group copies its records to an output topic in transactions. The output must contain no record twice.
-The group uses the incremental rebalance protocol (KIP-848) if the seed is even, and else the classic one.
+The group uses the incremental rebalance protocol (KIP-848) if the seed is odd, and else the classic one.
 """
 
 from __future__ import annotations
