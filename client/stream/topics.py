@@ -179,7 +179,7 @@ class Topics:
             return None
         new_settings = StreamSettings()
         new_settings.CopyFrom(settings or new_settings)
-        new_settings.incarnation = self._context.identity.getrandbits(64)
+        new_settings.incarnation = self._context.identity.randrange(0, 1 << 64)
         data = new_settings.SerializeToString()
         await self._run_in_partitions(StreamOp(kind=StreamOp.PARTITION, topic=topic, data=data), range(partitions))
         result = await self._run_in_catalog(StreamOp(kind=StreamOp.TOPIC, topic=topic, partition=partitions, data=data))

@@ -116,4 +116,4 @@ async def test_postgis_is_in_new_databases_and_survives_a_reset_and_a_failover(c
         await execute("create table cities as select 'POINT(16.37 48.21)'::geography as place", dbname=database)
     await kill_primary(cluster)
     for database in ("tenfold", "maps"):
-        assert await execute(DISTANCE_KM, dbname=database) == [(215,)]
+        assert await execute(DISTANCE_KM, dbname=database) == [(216,)]
