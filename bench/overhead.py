@@ -167,7 +167,9 @@ async def measure_overhead(seconds: float) -> dict[str, object]:
 def main() -> int:
     description = (__doc__ or "").splitlines()[0]
     parser = argparse.ArgumentParser(prog="python -m tenfold.bench.overhead", description=description)
-    parser.add_argument("--seconds", type=float, default=60.0, help="for each of the four loads; default: 60")
+    parser.add_argument(
+        "--seconds", type=float, default=60.0, help="Run each of the four loads for this many seconds. Default: 60."
+    )
     options = parser.parse_args()
     print(json.dumps(uvloop.run(measure_overhead(options.seconds)), indent=2))
     return 0

@@ -91,7 +91,9 @@ def main() -> int:
     """Print the figures as JSON. Return 1 if a target is missed."""
     description = (__doc__ or "").splitlines()[0]
     parser = argparse.ArgumentParser(prog="python -m tenfold.bench.report_size", description=description)
-    parser.add_argument("--operations", type=int, default=1_000_000, help="default: a million")
+    parser.add_argument(
+        "--operations", type=int, default=1_000_000, help="Put this many operations in the history. Default: a million."
+    )
     options = parser.parse_args()
     if options.operations < 1:
         parser.error("--operations must be positive")

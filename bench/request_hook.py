@@ -24,6 +24,7 @@ from tenfold.client.cache import pack
 from tenfold.client.kv.results import Put
 from tenfold.client.sync import SyncClient
 from tenfold.client.sync_cluster import SyncLocalCluster
+from tenfold.cluster.local.layout import Layout
 
 CHECKOUT = Path(__file__).resolve().parents[1]
 VALUE = b"v" * 100
@@ -33,7 +34,7 @@ Load = Callable[[], int]
 """Runs one round, and returns the number of operations."""
 
 
-class Target:
+class MeasuredNode:
     """A running cluster of one node, and the loads that can be put on it."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
@@ -44,14 +45,15 @@ class Target:
         self._client = stack.enter_context(SyncClient(cluster.addresses))
         durable, cache = (_connect(cluster.env()[name], stack) for name in ("REDIS_URL", "REDIS_CACHE_URL"))
         self.loads: dict[str, Load] = {
-            "put, one at a time": partial(self._put, calls=100, batch=1),
-            "put, batches of 100": partial(self._put, calls=50, batch=100),
-            "Redis cache SET, one at a time": partial(_set, cache, calls=1000, batch=1),
-            "Redis cache SET, pipelines of 100": partial(_set, cache, calls=200, batch=100),
-            "Redis durable SET, pipelines of 100": partial(_set, durable, calls=30, batch=100),
+            "put, one at a time": partial(self._run_put_round, calls=100, batch=1),
+            "put, batches of 100": partial(self._run_put_round, calls=50, batch=100),
+            "Redis cache SET, one at a time": partial(_run_redis_set_round, cache, calls=1000, batch=1),
+            "Redis cache SET, pipelines of 100": partial(_run_redis_set_round, cache, calls=200, batch=100),
+            "Redis durable SET, pipelines of 100": partial(_run_redis_set_round, durable, calls=30, batch=100),
         }
 
-    def _put(self, calls: int, batch: int) -> int:
+    def _run_put_round(self, calls: int, batch: int) -> int:
+        """Send `calls` batches of `batch` puts, and return the number of puts."""
         puts = [Put(b"key%d" % number, VALUE) for number in range(batch)]
         for _ in range(calls):
             self._client.kv.batch(puts)
@@ -85,7 +87,8 @@ def _exchange(connection: socket.socket, commands: bytes, count: int) -> None:
     assert replies == expected, replies
 
 
-def _set(connection: socket.socket, calls: int, batch: int) -> int:
+def _run_redis_set_round(connection: socket.socket, calls: int, batch: int) -> int:
+    """Send `calls` pipelines of `batch` SETs, and return the number of SETs."""
     commands = b"".join(pack([b"SET", b"key%d" % number, VALUE]) for number in range(batch))
     for _ in range(calls):
         _exchange(connection, commands, batch)
@@ -100,13 +103,14 @@ def _cluster_of(checkout: Path) -> Iterator[Path]:
         def run(*arguments: str) -> None:
             command = [sys.executable, "-m", "tenfold", *arguments, "--dir", directory]
             environment = os.environ | {"PYTHONPATH": str(checkout)}
-            subprocess.run(command, cwd=checkout, env=environment, check=True, capture_output=True)
+            subprocess.run(command, cwd=checkout, env=environment, check=True, stdout=subprocess.DEVNULL)
 
-        run("up", "--nodes", "1", "--shards", str(SHARDS))
         try:
+            run("up", "--nodes", "1", "--shards", str(SHARDS))
             yield Path(directory)
         finally:
-            run("down")
+            if Layout(Path(directory)).exists():  # A failed `up` may have left its node running.
+                run("down")
 
 
 def main() -> None:
@@ -117,7 +121,7 @@ def main() -> None:
     arguments = parser.parse_args()
     with ExitStack() as stack:
         checkouts = arguments.baseline.resolve(), CHECKOUT
-        old, new = (Target(stack.enter_context(_cluster_of(checkout)), stack) for checkout in checkouts)
+        old, new = (MeasuredNode(stack.enter_context(_cluster_of(checkout)), stack) for checkout in checkouts)
         for load in new.loads:
             rounds = [(old.measure_us(load), new.measure_us(load)) for _ in range(arguments.rounds + 1)]
             del rounds[0]  # a warm-up

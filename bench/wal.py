@@ -43,10 +43,10 @@ FRAME_HEADER = struct.Struct("<II")
 
 async def measure_log(seconds: float, directory: Path) -> dict[str, float]:
     """Measure the log for about `seconds`, in a temporary directory below `directory`."""
-    with tempfile.TemporaryDirectory(prefix="floor-", dir=directory) as root:
+    with tempfile.TemporaryDirectory(prefix="wal-bench-", dir=directory) as root:
         disk = RealDisk(Path(root))
         log, _ = await Log.open(
-            disk, cluster_id=b"floor", node="floor", boot_id=boot_id(), limits=DEFAULT, discard_at_or_below=None
+            disk, cluster_id=b"bench", node="bench", boot_id=boot_id(), limits=DEFAULT, discard_at_or_below=None
         )
         log.begin(1, 1, Configuration((1,)), fresh=True)
         result = await _append_and_sync(log, seconds)
@@ -88,7 +88,7 @@ def measure_plain_files(seconds: float, directory: Path, copies: int, size: int)
     """Append `size` bytes to each of `copies` temporary files and sync them, repeatedly for about `seconds`."""
     payload = os.urandom(size)
     rounds = 0
-    with tempfile.TemporaryDirectory(prefix="floor-", dir=directory) as root, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(prefix="wal-bench-", dir=directory) as root, ExitStack() as stack:
         files = [stack.enter_context((Path(root) / str(number)).open("wb")) for number in range(copies)]
         started = perf_counter()
         while (elapsed := perf_counter() - started) < seconds:
@@ -103,15 +103,24 @@ def measure_plain_files(seconds: float, directory: Path, copies: int, size: int)
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tenfold.bench.wal", description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--seconds", type=float, default=5.0)
-    parser.add_argument("--dir", type=Path, default=Path.cwd(), help="on the disk to be measured; default: here")
-    parser.add_argument("--copies", type=int, default=0, help="plain files instead of the log")
-    parser.add_argument("--bytes", type=int, default=BATCH * VALUE_BYTES, help="of a round in each of them")
+    parser.add_argument("--seconds", type=float, default=5.0, help="Measure for this many seconds. Default: 5.")
+    parser.add_argument(
+        "--dir", type=Path, default=Path.cwd(), help="Write below this directory. Default: the current one."
+    )
+    parser.add_argument(
+        "--copies", type=int, default=0, help="Measure this many plain files instead of the log. Default: 0."
+    )
+    parser.add_argument(
+        "--bytes",
+        type=int,
+        default=BATCH * VALUE_BYTES,
+        help="Append this many bytes to each plain file per round. Default: %(default)s.",
+    )
     options = parser.parse_args()
     if options.seconds <= 0 or not options.dir.is_dir():
-        parser.error("--seconds must be positive and --dir a directory")
+        parser.error("--seconds must be positive, and --dir must be a directory")
     if options.copies < 0 or options.bytes <= 0:
-        parser.error("--copies must not be negative, --bytes positive")
+        parser.error("--copies must be at least 0, and --bytes at least 1")
     if options.copies:
         figures = measure_plain_files(options.seconds, options.dir, options.copies, options.bytes)
     else:

@@ -82,24 +82,24 @@ async def compare_with_redis(rounds: int, seconds: float) -> list[Target]:
     return [*targets, ratio_at_least(name, DURABLE_RATIO_MIN, "tenfold", "redis", durable_results, skip_reason)]
 
 
-def _list_endpoints(cluster: BenchCluster) -> list[Endpoint]:
-    """Return the Redis endpoint of each running node."""
+def _endpoints_by_node(cluster: BenchCluster) -> dict[str, Endpoint]:
+    """Return the Redis endpoint of each running node, by node name."""
     local = cluster.local
     protocols = local.cluster.doors
     assert protocols is not None
-    endpoints = []
+    endpoints = {}
     for node in local.nodes:
         run = local.layout.read_run(node)
         if run is not None:
             port = int(run.doors["redis"].rpartition(":")[2])
-            endpoints.append(Endpoint(port, protocols.secret))
+            endpoints[node] = Endpoint(port, protocols.secret)
     return endpoints
 
 
 async def _find_key_owner(cluster: BenchCluster) -> Endpoint:
     """Return the node that owns redis-benchmark's single key: the one whose hit count grows when the key is read."""
-    endpoints = _list_endpoints(cluster)
-    first = endpoints[0]
+    endpoints = _endpoints_by_node(cluster)
+    first = next(iter(endpoints.values()))
 
     async def count_hits_by_node() -> dict[str, int]:
         stats = await capture_stdout(
@@ -113,7 +113,7 @@ async def _find_key_owner(cluster: BenchCluster) -> Endpoint:
     await _run_redis_benchmark(first, "get", pipeline=1, count=PROBE_COMMANDS)
     after = await count_hits_by_node()
     owner = max(after, key=lambda node: after[node] - before[node])
-    return endpoints[list(cluster.local.nodes).index(owner)]
+    return endpoints[owner]
 
 
 async def _measure_cpu_us(endpoint: Endpoint, usage: ProcessUsage, command: str, pipeline: int, count: int) -> float:
@@ -137,7 +137,7 @@ async def _run_redis_benchmark(endpoint: Endpoint, command: str, pipeline: int, 
 
 async def _measure_durable_round(cluster: BenchCluster, redis: RedisServers, seconds: float) -> Figures:
     """Return both systems' durable SETs per second. The figures for redis-py, if it is installed, have no target."""
-    nodes = _list_endpoints(cluster)
+    nodes = list(_endpoints_by_node(cluster).values())
     primary = [Endpoint(redis.primary_port)]
     redis_usage = ProcessUsage(redis.pids)
     rates = {
@@ -156,7 +156,10 @@ async def _connect(endpoint: Endpoint) -> tuple[asyncio.StreamReader, asyncio.St
     if endpoint.secret:
         login = pack((b"AUTH", USER.encode(), endpoint.secret.encode()))
         writer.write(login + pack((b"SELECT", b"%d" % MAIN_DATABASE)))
-        await reader.readexactly(2 * len(OK_REPLY))
+        for command in ("AUTH", "SELECT"):
+            if (reply := await reader.readline()) != OK_REPLY:
+                writer.close()
+                raise RuntimeError(f"{command} failed: {reply!r}")
     return reader, writer
 
 

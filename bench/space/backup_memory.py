@@ -18,7 +18,7 @@ from tenfold.cluster.local.node_command import environment
 POLL_S = 0.05
 
 
-async def _run_command(cluster: LocalCluster, *arguments: str | Path) -> float:
+async def _measure_peak_mib(cluster: LocalCluster, *arguments: str | Path) -> float:
     """Run a command. Return the peak, in MiB, of its resident memory plus the growth of the nodes of `cluster`."""
 
     def nodes_mib() -> float:
@@ -43,13 +43,16 @@ async def _run_command(cluster: LocalCluster, *arguments: str | Path) -> float:
 
 
 async def measure_backup_memory(cluster: LocalCluster) -> dict[str, float]:
-    """Return the file's size, and how much more memory each command takes than `tenfold status`, in MiB."""
+    """Return the file's size, and how much more memory each command takes than `tenfold status`, in MiB.
+
+    The figure for `restore` leaves out the new cluster's node, which starts only after the backup has been unpacked.
+    """
     with tempfile.TemporaryDirectory() as scratch:
         file, restored = Path(scratch, "backup"), Path(scratch, "restored")
-        status_mib = await _run_command(cluster, "status", "--dir", cluster.layout.root)
-        backup_mib = await _run_command(cluster, "backup", file, "--dir", cluster.layout.root)
+        status_mib = await _measure_peak_mib(cluster, "status", "--dir", cluster.layout.root)
+        backup_mib = await _measure_peak_mib(cluster, "backup", file, "--dir", cluster.layout.root)
         try:
-            restore_mib = await _run_command(cluster, "restore", file, "--dir", restored, "--nodes", "1")
+            restore_mib = await _measure_peak_mib(cluster, "restore", file, "--dir", restored, "--nodes", "1")
         finally:
             if Layout(restored).exists():
                 restored_cluster = LocalCluster.at(restored)

@@ -76,7 +76,7 @@ class Dataset(ABC):
 
     @abstractmethod
     async def read(self, number: int) -> None:
-        """Make the service's typical read, of a live record where the service has keys."""
+        """Make one typical read, only to create load. `number` is a live record; a service without keys ignores it."""
 
     @abstractmethod
     async def _write(self, numbers: range) -> None: ...
@@ -265,7 +265,10 @@ class RedisKeys(Dataset):
             self._connection = None
 
     async def execute(self, *commands: RedisCommand) -> list[RedisReply]:
-        """Run a pipeline of idempotent commands, and repeat it on a new connection until it succeeds."""
+        """Run a pipeline of idempotent commands.
+
+        After a failure, repeat it on a new connection for up to DEADLINE_S, and then raise the last error.
+        """
         clock = asyncio.get_running_loop().time
         deadline = clock() + DEADLINE_S
         while True:
@@ -281,7 +284,10 @@ class RedisKeys(Dataset):
     async def _connect(self) -> Connection:
         self._connection = Connection(*await asyncio.open_connection(self._url.hostname, self._url.port))
         if self._url.password:
-            await self._connection.execute((b"AUTH", self._url.password.encode()))
+            user = [self._url.username.encode()] if self._url.username else []
+            await self._connection.execute((b"AUTH", *user, self._url.password.encode()))
+        if database := self._url.path.strip("/"):
+            await self._connection.execute((b"SELECT", database.encode()))
         return self._connection
 
     async def read(self, number: int) -> None:

@@ -89,7 +89,10 @@ class ClusterTimeline:
     async def watching(
         self, addresses: Callable[[], Mapping[str, str]], now_ns: int, dial: Dial = channel.dial
     ) -> AsyncIterator[None]:
-        """Sample the nodes in the background for as long as the block runs. `now_ns` is the history's clock."""
+        """Sample the nodes in the background for as long as the block runs.
+
+        `now_ns` is the history's current time. `origin_s` is set so that the two timelines agree.
+        """
         self.origin_s = time.time() - now_ns / 1e9
 
         async def watch() -> None:

@@ -55,15 +55,15 @@ def _is_identifier(word: str) -> bool:
     return len(word) <= IDENTIFIER_CHARACTERS_MAX and any(map(str.isdigit, word)) and any(map(str.isalpha, word))
 
 
-def highlight(text: str, identifiers: Set[str]) -> Content:
-    """Return `text` with each of the identifiers marked."""
-    if not identifiers:
+def highlight(text: str, ids_to_highlight: Set[str]) -> Content:
+    """Return `text` with each of `ids_to_highlight` marked."""
+    if not ids_to_highlight:
         return text
-    return [element("mark", part) if part in identifiers else part for part in WORD.split(text)]
+    return [element("mark", part) if part in ids_to_highlight else part for part in WORD.split(text)]
 
 
-def faults_section(test: UserTest, timeline: ClusterTimeline, identifiers: Set[str]) -> Html:
-    """Return one entry for each kind of fault. Those that hit a request with one of the identifiers come first."""
+def faults_section(test: UserTest, timeline: ClusterTimeline, ids_to_highlight: Set[str]) -> Html:
+    """Return one entry for each kind of fault. Those that hit a request with one of `ids_to_highlight` come first."""
     if not test.faults:
         return section("Faults", "No fault was injected.")
     by_kind: defaultdict[tuple[str, bool], list[InjectedFault]] = defaultdict(list)
@@ -71,34 +71,36 @@ def faults_section(test: UserTest, timeline: ClusterTimeline, identifiers: Set[s
         by_kind[fault.kind, fault.on_process].append(fault)
 
     def is_unrelated(faults: Sequence[InjectedFault]) -> bool:
-        return all(identifiers.isdisjoint(_words(hit)) for fault in faults for hit in fault.hits)
+        return all(ids_to_highlight.isdisjoint(_words(hit)) for fault in faults for hit in fault.hits)
 
     introduction = "What each fault did, and what it hit."
-    if identifiers:
+    if ids_to_highlight:
         introduction += f" A marked name also appears in the output of {test.failed_step}."
     groups = sorted(by_kind.values(), key=is_unrelated)
-    return section("Faults", introduction, [_describe_kind(test, faults, timeline, identifiers) for faults in groups])
+    return section(
+        "Faults", introduction, [_describe_kind(test, faults, timeline, ids_to_highlight) for faults in groups]
+    )
 
 
 def _describe_kind(
-    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, identifiers: Set[str]
+    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, ids_to_highlight: Set[str]
 ) -> Html:
     kind, on_process = faults[0].kind, faults[0].on_process
     targets = ", ".join(sorted({fault.target for fault in faults}))
     hits = [hit for fault in faults for hit in fault.hits]
     hit_count = sum(max(fault.hit_count, len(fault.hits)) for fault in faults)
-    periods = _periods_table(test, faults, timeline, identifiers)
+    periods = _periods_table(test, faults, timeline, ids_to_highlight)
     return element(
         "article",
         element("h3", f"{kind}: {targets}", f" · {format_count(hit_count, 'request')} hit" if hit_count else None),
         element("p", explain_fault(kind, on_process=on_process)),
-        _hits_table(hits, hit_count, timeline.origin_s, identifiers) if hits else None,
+        _hits_table(hits, hit_count, timeline.origin_s, ids_to_highlight) if hits else None,
         details(f"When it was active ({format_count(len(faults), 'period')})", periods) if hits else periods,
     )
 
 
 def _periods_table(
-    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, identifiers: Set[str]
+    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, ids_to_highlight: Set[str]
 ) -> Content:
     rows = []
     for fault in faults[:FAULT_ROWS_MAX]:
@@ -106,21 +108,23 @@ def _periods_table(
         end_s = fault.end_s - timeline.origin_s
         duration = format_duration(end_s - start_s)
         effect = (
-            _effect_on_process(fault, test.processes, identifiers) if fault.on_process else _effect(fault, timeline)
+            _effect_on_process(fault, test.processes, ids_to_highlight)
+            if fault.on_process
+            else _effect(fault, timeline)
         )
         rows.append([format_time(start_s), fault.target, fault.options, duration, effect])
     columns = ["time", "target", "options", "lasted", "effect"]
     return [table(columns, rows), omission(len(rows), len(faults), "periods")]
 
 
-def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun], identifiers: Set[str]) -> Content:
+def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun], ids_to_highlight: Set[str]) -> Content:
     """Show the last line that a killed process printed, which often says what it was doing."""
     killed = [run for run in runs if run.name == fault.target and run.ending == "killed"]
     if fault.kind != "kill" or not killed:
         return ""
     run = min(killed, key=lambda run: abs(run.end_s - fault.start_s))
     last_line = _last_line(run)
-    return ["its last output was ", _code(last_line, identifiers)] if last_line else ""
+    return ["its last output was ", _code(last_line, ids_to_highlight)] if last_line else ""
 
 
 def _effect(fault: InjectedFault, timeline: ClusterTimeline) -> str:
@@ -131,15 +135,15 @@ def _effect(fault: InjectedFault, timeline: ClusterTimeline) -> str:
     return f"outage: a shard had no leader for {format_duration(outage_s)}" if outage_s else "no shard lost its leader"
 
 
-def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, identifiers: Set[str]) -> Content:
-    """Return the hit requests, with those that have one of the identifiers first. All but a few are folded."""
-    ordered = sorted(hits, key=lambda hit: (identifiers.isdisjoint(_words(hit)), hit.time_s))[:HITS_MAX]
+def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, ids_to_highlight: Set[str]) -> Content:
+    """Return the hit requests, with those that have one of `ids_to_highlight` first. All but a few are folded."""
+    ordered = sorted(hits, key=lambda hit: (ids_to_highlight.isdisjoint(_words(hit)), hit.time_s))[:HITS_MAX]
     rows: list[list[Content]] = [
         [
             format_time(hit.time_s - origin_s),
             f"{hit.protocol} {hit.operation}",
-            _code(hit.resource, identifiers),
-            _code(hit.detail, identifiers),
+            _code(hit.resource, ids_to_highlight),
+            _code(hit.detail, ids_to_highlight),
             hit.node,
         ]
         for hit in ordered
@@ -153,6 +157,6 @@ def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, ide
     ]
 
 
-def _code(text: str, identifiers: Set[str]) -> Content:
-    """Return the beginning of `text` as code, with the `identifiers` in it highlighted."""
-    return element("code", highlight(shorten(text, DETAIL_CHARACTERS_MAX), identifiers)) if text else ""
+def _code(text: str, ids_to_highlight: Set[str]) -> Content:
+    """Return the beginning of `text` as code, with the `ids_to_highlight` in it highlighted."""
+    return element("code", highlight(shorten(text, DETAIL_CHARACTERS_MAX), ids_to_highlight)) if text else ""

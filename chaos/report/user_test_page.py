@@ -50,12 +50,12 @@ def write_user_test_report(path: Path, test: UserTest) -> None:
     ]
     page = Page(test.ended_s - test.started_s, bands)
     failed_run = next((run for run in reversed(test.processes) if run.name == test.failed_step), None)
-    identifiers = shared_identifiers(test, _shorten_output(failed_run.output) if failed_run else "")
+    ids_to_highlight = shared_identifiers(test, _shorten_output(failed_run.output) if failed_run else "")
     throughput, latency = traffic_series(test.samples, test.started_s)
     sections = [
-        _failure_section(failed_run, identifiers) if failed_run else None,
-        faults_section(test, timeline, identifiers),
-        _processes_section(page, test, identifiers),
+        _failure_section(failed_run, ids_to_highlight) if failed_run else None,
+        faults_section(test, timeline, ids_to_highlight),
+        _processes_section(page, test, ids_to_highlight),
         section(
             "Throughput and latency",
             "As the nodes counted them. A shaded band is a fault. The latency includes the waits of long polls.",
@@ -89,15 +89,17 @@ def _heading(test: UserTest) -> Heading:
     return Heading(subject, "Inconclusive", "warning", test.reason, test.notes, figures)
 
 
-def _failure_section(run: ProcessRun, identifiers: Set[str]) -> Html:
+def _failure_section(run: ProcessRun, ids_to_highlight: Set[str]) -> Html:
+    """Show the failed step's command and output, highlighting the ids that also occur in faulted requests."""
     introduction: Content = [
         element("code", shorten(run.command, COMMAND_CHARACTERS_MAX)),
         f" {_describe_ending(run)}.",
     ]
-    return section(f"Output of {run.name}", introduction, _output(run, identifiers, OUTPUT_CHARACTERS_MAX))
+    return section(f"Output of {run.name}", introduction, _render_output(run, ids_to_highlight, OUTPUT_CHARACTERS_MAX))
 
 
-def _processes_section(page: Page, test: UserTest, identifiers: Set[str]) -> Html:
+def _processes_section(page: Page, test: UserTest, ids_to_highlight: Set[str]) -> Html:
+    """Chart and list up to RUNS_MAX runs, preferring failed ones, with `ids_to_highlight` marked in their output."""
     runs = sorted(test.processes, key=lambda run: run.start_s)
     # If there are too many, those that failed and the latest ones matter most.
     shown_runs = sorted(runs, key=lambda run: (_style(run) is not FAILED, -run.start_s))[:RUNS_MAX]
@@ -113,7 +115,7 @@ def _processes_section(page: Page, test: UserTest, identifiers: Set[str]) -> Htm
                 element("span.time", format_time(run.start_s - test.started_s)),
                 element("span.time", format_duration(run.end_s - run.start_s)),
                 badge(_describe_ending(run), "bad" if _style(run) is FAILED else "muted"),
-                details(summary, command, _output(run, identifiers, characters_max)),
+                details(summary, command, _render_output(run, ids_to_highlight, characters_max)),
             ]
         )
     return section(
@@ -162,12 +164,12 @@ def _describe_ending(run: ProcessRun) -> str:
     return f"exited with code {exit_code}"
 
 
-def _output(run: ProcessRun, identifiers: Set[str], characters_max: int) -> Content:
-    """Return what a process printed. If that is shortened, a note points to its log."""
+def _render_output(run: ProcessRun, ids_to_highlight: Set[str], characters_max: int) -> Content:
+    """Return a process's output as HTML, with `ids_to_highlight` marked. If it is cut, a note points to the log."""
     if not run.output.strip():
         return element("p.muted", "It printed nothing.")
     text = _shorten_output(run.output, characters_max)
-    block = element("pre.failed" if _style(run) is FAILED else "pre", highlight(text, identifiers), tabindex="0")
+    block = element("pre.failed" if _style(run) is FAILED else "pre", highlight(text, ids_to_highlight), tabindex="0")
     is_shortened = len(run.output) > characters_max
     return [block, element("p.muted", f"The whole output is in {run.log}.") if is_shortened and run.log else None]
 

@@ -8,6 +8,7 @@ import shutil
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
+from shlex import quote
 
 from tenfold.chaos.run_directory import create_run_directory
 from tenfold.chaos.running_cluster import PROCESS_FAULTS, require_possible
@@ -79,7 +80,7 @@ def _refuse_options_for_fresh_clusters(options: Options, minimize: bool) -> None
 def _require_running(cluster: ClusterHandle) -> None:
     if isinstance(cluster, LocalCluster) and not cluster.launcher.processes(cluster.nodes):
         root = cluster.directory
-        fail(Exit.USAGE, f"--dir: the cluster in {root} is down; start it with `tenfold up --dir {root}`")
+        fail(Exit.USAGE, f"--dir: the cluster in {root} is down; start it with `tenfold up --dir {quote(str(root))}`")
 
 
 def _with_possible_faults(experiment: Experiment, cluster: ClusterHandle) -> Experiment:

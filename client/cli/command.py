@@ -163,7 +163,8 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
                 if "cluster" in declared:
                     if declared["cluster"].annotation is _LocalOnly:
                         require_local(parsed["directory"], context.command_path)
-                    arguments["cluster"] = await stack.enter_async_context(_open_cluster(parsed["directory"]))
+                    cluster = _open_with_definite_failures(parsed["directory"])
+                    arguments["cluster"] = await stack.enter_async_context(cluster)
                 if "client" in declared:
                     client = connect(parsed["directory"], parsed["deadline"])
                     arguments["client"] = await stack.enter_async_context(client)
@@ -171,6 +172,8 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
 
     def callback(context: typer.Context, **parsed: Any) -> int:
         if parsed.get("directory") == DEFAULT_DIRECTORY and not was_passed(context, "directory"):
+            # Typer passes an equal copy of the default. Restore the object itself: `find_remote` tests its identity
+            # to see that --dir was omitted, and only then uses TENFOLD_ADDRESS.
             parsed["directory"] = DEFAULT_DIRECTORY
         arguments = {name: value for name, value in parsed.items() if name in declared}
         if "output" in declared:
@@ -230,7 +233,12 @@ def _accept_duration_units(parameter: Parameter) -> Parameter:
 
 
 @asynccontextmanager
-async def _open_cluster(directory: Path) -> AsyncIterator[ClusterHandle]:
+async def _open_with_definite_failures(directory: Path) -> AsyncIterator[ClusterHandle]:
+    """Open the cluster. Any TenfoldError in the block except a usage error exits with FAILED.
+
+    That includes an error with an unknown outcome. So a command that takes both `cluster` and `client` must only
+    read, or be safe to run again.
+    """
     with definite_failures():
         async with open_cluster(directory) as cluster:
             yield cluster

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING
 
 from tenfold.client.cli.output import Exit, fail
@@ -92,7 +93,8 @@ async def connect(directory: Path, deadline_s: float) -> AsyncIterator[Client]:
 
         layout = Layout(directory)
         if not _has_running_node(layout):
-            fail(Exit.FAILED, f"the cluster in {layout.root} is down; start it with `tenfold up --dir {layout.root}`")
+            start_command = f"tenfold up --dir {quote(str(layout.root))}"
+            fail(Exit.FAILED, f"the cluster in {layout.root} is down; start it with `{start_command}`")
         client = Client.from_directory(directory, deadline_s=deadline_s)
     async with client:
         yield client

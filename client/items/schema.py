@@ -272,7 +272,9 @@ def _sort_key_range(condition: KeyCondition) -> tuple[bytes, bytes | None]:
         case "<=":
             return b"", _end_of_prefix(high)
         case ">":
-            return _end_of_prefix(low) or b"", None
+            start = _end_of_prefix(low)
+            assert start is not None, "every encoded key has a terminator or a sign byte below 0xff"
+            return start, None
         case ">=":
             return low, None
     return low, _end_of_prefix(high)  # "=" or "between"

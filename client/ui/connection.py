@@ -61,6 +61,7 @@ class Connection:
             target = self.cluster.cluster.cluster_id, self.cluster.addresses
             if self._client is None or target != self._client_target:
                 await self._close_client()
+                self._cache.clear()
                 client = self.create_client(DEADLINE_S)
                 await client.start()
                 self._client, self._client_target = client, target

@@ -1,8 +1,8 @@
 """Verifies AWS request signatures: Signature Version 4, and for S3 also Version 2, in the header, the query or a form.
 
 boto3 presigns S3 URLs with Version 2 by default. `verify_request` and `verify_form` return an S3 error code, or ""
-for a valid request. Without `secrets` any signature is accepted, but an expired URL is still refused.
-`secrets` maps each access key to its secret key.
+for a valid request. `secrets` maps each access key to its secret key. If it is empty, `verify_request` accepts any
+signature but still refuses an expired URL, and `verify_form` refuses every form.
 
 https://docs.aws.amazon.com/AmazonS3/latest/API/sig-v4-authenticating-requests.html
 """
@@ -66,7 +66,10 @@ class SignedRequest:
 
 
 def verify_form(fields: Mapping[str, str], secrets: Mapping[str, str]) -> str:
-    """Verify the signature of a form's policy. The names in `fields` are in lower case."""
+    """Return an S3 error code, or "" if the form's policy is signed with one of `secrets`.
+
+    Unlike `verify_request`, this refuses every form if `secrets` is empty. The names in `fields` are in lower case.
+    """
     policy = fields.get("policy", "")
     signature = fields.get("x-amz-signature", fields.get("signature", ""))
     if not (policy and signature):

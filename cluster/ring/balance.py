@@ -2,7 +2,8 @@
 
 The algorithms are greedy. Each step strictly improves the placement, first its zones and then its loads, so they
 terminate. A replica that is only planned never moves again. A node's load is its number of data shard replicas. Ties
-are broken by the hash ring, then by the order in which the nodes joined, then by the shard number.
+are broken by the hash ring, then by the order in which the nodes joined, then by the shard number. Only
+between equally good moves across zones do the greatest node names win.
 """
 
 from __future__ import annotations

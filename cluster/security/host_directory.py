@@ -13,6 +13,7 @@ DIR/<node>/trust/founding    on the first host: the cluster's settings and the h
 from __future__ import annotations
 
 from pathlib import Path
+from shlex import quote
 
 import msgspec
 
@@ -107,7 +108,8 @@ class HostDirectory:
         """The node's directory. Raises InvalidArgument if there is none."""
         directory = self.find_node_directory()
         if directory is None:
-            raise invalid("dir", f"{self.root} contains no node; `tenfold serve --dir {self.root}` creates one")
+            serve_command = f"tenfold serve --dir {quote(str(self.root))}"
+            raise invalid("dir", f"{self.root} contains no node; `{serve_command}` creates one")
         return directory
 
     def token(self) -> Token:

@@ -87,7 +87,7 @@ class Sampler:
         traffic = TrafficTotals()
         nodes = list(self._nodes.values())
         events_by_node = await asyncio.gather(*(self._poll(node, traffic) for node in nodes))
-        new_events = [event for node_events in events_by_node for event in node_events if self._is_news(event)]
+        new_events = [event for node_events in events_by_node for event in node_events if self._note_if_new(event)]
         statuses = [node.reply.status for node in nodes if node.reply and node.state is NodeState.UP]
         return Sample(
             time_s=time_s,
@@ -99,8 +99,11 @@ class Sampler:
             events=tuple(sorted(new_events, key=lambda event: event.time_s)),
         )
 
-    def _is_news(self, event: Event) -> bool:
-        """Return False for a change of members that another node has already reported. Names are never reused."""
+    def _note_if_new(self, event: Event) -> bool:
+        """Remember a change of members, and return False if it has been reported already. Other events are always new.
+
+        Every node reports each change. Its text identifies it, because node names are never reused.
+        """
         if event.name not in (events.MEMBER_ADDED, events.MEMBER_REMOVED):
             return True
         is_first = event.text not in self._member_changes
@@ -198,8 +201,10 @@ def _mark_unreachable(node: _PolledNode, state: NodeState) -> list[Event]:
 def _accept_reply(node: _PolledNode, reply: TelemetryReply, traffic: TrafficTotals) -> list[Event]:
     """Compare a reply with the node's previous one. Add the difference to `traffic`, and return the new events."""
     now_s = time.monotonic()
-    new_events = [create_event(e.time_s, node.name, e.category, e.name, e.fields) for e in reply.events]
     previous = node.reply
+    if previous is not None and node.last_event and _has_reused_incarnation(previous.status, reply.status):
+        del reply.events[:]  # The node skipped events up to the old process's number. The next poll fetches them all.
+    new_events = [create_event(e.time_s, node.name, e.category, e.name, e.fields) for e in reply.events]
     if previous is not None:
         if _is_another_process(previous.status, reply.status):
             previous = TelemetryReply()  # Its counters began at zero.
@@ -221,6 +226,11 @@ def _accept_reply(node: _PolledNode, reply: TelemetryReply, traffic: TrafficTota
 def _is_another_process(previous: node_pb2.StatusReply, current: node_pb2.StatusReply) -> bool:
     """Return whether the node has restarted. The pid counts too, because a lost disk resets the incarnation."""
     return (previous.incarnation, previous.pid) != (current.incarnation, current.pid)
+
+
+def _has_reused_incarnation(previous: node_pb2.StatusReply, current: node_pb2.StatusReply) -> bool:
+    """Return whether a new process has the incarnation of the previous one, as it can after a lost disk."""
+    return previous.incarnation == current.incarnation and previous.pid != current.pid
 
 
 def _node_event(node: _PolledNode, name: str) -> Event:

@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from shlex import quote
 from typing import NoReturn
 
 from tenfold.cluster.errors import Code, TenfoldError
@@ -52,7 +53,8 @@ def create_cluster(host: HostDirectory, options: ServeOptions) -> None:
     write_founding(files, founding)
     cluster_secrets = Secrets(version=1, token_secret=token_secret, secret="" if settings.no_auth else new_secret())
     files.create(create_authority(founding.cluster_id), cluster_secrets)
-    report(f"created the cluster {founding.cluster_id}; `tenfold token --dir {host.root}` prints its join token")
+    token_command = f"tenfold token --dir {quote(str(host.root))}"
+    report(f"created the cluster {founding.cluster_id}; `{token_command}` prints its join token")
 
 
 async def gather_founders(node_directory: Path, founding: Founding, options: ServeOptions) -> NodeConfig:

@@ -49,7 +49,7 @@ class UndoLog:
         index = self._applied_index()
         if not self._records or self._records[-1].applied_index != index:
             now = self._clock.monotonic()
-            self._forget_before(now - self.keep_s)
+            self._trim(now - self.keep_s)
             self._records.append(_UndoRecord(index, now))
         record = self._records[-1]
         for key in keys:
@@ -59,7 +59,8 @@ class UndoLog:
                 record.size += size
                 self._size += size
 
-    def _forget_before(self, cutoff: float) -> None:
+    def _trim(self, cutoff: float) -> None:
+        """Drop the records older than `cutoff`, and further old ones while the log exceeds BYTES_MAX."""
         while self._records and (self._records[0].written_at < cutoff or self._size > BYTES_MAX):
             self._size -= self._records.popleft().size
 

@@ -52,7 +52,7 @@ class PeerService:
 
         Waking the task would cost more than handling the heartbeat. Return whether the frame was delivered.
         """
-        if frame.messages or not self._peers.is_member(node):
+        if frame.messages or not self._peers.is_peer(node):
             return False
         self._peers.receive(node, frame)
         return True

@@ -43,7 +43,7 @@ class PeerDirectory(Protocol):
     def peer_port_address(self, node: str) -> tuple[str, int] | None:
         """Return the host and port of a member's peer port, or None if it has not announced one."""
 
-    def is_member(self, node: str) -> bool:
+    def is_peer(self, node: str) -> bool:
         """Return whether a node belongs to the cluster."""
 
     def silent_for_s(self, node: str) -> float:
@@ -110,7 +110,7 @@ class PeerStreams:
     async def _accept(self, greeting: _Greeting, line: bytes) -> None:
         """Hand a stream to the service that its first line names. This waits while that service starts."""
         service, _, peer = line.decode(errors="replace").partition(" ")
-        factory = await self._find_service(service) if self._peers.is_member(peer) else None
+        factory = await self._find_service(service) if self._peers.is_peer(peer) else None
         transport = greeting.transport
         if factory is None or transport.is_closing():
             transport.abort()

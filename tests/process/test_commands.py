@@ -68,6 +68,7 @@ def test_invalid_arguments_are_rejected_and_change_nothing(cluster_dir):
         (("--nodes", 4), "--nodes 3; omit --nodes, or resize it with `tenfold node add`"),
         (("--shards", 5), "--shards 4"),
         (("--zones", "b,a"), "a,b,c"),
+        (("--shards", 5, "--foreground"), "--shards 4"),
     ):
         problem = run_failing(cluster_dir, "up", *options, expect=64)
         assert problem.startswith(f"error: InvalidArgument: {options[0]}: ") and expected in problem

@@ -24,7 +24,7 @@ from tenfold.chaos.workloads.generic.clients import LogicalProcess
 from tenfold.chaos.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.workloads.generic.workers import Worker, WorkerPool
 from tenfold.client.edge.spec import BALANCERS, PREFIX
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.security.addresses import split_address
 
 SERVICES = 4
@@ -42,6 +42,8 @@ KILL_INTERVAL_RANGE_S = (3.0, 8.0)
 RETRY_DELAY_S = 0.2
 RESPONSE_TIMEOUT_S = 20.0
 GET_TRIES_MAX = 10
+EDGE_START_TIMEOUT_S = 120.0
+EDGE_START_POLL_S = 0.02
 
 
 class Outcome(NamedTuple):
@@ -71,10 +73,22 @@ class EdgeClients(WorkerPool):
         """Start the services, route to them, and wait until the edge of every node runs."""
         self.workers = [await self._start_service() for _ in range(SERVICES)]
         await self._change_route(random.Random(self._seed), LogicalProcess(self))
-        # A node starts its edge on the first connection, and the kernel chooses which node gets a connection.
-        while len(await self._edge_addresses()) < len(self._process_context.addresses):
+        await self._start_edges()
+
+    async def _start_edges(self) -> None:
+        """Connect until the edge of every node has registered. Raises DeadlineExceeded, which names the missing nodes.
+
+        A node starts its edge on the first connection, and the kernel chooses which node gets a connection.
+        """
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + EDGE_START_TIMEOUT_S
+        while missing := self._process_context.addresses.keys() - await self._edge_addresses():
+            if clock() > deadline:
+                problem = f"the edge did not start within {EDGE_START_TIMEOUT_S:g} s on {', '.join(sorted(missing))}"
+                raise TenfoldError(Code.DEADLINE_EXCEEDED, problem)
             _, writer = await asyncio.open_connection(*split_address(urlsplit(self._url).netloc))
             writer.close()
+            await asyncio.sleep(EDGE_START_POLL_S)
 
     async def run(self) -> None:
         """Run the clients, the route changes and the kills until the workload is stopped."""

@@ -79,12 +79,11 @@ class Watcher:
                 async for event in watch:
                     self.record(event)
             except TenfoldError as error:
+                if token:  # Otherwise the watch has never started and has no token.
+                    token = watch.token
                 if error.code is Code.COMPACTED:
                     token = self.record_compaction(error.details)
-                elif error.code in UNAVAILABLE_CODES:
-                    if token:  # Otherwise the watch has never started and has no token.
-                        token = watch.token
-                else:
+                elif error.code not in UNAVAILABLE_CODES:
                     self.violations.append(f"the watch ended: {error!r}")
                 await asyncio.sleep(RESTART_PAUSE_S)
             finally:

@@ -150,14 +150,17 @@ async def up(
                 requested = {"nodes": nodes, "replicas": replicas, "shards": shards, "repair_after": repair_after}
                 _check_settings_unchanged(cluster, requested, zone_names if zones is not None else None)
             started = await _start_nodes(cluster)
-            leaders = await _wait_for_leaders(cluster, timeout, foreground)
-            interrupted = catch_interrupts() if foreground else None
-            _print_started(cluster, started, leaders, output)
-            if interrupted is not None:
-                await watch_nodes(cluster, interrupted)
+            # A refused option must not stop a running cluster. Nodes that --foreground started exit with it anyway.
+            try:
+                leaders = await _wait_for_leaders(cluster, timeout, foreground)
+                interrupted = catch_interrupts() if foreground else None
+                _print_started(cluster, started, leaders, output)
+                if interrupted is not None:
+                    await watch_nodes(cluster, interrupted)
+            finally:
+                if foreground and cluster.layout.exists():
+                    await cluster.down()
         finally:
-            if foreground and cluster.layout.exists():
-                await cluster.down()
             await cluster.close()
 
 
@@ -319,7 +322,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
     if cluster.is_local and leader_count < shard_count:
         footer.append(RECOVERY_HINT)
     if cluster.is_local and not any(node.pid for node in statuses):
-        footer = [f"the cluster is down; start it with `tenfold up --dir {cluster.directory}`"]
+        footer = [f"the cluster is down; start it with `tenfold up --dir {quote(str(cluster.directory))}`"]
     footer += view.endpoints_text(definition.doors, endpoints, unavailable)
     if volatile_redis:
         footer.append(VOLATILE_REDIS_WARNING)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 QUOTED_BYTES_MAX = 128
-"""An error message quotes at most this much of a client's input."""
+"""The error for an unknown command or subcommand quotes at most this much of a client's input."""
 
 
 class RedisError(Exception):
@@ -39,7 +39,7 @@ def unknown_command(args: list[bytes]) -> RedisError:
 
 def unknown_subcommand(command: str, subcommand: bytes) -> RedisError:
     """Return the error for a subcommand that does not exist or has the wrong number of arguments."""
-    name = f"{command}|{printable(subcommand).lower()}"
+    name = f"{command}|{printable(subcommand[:QUOTED_BYTES_MAX]).lower()}"
     return error(f"unknown subcommand or wrong number of arguments for '{name}' command")
 
 

@@ -64,13 +64,13 @@ class NodePeers:
 
     def peer_port_address(self, node: str) -> tuple[str, int] | None:
         port = self._peers.protocol_ports.get(node, {}).get(PEER_PORT)
-        if not port or not self._peers.is_member(node):
+        if not port or not self._peers.is_peer(node):
             return None
         host, _ = split_address(self._peers.address_of(node))
         return host, port
 
-    def is_member(self, node: str) -> bool:
-        return self._peers.is_member(node)
+    def is_peer(self, node: str) -> bool:
+        return self._peers.is_peer(node)
 
     def silent_for_s(self, node: str) -> float:
         return self._clock.monotonic() - self._peers.last_contact_at(node)

@@ -39,6 +39,7 @@ def start(connection: Connection, command: Command, args: list[bytes]) -> Pendin
     timeout_s = blocking.timeout_s(args)
 
     def deliver(reply: bytes) -> bool:
+        """Send the reply. Return False if the client is gone and so has not received the element."""
         if connection.ended or connection.transport.is_closing():
             return False
         pending.fill(reply)
@@ -76,7 +77,10 @@ async def _resolve_stream_positions(connection: Connection, args: list[bytes]) -
 
 
 async def _poll(connection: Connection, command: Command, args: list[bytes], timeout_s: float) -> bytes | None:
-    """Try the keys, wait, and try again. Returns None on a timeout."""
+    """Try the keys, wait, and try again. Returns None on a timeout.
+
+    Unlike in a Redis command, a `timeout_s` of 0 tries once. Infinity waits for ever.
+    """
     assert command.blocking is not None
     until_s = time.monotonic() + timeout_s
     token = b"%d" % time.time_ns()  # The leaders wake the client with the lowest token first.
@@ -197,7 +201,10 @@ async def _group_position(connection: Connection, key: bytes, name: bytes) -> by
 async def _wait_at_leaders(
     connection: Connection, blocking: Blocking, args: list[bytes], token: bytes, until_s: float
 ) -> bool:
-    """Wait until a node reports one of the keys. Returns False if the wait ended for another reason."""
+    """Wait until a leader says that a key may have data, at most until the monotonic time `until_s`.
+
+    `token` is the client's position in the queue of waiters. Returns False on a timeout or an error.
+    """
     engine = connection.engine
     context = connection.context._replace(token=token)
     keys_by_node = group_keys_by_node(engine, context, dict.fromkeys(blocking.keys(args)))

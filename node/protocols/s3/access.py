@@ -55,7 +55,7 @@ async def authorize(call: Call) -> None:
     action = actions.ACTION_OF_OPERATION[operation]
     right = right_for("s3", operation) or Right.ADMIN
     if operation in ("ListBuckets", "CreateBucket"):
-        call.require(right, "blob", f"{call.bucket}/" if call.bucket else "")
+        call.require_right(right, "blob", f"{call.bucket}/" if call.bucket else "")
     elif not call.key:
         await require(call, Need(action, right, call.bucket))
     else:

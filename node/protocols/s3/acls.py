@@ -185,5 +185,5 @@ async def get_object_acl(call: Call) -> Response:
 async def replace_object_acl(call: Call, acl: BlobAcl | None) -> Response:
     """Store the ACL of the requested object."""
     version = call.arguments.get("versionId", "")
-    result = await call.run(BlobOp.DESCRIBE, key=call.key, version=version, about={"acl": acl}, fields=["acl"])
+    result = await call.run_op(BlobOp.DESCRIBE, key=call.key, version=version, about={"acl": acl}, fields=["acl"])
     return Response(headers={"x-amz-version-id": result.version} if result.version else {})

@@ -51,13 +51,13 @@ async def create_bucket(call: Call) -> Response:
     call.check_nodes_support(settings)
     if_absent = settings != BlobSettings()
     token = call.retry_token if if_absent else b""  # Otherwise a retry would fail on the bucket that it has created.
-    await call.run(BlobOp.MAKE, settings=settings, if_absent=if_absent, token=token)
+    await call.run_op(BlobOp.MAKE, settings=settings, if_absent=if_absent, token=token)
     return Response(headers={"Location": f"/{call.bucket}", "x-amz-bucket-arn": bucket_arn(call.bucket)})
 
 
 async def delete_bucket(call: Call) -> Response:
     """Handle DeleteBucket."""
-    await call.run(BlobOp.EMPTY)  # This operation deletes the bucket, provided that it is empty.
+    await call.run_op(BlobOp.EMPTY)  # This operation deletes the bucket, provided that it is empty.
     return Response(204)
 
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
+from collections.abc import Callable, Sequence
 from urllib.parse import quote
 from xml.etree.ElementTree import Element
 
@@ -60,15 +59,13 @@ class Call:
         self.sender = BlobRequest(id=request_id, address=request.remote)
         """The request's id and client address, for event notifications."""
 
-    @property
-    def run(self) -> partial[Coroutine[None, None, BlobResult]]:
-        """Runs a BlobOp of the given kind on the request's bucket."""
-        return partial(self.blob.execute, bucket=self.bucket, request=self.sender)
+    async def run_op(self, kind: BlobOp.Kind.ValueType, *, token: bytes = b"", **fields: object) -> BlobResult:
+        """Commit a BlobOp with these fields on the request's bucket, at most once per `token`."""
+        return await self.blob.execute(kind, self.bucket, token=token, request=self.sender, **fields)
 
-    @property
-    def query(self) -> partial[Coroutine[None, None, BlobAnswer]]:
-        """Runs a BlobQuery of the given kind on the request's bucket."""
-        return partial(self.blob.run_query, bucket=self.bucket)
+    async def query_bucket(self, kind: BlobQuery.Kind.ValueType, **fields: object) -> BlobAnswer:
+        """Run a linearizable BlobQuery with these fields on the request's bucket."""
+        return await self.blob.run_query(kind, self.bucket, **fields)
 
     async def authenticate(self, verify: Verify) -> None:
         """Find out who has signed the request. Raises S3Error."""
@@ -76,8 +73,11 @@ class Call:
             raise S3Error(code)
         self.is_anonymous = False
 
-    def require(self, right: Right, service: str, name: str) -> None:
-        """Raise PermissionDenied unless the sender has a right that no bucket policy or ACL can give."""
+    def require_right(self, right: Right, service: str, name: str) -> None:
+        """Require `right` on the resource `name` of `service`, such as a queue. No bucket policy or ACL can give it.
+
+        Raises S3Error if the request is anonymous, and PermissionDenied if its credential lacks the right.
+        """
         if self.is_anonymous:
             raise S3Error("AccessDenied", "The request is not signed.")
         if self.request.credential is not None:
@@ -92,13 +92,16 @@ class Call:
         return settings
 
     async def replace_settings(self, new: BlobSettings, fields: Sequence[str], *, test_event: bool = False) -> None:
-        """Replace some fields of the bucket's settings."""
+        """Copy `fields` from `new` to the bucket's settings.
+
+        With `test_event`, also send S3's test event to the notification destinations.
+        """
         self.check_nodes_support(new)
         # An older leader refuses the name of a field that it lacks, even if that is only to be cleared.
         if not self._all_nodes_upgraded():
             in_use = {field.name for field, _ in (await self.read_settings()).ListFields()}
             fields = [name for name in fields if name in RELEASED_SETTINGS | in_use]
-        await self.run(BlobOp.SET, settings=new, fields=fields, test_event=test_event)
+        await self.run_op(BlobOp.SET, settings=new, fields=fields, test_event=test_event)
 
     def check_nodes_support(self, settings: BlobSettings) -> None:
         """Refuse settings that a node of an older release would not enforce."""
@@ -109,7 +112,7 @@ class Call:
     def require_upgraded_nodes(self, feature: str) -> None:
         """Refuse a feature unless every node is known to have it."""
         if not self._all_nodes_upgraded():
-            raise S3Error("SlowDown", f"{feature} needs every node to be upgraded, and to have been reachable since.")
+            raise S3Error("SlowDown", f"{feature} needs every node to be upgraded, and then to have been reachable.")
 
     @property
     def secret(self) -> str:

@@ -29,7 +29,7 @@ async def delete_object(call: Call) -> Response:
     target = BlobTarget(key=call.key, version=call.arguments.get("versionId", ""), etag=etag)
     token = call.retry_token if etag else b""  # Otherwise the retry of a conditional delete would fail.
     bypass = await access.bypasses_governance(call, call.key)
-    (result,) = (await call.run(BlobOp.DELETE, targets=[target], token=token, bypass_governance=bypass)).targets
+    (result,) = (await call.run_op(BlobOp.DELETE, targets=[target], token=token, bypass_governance=bypass)).targets
     headers = {"x-amz-version-id": result.version} if result.version else {}
     if result.marker:
         headers["x-amz-delete-marker"] = "true"
@@ -85,7 +85,7 @@ async def _delete_batch(call: Call, targets: Sequence[BlobTarget]) -> XmlElement
     is_alone = len(targets) == 1
     bypass = is_alone and await access.bypasses_governance(call, targets[0].key)
     try:
-        results = (await call.run(BlobOp.DELETE, targets=targets, bypass_governance=bypass)).targets
+        results = (await call.run_op(BlobOp.DELETE, targets=targets, bypass_governance=bypass)).targets
     except TenfoldError as error:
         concerns_target = s3_error_name(error) not in ("", "NoSuchBucket")
         if not (is_alone and concerns_target):

@@ -38,5 +38,5 @@ async def _may_duplicate_events(hook: RequestHook, call: Call, request: Request)
     """Return whether a duplicate fault aims at a request that causes events, in a bucket that reports them."""
     if request.operation in operations_for(Kind.DUPLICATE, "s3") and hook.aims_at(Kind.DUPLICATE, request):
         with suppress(TenfoldError):  # The handler reports a missing bucket.
-            return bool((await call.query(BlobQuery.SETTINGS)).settings.notices)
+            return bool((await call.query_bucket(BlobQuery.SETTINGS)).settings.notices)
     return False

@@ -122,7 +122,9 @@ async def list_uploads(call: Call) -> Response:
     key = call.arguments.get("key-marker", "")
     limit = call.page_size("max-uploads")
     upload_id = call.arguments.get("upload-id-marker", "")
-    page = await call.query(BlobQuery.UPLOADS, **_key_range(call, key), upload=upload_id if key else "", count=limit)
+    page = await call.query_bucket(
+        BlobQuery.UPLOADS, **_key_range(call, key), upload=upload_id if key else "", count=limit
+    )
     result: XmlElements = [("Bucket", call.bucket), ("KeyMarker", call.encode_key(key)), ("UploadIdMarker", upload_id)]
     result += [("MaxUploads", limit), *_common_elements(call, page)]
     if page.uploads:
@@ -148,7 +150,7 @@ async def _list_keys(
 ) -> tuple[BlobAnswer, XmlElements]:
     """Return a page of objects, and the elements that all three listings of objects start with."""
     limit = call.page_size("max-keys")
-    page = await call.query(
+    page = await call.query_bucket(
         BlobQuery.LIST, **_key_range(call, after), count=limit, described=True, versions=versions, after_age=after_age
     )
     return page, [("Name", call.bucket), ("MaxKeys", limit), *_common_elements(call, page)]

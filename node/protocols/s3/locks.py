@@ -112,7 +112,7 @@ async def _read_lock(call: Call) -> BlobLock:
 async def _change_lock(call: Call, change: BlobLock) -> Response:
     """Replace either the retention period or the legal hold of the requested version."""
     await _require_object_lock(call)
-    result = await call.run(
+    result = await call.run_op(
         BlobOp.DESCRIBE,
         key=call.key,
         version=call.arguments.get("versionId", ""),

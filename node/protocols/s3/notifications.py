@@ -102,7 +102,7 @@ def _overlap(first: BlobNotice, second: BlobNotice) -> bool:
 
 async def _resolve_destination(call: Call, rule: BlobNotice) -> None:
     """Check that the destination can take events. A topic must always exist, since its partitions are recorded."""
-    call.require(Right.WRITE, "stream" if rule.topic else "queue", rule.topic or rule.queue)
+    call.require_right(Right.WRITE, "stream" if rule.topic else "queue", rule.topic or rule.queue)
     if rule.topic:
         rule.partitions = (await call.client.stream.get_catalog_entry(rule.topic)).partition
         return

@@ -87,19 +87,20 @@ class S3Service:
             return await cors.preflight(call)
         if call.bucket and not call.key and form.is_upload(request):
             request.operation = "PostObject"  # Its handler authenticates and authorizes it.
-            return await self._run(form.post_object, call)
+            return await self._run_with_faults(form.post_object, call)
         if _is_signed(request):
             await _authenticate(call, path)
         _check_query_syntax(request.query)
-        _move_query_to_headers(request)
+        _copy_query_to_headers(request)
         check_key(call.key)
         operation = operations.select(call)
         request.operation = operation.name
         await access.authorize(call)
         operation.check(call)
-        return await self._run(operation.handler, call)
+        return await self._run_with_faults(operation.handler, call)
 
-    def _run(self, handler: Callable[[Call], Awaitable[Response]], call: Call) -> Awaitable[Response]:
+    def _run_with_faults(self, handler: Callable[[Call], Awaitable[Response]], call: Call) -> Awaitable[Response]:
+        """Run the handler, under the injected fault rules if there are any."""
         return run_under_faults(self._hook, call, handler) if self._hook.has_rules else handler(call)
 
 
@@ -153,7 +154,7 @@ def _check_query_syntax(query: str) -> None:
             raise S3Error("InvalidArgument", f"The query parameter {name!r} has more than one value.")
 
 
-def _move_query_to_headers(request: Request) -> None:
+def _copy_query_to_headers(request: Request) -> None:
     """Copy the headers that a presigned URL carries in its query. A real header must not replace a signed value."""
     is_v2 = "Signature" in request.arguments
     for parameter, value in request.arguments.items():

@@ -50,7 +50,7 @@ async def create_upload(call: Call) -> Response:
     attributes = await description.describe_new_object(call)
     attributes.headers.extend(to_pairs({ALGORITHM_HEADER: algorithm, TYPE_HEADER: checksum_type}))
     await call.payload().document()  # The body is unused, but reading it verifies its checksums.
-    upload_id = (await call.run(BlobOp.BEGIN, key=call.key, about=attributes)).upload
+    upload_id = (await call.run_op(BlobOp.BEGIN, key=call.key, about=attributes)).upload
     headers = _encryption_headers(call, attributes)
     headers |= await _abort_headers(call, BlobUpload(key=call.key, made_ms=call.blob.now_ms(), about=attributes))
     if algorithm:
@@ -82,7 +82,9 @@ async def _abort_headers(call: Call, upload: BlobUpload) -> dict[str, str]:
 
 async def _read_upload(call: Call, after: int = 0, count: int = 0) -> BlobAnswer:
     """Return the requested upload, with up to `count` of its parts after the number `after`."""
-    return await call.query(BlobQuery.PARTS, key=call.key, upload=call.arguments["uploadId"], number=after, count=count)
+    return await call.query_bucket(
+        BlobQuery.PARTS, key=call.key, upload=call.arguments["uploadId"], number=after, count=count
+    )
 
 
 def _require_in_progress(page: BlobAnswer) -> BlobUpload:
@@ -203,7 +205,7 @@ async def list_parts(call: Call) -> Response:
 
 async def abort_upload(call: Call) -> Response:
     """Handle AbortMultipartUpload."""
-    await call.run(BlobOp.ABORT, key=call.key, upload=call.arguments["uploadId"])
+    await call.run_op(BlobOp.ABORT, key=call.key, upload=call.arguments["uploadId"])
     return Response(204)
 
 
@@ -234,7 +236,7 @@ async def complete_upload(call: Call) -> Response:
     selected = [BlobPart(number=part.number, etag=part.etag) for part in listed]
     attributes = BlobAbout(checksums=to_pairs(sums))
     conditions = description.write_conditions(call)
-    created = await call.run(
+    created = await call.run_op(
         BlobOp.COMPLETE, key=call.key, upload=upload.id, parts=selected, about=attributes, **conditions
     )
     sums = from_pairs(created.checksums) or sums

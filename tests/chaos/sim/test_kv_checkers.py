@@ -1,9 +1,12 @@
 """The checkers of the key-value workload, fed with hand-written events."""
 
+import asyncio
+
 from tenfold.chaos.history import Operation
 from tenfold.chaos.workloads.kv.side_checks import StaleRead, check_stale_reads
 from tenfold.chaos.workloads.kv.simulation import Watcher
 from tenfold.client.kv.watch import Change, WatchEvent
+from tenfold.cluster.errors import Code, TenfoldError
 
 
 def write(version, value, key="k"):
@@ -45,3 +48,32 @@ def test_a_stale_read_that_is_older_than_it_says_is_found():
     seen = [StaleRead(2.0, "k", 6, 950), StaleRead(2.0, "k", 7, 0)]
     assert check_stale_reads(seen, [write(7, "v")]) == []
     assert len(check_stale_reads([*seen, StaleRead(2.0, "k", 6, 500)], [write(7, "v")])) == 1
+
+
+class FailingWatch:
+    """A watch that makes progress and then fails unexpectedly."""
+
+    token = "start"
+
+    async def start(self): ...
+
+    async def stop(self): ...
+
+    def __aiter__(self):
+        self.token = "progress"
+        raise TenfoldError(Code.INVALID_ARGUMENT, "unexpected")
+
+
+async def test_a_watch_resumes_after_its_last_event_when_it_fails_unexpectedly():
+    tokens = asyncio.Queue()
+
+    class Kv:
+        def watch(self, prefix, token):
+            tokens.put_nowait(token)
+            return FailingWatch()
+
+    watcher = Watcher(1)
+    watching = asyncio.create_task(watcher.run(Kv()))
+    assert [await tokens.get(), await tokens.get()] == [None, "progress"]
+    watching.cancel()
+    assert "the watch ended" in watcher.violations[0]

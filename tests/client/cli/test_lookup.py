@@ -48,3 +48,8 @@ def test_the_directory_option_beats_the_address_even_with_its_default_value(argu
 def test_a_malformed_address_is_named(monkeypatch):
     monkeypatch.setenv("TENFOLD_ADDRESS", "https://host")
     assert "TENFOLD_ADDRESS: " in error_of("status")
+
+
+def test_a_suggested_command_quotes_the_directory(tmp_path):
+    directory = tmp_path / "my cluster"
+    assert f"`tenfold up --dir '{directory}'`" in error_of("status", "--dir", directory)

@@ -151,3 +151,16 @@ async def test_the_leader_of_the_highest_term_reports_the_lag(nodes, sampler):
     nodes["n3"].failure = ChannelBroken("Connection refused")
     (shard,) = (await sampler.sample()).shards
     assert (shard.leader, shard.term, [replica.lag for replica in shard.replicas]) == ("n2", 2, [5, 0, 40])
+
+
+async def test_no_event_is_missed_after_a_restart_that_reuses_the_incarnation(nodes, sampler):
+    node = nodes["n1"]
+    node.log("replica dropped", shard=1)
+    await sampler.sample()
+    node.restart()
+    node.status.incarnation -= 1  # It has lost its disk.
+    node.status.pid += 1
+    node.log("replica dropped", shard=2)
+    node.log("replica dropped", shard=3)
+    reported = texts(await sampler.sample()) + texts(await sampler.sample())
+    assert reported == ["n1 has restarted", "n1 dropped its replica of shard 2", "n1 dropped its replica of shard 3"]

@@ -24,7 +24,7 @@ async def test_a_removed_node_that_restarts_does_not_disrupt_the_cluster(learns_
                     await world.move(shard, world.spare(shard), replica.id)
         await world.change(remove_member=removed)
         for node in world.nodes.values():
-            await world.until(lambda node=node: not node.peers.is_member(removed), "it is forgotten")
+            await world.until(lambda node=node: not node.peers.is_peer(removed), "it is forgotten")
         led = [(await world.wait_for_leader(shard)).shards.replicas[shard] for shard in (0, 1)]
         before = [(replica.core.term, replica.dropped_messages) for replica in led]
         restarted = await world.start(removed)

@@ -26,7 +26,7 @@ class Directory:
     def peer_port_address(self, node):
         return self.address
 
-    def is_member(self, node):
+    def is_peer(self, node):
         return node in ("n1", "n2")
 
     def silent_for_s(self, node):

@@ -261,9 +261,11 @@ async def test_removed_member_is_neither_contacted_nor_accepted(pair):
     await b.recorder.until(lambda: bool(b.recorder.heartbeats))
     await a.send_and_wait(b, 1)
     sent = a.peers.counters()["peer_messages_sent"]
+    assert "b" in a.peers.protocol_ports
     a.peers.forget("b")
     a.peers.forget("b")
-    assert a.peers.up() == [] and not a.peers.is_member("b")
+    assert a.peers.up() == [] and not a.peers.is_peer("b")
+    assert "b" not in a.peers.protocol_ports
     a.peers.send("b", 1, [message(2)])
     assert a.peers.counters()["peer_messages_sent"] == sent == 1
     received_before = len(a.recorder.messages)

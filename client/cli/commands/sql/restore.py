@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+import shutil
 import subprocess
+import sys
+import tempfile
 from pathlib import Path
 
 from tenfold.client.cli.commands.sql.programs import find_program
@@ -14,6 +17,8 @@ CONNECTION_STRING_CHARACTERS = frozenset("=:/@")
 PREINSTALLED_EXTENSION = re.compile(r" EXTENSION (- )?(cube|earthdistance|vector) *$")
 """Matches a backup's entries for the extensions that every database has. Before Postgres 18, no client could create
 them again, so --clean must not drop them."""
+CLEAN_OPTION = re.compile(r"-[aCelORsvwWx1]*c.*|--cl(e|ea|ean)?")
+"""Matches pg_restore's --clean, also if it is abbreviated or bundled with short options that take no value."""
 
 
 def restore_backup(file: Path, database: str, options: list[str], environment: dict[str, str]) -> int:
@@ -21,6 +26,12 @@ def restore_backup(file: Path, database: str, options: list[str], environment: d
 
     A database that was created for the restore is dropped again if the restore fails.
     """
+    cleans = any(CLEAN_OPTION.fullmatch(option) for option in options)
+    if cleans and str(file) == "-":  # The backup is read twice, first to list its entries.
+        with tempfile.NamedTemporaryFile(prefix="tenfold-backup-") as copy:
+            shutil.copyfileobj(sys.stdin.buffer, copy)
+            copy.flush()
+            return restore_backup(Path(copy.name), database, options, environment)
 
     def run(
         program: str,
@@ -38,7 +49,7 @@ def restore_backup(file: Path, database: str, options: list[str], environment: d
     entries = None  # The backup's entries to restore, or None for all of them.
     if str(file) != "-":
         arguments.append(str(file))
-        if "-c" in options or "--clean" in options:
+        if cleans:
             listing = run("pg_restore", "--list", str(file), stdout=subprocess.PIPE)
             if listing.returncode:
                 return listing.returncode

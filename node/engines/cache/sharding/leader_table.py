@@ -204,7 +204,11 @@ class LeaderTable:
         return self._renew_lease(shard)
 
     def _renew_lease(self, shard: int) -> ShardState | None:
-        """Check the lease with Raft. Retires the state of an earlier term, and starts the takeover in a new one."""
+        """Return the shard's state with `lease_until_s` extended, or None if this node may not serve it now.
+
+        This also retires the state of an earlier term, starts the takeover in a new one, and keeps the leader from
+        becoming quiescent.
+        """
         replica = self.shards.replicas.get(shard)
         state = self.shard_states[shard]
         if state is not None and (replica is None or not replica.leading or state.term != replica.core.term):
@@ -242,11 +246,15 @@ class LeaderTable:
             while (state := self.leased_state(shard)) is None:
                 if self._is_led_elsewhere(shard):
                     raise RedisError("TRYAGAIN another node leads the shard")
-                await self._poll_leadership(shard)
+                await self._prompt_leader(shard)
             return state
 
-    async def _poll_leadership(self, shard: int) -> None:
-        """Take one step towards a leader that can serve the shard. The caller checks whether there is one now."""
+    async def _prompt_leader(self, shard: int) -> None:
+        """Do what the shard needs next to be served, and return. The caller checks whether it can be served now.
+
+        This asks who leads, transfers a leadership that can get no lease, renews the lease with a read, or waits for
+        an election or the takeover.
+        """
         replica = self.shards.replicas.get(shard)
         if replica is None:
             await asyncio.wait([self.refresh_leaders()])
@@ -295,10 +303,15 @@ class LeaderTable:
         """
         state = ShardState(self, replica)
         term = replica.previous_terms.get(state.term, 0)
-        while term:
-            fetches = [self._fetch_keys(node, state, shard, term) for node in self.live_nodes()]
-            term = max(await asyncio.gather(*fetches))
-        del self._takeovers[shard]
+        try:
+            while term:
+                fetches = [self._fetch_keys(node, state, shard, term) for node in self.live_nodes()]
+                term = max(await asyncio.gather(*fetches))
+        except BaseException:
+            state.close()
+            raise
+        finally:
+            del self._takeovers[shard]
         if replica.leading and replica.core.term == state.term:
             self.shard_states[shard] = state
         else:
@@ -307,7 +320,8 @@ class LeaderTable:
     async def _fetch_keys(self, node: str, state: ShardState, shard: int, term: int) -> int:
         """Copy the keys that `node` served in `term`, for as long as its heartbeats arrive.
 
-        Returns 0, or an earlier term to ask for if the leader of `term` never got to serve.
+        Returns 0, or an earlier term to ask for if the leader of `term` never got to serve. After any failure it
+        returns 0 too, because the shard is better served without some keys than not at all.
         """
         cursor = 0
         while True:
@@ -321,9 +335,11 @@ class LeaderTable:
                     log.warning("keys in memory did not come", shard=shard, node=node)
                     request.cancel()
                     return 0
-            if request.exception() is not None:
+            try:
+                cursor = state.import_page(request.result())
+            except Exception as error:
+                log.warning("keys in memory did not come", shard=shard, node=node, error=repr(error))
                 return 0
-            cursor = state.import_page(request.result())
             if cursor == 0:  # That was the last page.
                 return 0
             if cursor < 0:  # The node has no such keys, and sends an earlier term, negated (see `on_hand_over`).

@@ -405,7 +405,7 @@ class Router(LocalExecutor):
 
     async def _retry_parked(self, shard: int) -> None:
         """Wait for news about a shard's leader, and then serve its parked commands again, in order."""
-        await self._poll_leadership(shard)
+        await self._prompt_leader(shard)
         self.turn += 1
         for routed in self._parked.pop(shard):
             if time.monotonic() > routed.deadline_s:

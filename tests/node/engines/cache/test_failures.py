@@ -9,9 +9,11 @@ import redis.asyncio as redis
 from tenfold.client.cache import CACHE_DATABASE, pack
 from tenfold.node.engines.cache.durable import forwarding, receipts
 from tenfold.node.engines.cache.durable.service import DurableService
-from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.engines.cache.errors import QUOTED_BYTES_MAX, RedisError, unknown_subcommand
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.sharding import shard_operations
+from tenfold.node.engines.cache.sharding.shard_state import ShardState
+from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.protocols.redis import keyspace_commands, server_commands, stream
 from tests.node.protocols.redis.redis_fuzz import RawClient
 from tests.node.protocols.redis.redis_world import DurableWorld
@@ -114,3 +116,26 @@ async def test_a_delivery_is_committed_at_once_and_a_stopping_node_delivers_noth
         with patch.object(world.nodes["n1"], "_stopping", True), pytest.raises(redis.ConnectionError):
             await client.blpop("jobs", 0)
         assert tuple(await client.blpop("jobs", 5)) == (b"jobs", b"second")
+
+
+async def test_a_new_leader_serves_a_shard_whose_handed_over_keys_it_cannot_read(monkeypatch):
+    unreadable_pages = []
+
+    def refuse_page(state, page):
+        unreadable_pages.append(page)
+        raise ValueError("unknown encoding")
+
+    async with asyncio.timeout(60), DurableWorld(shards=1) as world:
+        old_leader = world.leader(1)
+        await world.client(old_leader.config.node, db=CACHE_DATABASE).set("key", "old")
+        monkeypatch.setattr(ShardState, "import_page", refuse_page)
+        start_transfer(old_leader.shards.replicas[1], {*old_leader.peers.up()})
+        await world.until(lambda: world.leader(1) not in (None, old_leader), "another node leads")
+        client = world.client(world.leader(1).config.node, db=CACHE_DATABASE)
+        await client.set("key", "new")
+        assert await client.get("key") == b"new"
+        assert unreadable_pages
+
+
+def test_an_unknown_subcommand_is_quoted_only_in_part():
+    assert f"'client|{'x' * QUOTED_BYTES_MAX}'" in str(unknown_subcommand("client", b"x" * 10_000))
