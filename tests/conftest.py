@@ -19,7 +19,7 @@ for _ignored in (signal.SIGINT, signal.SIGHUP):
 
 HERE = Path(__file__).parent
 
-EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_sql"})
+EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_hosts", "test_sql"})
 """Modules of tests/process that put a cluster under load or faults, and need most of the machine."""
 
 GROUPS = {

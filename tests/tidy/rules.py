@@ -13,6 +13,8 @@ NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers
 ADAPTERS = (
     "cluster/wire/",
     "cluster/local/",
+    "cluster/remote/",
+    "node/engines/blob/key_exchange.py",
     "node/transport/",
     "node/protocols/",
     "node/engines/postgres/",
@@ -49,6 +51,7 @@ FILE_OPENERS = (
     "node/storage/",
     "cluster/protocols.py",
     "cluster/local/",
+    "cluster/remote/ca_file.py",
     "chaos/",
     "client/blob/files.py",
     "client/cli/",
