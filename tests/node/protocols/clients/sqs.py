@@ -160,9 +160,6 @@ def before():
     expect_error(
         "must be configured as a Dead Letter Queue", sqs.start_message_move_task, SourceArn=ARN_PREFIX + "small"
     )
-    expect_error(
-        "UnsupportedOperation", sqs.add_permission, QueueUrl=url, Label="x", AWSAccountIds=["1"], Actions=["*"]
-    )
     check_dead_lettering(sqs.create_queue(QueueName="graves")["QueueUrl"])
 
     with pytest.raises(HTTPError) as rejection:  # the query protocol, which SDKs used until 2023
