@@ -75,10 +75,10 @@ class EventMethods(ReadMethods):
         condition = StreamOp(aggregate=key, expected=None if expected is None else as_int(expected, "expected"))
         future = self._context.future()
         self._producer.add(as_text(topic, "topic"), records, future, event=condition)
-        place = await future
+        position = await future
         # The timestamp was rounded up. Wait until it has passed, so that a replay up to "now" includes the events.
         await asyncio.sleep(min(TIMESTAMP_RESOLUTION_S, time_ms / 1000 - time()))
-        return int(place.offset) + len(events) - 1
+        return int(position.offset) + len(events) - 1
 
     async def events(self, topic: str, aggregate: str | bytes, *, after: int = -1) -> Sequence[Record]:
         """Return the events of an aggregate in order, or only those after the offset `after`."""

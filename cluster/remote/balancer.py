@@ -1,6 +1,6 @@
 """A TCP load balancer on loopback, which gives single-address clients one address for a cluster on several hosts.
 
-It stands in for the ports that the nodes of a local cluster share. Bytes pass unchanged, so TLS runs from the client
+It replaces the ports that the nodes of a local cluster share. Bytes pass unchanged, so TLS runs from the client
 to the node, whose certificate is also valid for loopback.
 """
 

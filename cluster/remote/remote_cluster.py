@@ -53,10 +53,10 @@ class NodeHealth(NamedTuple):
 
 
 class RemoteCluster(ClusterHandle):
-    """A running cluster whose processes belong to somebody else. Create it with `connect`.
+    """A running cluster whose processes are managed elsewhere. Create it with `connect`.
 
     The endpoints are those of the node that answered first. A node that does not respond is reported as down, because
-    a dead node cannot be told from a paused or a partitioned one.
+    a dead node looks the same as a paused or a partitioned one.
     """
 
     is_local = False
@@ -220,7 +220,9 @@ class RemoteCluster(ClusterHandle):
         addresses = dict(sorted(description.endpoints[description.node].addresses.items()))
         contacted_host, _ = split_address(self._contacted_address)
         if contacted_host in description.host_names:
-            addresses = {name: join_address(contacted_host, split_address(own)[1]) for name, own in addresses.items()}
+            addresses = {
+                name: join_address(contacted_host, split_address(address)[1]) for name, address in addresses.items()
+            }
         return addresses | self.forwarded_endpoints, dict(description.unavailable)
 
     def env(self, login: Login | None = None) -> dict[str, str]:

@@ -48,14 +48,14 @@ def is_own_user(peername: Sequence[object], sockname: Sequence[object]) -> bool:
     The arguments are the results of `getpeername` and `getsockname`. Whenever the kernel cannot tell, this is False.
     """
     peer = _loopback_endpoint(peername)
-    own = _loopback_endpoint(sockname)
-    if peer is None or own is None or peer.ip.version != own.ip.version:
+    local = _loopback_endpoint(sockname)
+    if peer is None or local is None or peer.ip.version != local.ip.version:
         return False
     entry: _SocketEntry | None
     try:
-        entry = _ask_sock_diag(peer, own)
+        entry = _ask_sock_diag(peer, local)
     except OSError:
-        entry = _search_proc(peer, own)
+        entry = _search_proc(peer, local)
     return entry is not None and entry.state == TCP_ESTABLISHED and entry.inode != 0 and entry.uid == os.geteuid()
 
 
@@ -91,14 +91,14 @@ def _ask_sock_diag(source: _Endpoint, target: _Endpoint) -> _SocketEntry:
 def _search_proc(source: _Endpoint, target: _Endpoint) -> _SocketEntry | None:
     """Look up the same socket in the kernel's tables of all sockets, which is much slower."""
     for table, as_ipv6 in (("tcp", False), ("tcp6", True)):
-        wanted = [_format_for_proc(source, as_ipv6), _format_for_proc(target, as_ipv6)]
+        address_columns = [_format_for_proc(source, as_ipv6), _format_for_proc(target, as_ipv6)]
         try:
             rows = Path("/proc/self/net", table).read_text().splitlines()
         except OSError:
             continue
         for row in rows:
             fields = row.split()
-            if fields[1:3] == wanted:
+            if fields[1:3] == address_columns:
                 return _SocketEntry(state=int(fields[3], 16), uid=int(fields[7]), inode=int(fields[9]))
     return None
 

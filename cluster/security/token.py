@@ -65,7 +65,7 @@ def hash_certificate(pem: bytes) -> str:
 
 
 def prove_certificate(pem: bytes, secret: str) -> str:
-    """Return a value that only a holder of `secret` can compute for this CA. It stands in for a short token's hash.
+    """Return a value that only a holder of `secret` can compute for this CA. It replaces a short token's hash.
 
     It is public, so it is derived with PBKDF2, which makes guessing the secret from it slow.
     """

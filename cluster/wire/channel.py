@@ -347,17 +347,17 @@ class GrpcChannel:
         tls = self._credentials.tls
         if tls is None:
             return grpc.aio.insecure_channel(self.address, options=options(self._limits))
-        own = self._presented = tls.own
+        key_pair = self._presented = tls.key_pair
         return grpc.aio.secure_channel(
             f"dns:///{self.address}",  # Without the scheme, a host called `unix` or `dns` would be taken for one.
-            grpc.ssl_channel_credentials(tls.ca_pem, own and own.key, own and own.certificate),
+            grpc.ssl_channel_credentials(tls.ca_pem, key_pair and key_pair.key, key_pair and key_pair.certificate),
             options=[*options(self._limits, CONNECT_TLS_MS), ("grpc.ssl_target_name_override", tls.server_name)],
         )
 
     def _follow_renewal(self) -> None:
         """Replace gRPC's channel if it is about to connect with a certificate that has since been renewed."""
         tls = self._credentials.tls
-        if tls is None or self._channel is None or tls.own is self._presented:
+        if tls is None or self._channel is None or tls.key_pair is self._presented:
             return
         if self._channel.get_state().name == "READY":
             return

@@ -15,11 +15,11 @@ BEARER = "Bearer "
 
 @dataclass(slots=True)
 class Tls:
-    """The settings of a TLS connection. A node replaces `own` when it renews its certificate."""
+    """The settings of a TLS connection. A node replaces `key_pair` when it renews its certificate."""
 
     ca_pem: bytes
     server_name: str
-    own: KeyPair | None = None
+    key_pair: KeyPair | None = None
 
 
 class Credentials(NamedTuple):

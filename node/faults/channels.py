@@ -41,7 +41,7 @@ class FaultyChannel:
         self._streams = WeakSet[FaultyStream]()
 
     def _route(self) -> Route:
-        """Look the route up anew, because the address may have become known or have passed to another node."""
+        """Look the route up again, because the address may have become known or have passed to another node."""
         return self._network.route(self._network.node_at(self._address))
 
     async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:

@@ -30,11 +30,11 @@ REJECTIONS = (Kind.THROTTLE, Kind.ERROR)
 """The faults with which a request fails without having been executed."""
 FAILURES = (*REJECTIONS, Kind.LOSE_REPLY)
 INJECTED = "injected by `tenfold fault`"
-"""Marks the message of an injected error, so that nobody takes it for a real failure."""
+"""Marks the message of an injected error, so that it is not mistaken for a real failure."""
 
 
 class RequestHook:
-    """The hook of one protocol on one node. Without a table and counters it has its own, which nobody else sees."""
+    """The hook of one protocol on one node. Without a table and counters it creates private ones."""
 
     def __init__(
         self,

@@ -41,7 +41,7 @@ class NodeCertificate:
     def _renew(self) -> None:
         self._issued_at = time.time()
         self.current = issue_certificate(self.authority, self._node, self._hosts, self._lifetime_s)
-        self.peer_tls.own = self.current
+        self.peer_tls.key_pair = self.current
         for context in self._contexts:
             self._load_into(context)
 

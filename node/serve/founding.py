@@ -2,7 +2,7 @@
 
 All founders must derive the same first shard map, so none starts before the list is complete and on disk.
 
-Invariant: only the directory that enrolled as a founder is told that it is one. A host that comes back with an empty
+Invariant: only the directory that enrolled as a founder is treated as one. A host that comes back with an empty
 directory has another enrollment id. It may have voted, so it joins like a node that lost its disk.
 """
 
@@ -106,9 +106,9 @@ def write_founding(files: TrustFiles, founding: Founding) -> None:
     replace_file(files.founding_path, msgspec.json.encode(founding))
 
 
-def choose_name(taken: Iterable[str]) -> str:
-    """Return the first of n1, n2, ... that is not taken."""
-    names = set(taken)
+def choose_name(used_names: Iterable[str]) -> str:
+    """Return the first of n1, n2, ... that is not in use."""
+    names = set(used_names)
     return next(name for number in range(1, len(names) + 2) if (name := f"n{number}") not in names)
 
 

@@ -61,7 +61,7 @@ class NewCluster:
 
 @dataclass(frozen=True, slots=True)
 class ServeOptions:
-    """What one host was told on its command line."""
+    """The command-line options of one host."""
 
     listen: str
     advertise: str

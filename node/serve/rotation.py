@@ -40,8 +40,8 @@ async def rotate_on_hosts(host: HostDirectory, *, token: bool, secret: bool) -> 
     The calls use a certificate instead of the token, so that a retry still gets in after the token has changed.
     """
     authority = TrustFiles(host.node_directory).read_authority()
-    own = issue_certificate(authority, host.node_directory.name, [], CERTIFICATE_LIFETIME_S)
-    credentials = Credentials(Tls(authority.certificate, PEER_NAME, own), unix_socket=False)
+    key_pair = issue_certificate(authority, host.node_directory.name, [], CERTIFICATE_LIFETIME_S)
+    credentials = Credentials(Tls(authority.certificate, PEER_NAME, key_pair), unix_socket=False)
     nodes = NodeClient(lambda address: GrpcChannel(address, credentials=credentials))
     try:
         shard_map = await nodes.shard_map(host.address(), CALL_TIMEOUT_S)

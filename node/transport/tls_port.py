@@ -30,13 +30,13 @@ HTTP_GET = b"GET "
 
 
 class ServerTls(NamedTuple):
-    """What the port needs for TLS. `own` returns the current certificate, and `proof` that of the CA.
+    """What the port needs for TLS. `current_key_pair` returns the current certificate, and `proof` that of the CA.
 
     With `admits_own_user`, the node's own user may connect in plaintext over loopback.
     """
 
     ca_pem: bytes
-    own: Callable[[], KeyPair]
+    current_key_pair: Callable[[], KeyPair]
     proof: Callable[[], str]
     admits_own_user: bool = False
 
@@ -71,16 +71,16 @@ class TlsPort:
 
 def _add_listener(grpc_server: Any, tls: ServerTls, *, require_certificate: bool) -> str:
     """Make gRPC serve TLS on a new abstract Unix socket, always with the current certificate. Return its name."""
-    presented = tls.own()
+    presented = tls.current_key_pair()
 
     def configuration() -> Any:
         return grpc.ssl_server_certificate_configuration([(presented.key, presented.certificate)], tls.ca_pem)
 
     def fetch_if_renewed() -> Any:  # gRPC calls this before each handshake.
         nonlocal presented
-        if presented is tls.own():
+        if presented is tls.current_key_pair():
             return None
-        presented = tls.own()
+        presented = tls.current_key_pair()
         return configuration()
 
     name = f"tenfold-tls-{secrets.token_hex(16)}"

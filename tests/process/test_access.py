@@ -24,7 +24,7 @@ from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tests.process.access_clients import TIMEOUT_S, Clients, aws_error
 from tests.process.command import run_failing, run_json, run_text, tenfold, wait_until
 
-MINE, OTHER = "app-data", "other-data"
+GRANTED, OTHER = "app-data", "other-data"
 ITEM = {"id": {"S": "1"}}
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
 
@@ -40,7 +40,7 @@ def cluster():
 def owner(cluster):
     with Clients(cluster, cluster.env()) as owner:
         native = owner.native
-        for name in (MINE, OTHER):
+        for name in (GRANTED, OTHER):
             native.kv.put(name, name)
             native.queue.create(name)
             native.blob.create(name)
@@ -81,23 +81,23 @@ def test_the_native_client_can_use_every_service_within_its_prefix(admin):
     with client.transaction(token="once") as transaction:
         transaction.put("app-paid", "yes")
         transaction.table("app-new").put({"id": "1", "name": "ann"})
-        transaction.send(MINE, "paid")
+        transaction.send(GRANTED, "paid")
     assert client.items.table("app-new").get("1")["name"] == "ann"
-    client.stream.produce(MINE, b"value")
+    client.stream.produce(GRANTED, b"value")
     client.stream.create("app-events")
     client.stream.append("app-events", "ann", "opened")
     client.stream.drop("app-events")
 
 
 def test_the_native_client_is_refused_writes_other_names_and_the_credentials(reader, admin):
-    assert reader.native.kv.get(MINE).value == MINE.encode()
+    assert reader.native.kv.get(GRANTED).value == GRANTED.encode()
     refused = [
-        lambda: reader.native.kv.put(MINE, "changed"),
-        lambda: reader.native.lock.acquire(MINE, ttl=60),
-        lambda: reader.native.queue.send(MINE, "message"),
-        lambda: reader.native.blob.put(MINE, "key", b"x" * 100_000),
-        lambda: reader.native.items.table(MINE).put({"id": "1"}),
-        lambda: reader.native.stream.produce(MINE, b"value"),
+        lambda: reader.native.kv.put(GRANTED, "changed"),
+        lambda: reader.native.lock.acquire(GRANTED, ttl=60),
+        lambda: reader.native.queue.send(GRANTED, "message"),
+        lambda: reader.native.blob.put(GRANTED, "key", b"x" * 100_000),
+        lambda: reader.native.items.table(GRANTED).put({"id": "1"}),
+        lambda: reader.native.stream.produce(GRANTED, b"value"),
         lambda: admin.native.kv.get(OTHER),
         lambda: list(admin.native.kv.scan()),
         lambda: admin.native.blob.get(OTHER, "key"),
@@ -131,19 +131,19 @@ async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(
 
 
 def test_s3(reader, admin):
-    assert reader.s3.get_object(Bucket=MINE, Key="key")["Body"].read() == b"x"
-    assert reader.fetch(reader.s3.generate_presigned_url("get_object", {"Bucket": MINE, "Key": "key"})) == 200
+    assert reader.s3.get_object(Bucket=GRANTED, Key="key")["Body"].read() == b"x"
+    assert reader.fetch(reader.s3.generate_presigned_url("get_object", {"Bucket": GRANTED, "Key": "key"})) == 200
     assert reader.fetch(reader.s3.generate_presigned_url("get_object", {"Bucket": OTHER, "Key": "key"})) == 403
-    admin.s3.put_object(Bucket=MINE, Key="new", Body=b"y")
-    admin.s3.copy_object(Bucket=MINE, Key="copy", CopySource=f"{MINE}/key")
+    admin.s3.put_object(Bucket=GRANTED, Key="new", Body=b"y")
+    admin.s3.copy_object(Bucket=GRANTED, Key="copy", CopySource=f"{GRANTED}/key")
     notification = {"QueueConfigurations": [{"QueueArn": ARN + OTHER, "Events": ["s3:ObjectCreated:*"]}]}
     refused = [
-        lambda: reader.s3.put_object(Bucket=MINE, Key="key", Body=b"y"),
-        lambda: reader.s3.delete_objects(Bucket=MINE, Delete={"Objects": [{"Key": "key"}]}),
+        lambda: reader.s3.put_object(Bucket=GRANTED, Key="key", Body=b"y"),
+        lambda: reader.s3.delete_objects(Bucket=GRANTED, Delete={"Objects": [{"Key": "key"}]}),
         lambda: admin.s3.list_buckets(),
         lambda: admin.s3.list_objects_v2(Bucket=OTHER),
-        lambda: admin.s3.copy_object(Bucket=MINE, Key="copy", CopySource=f"{OTHER}/key"),
-        lambda: admin.s3.put_bucket_notification_configuration(Bucket=MINE, NotificationConfiguration=notification),
+        lambda: admin.s3.copy_object(Bucket=GRANTED, Key="copy", CopySource=f"{OTHER}/key"),
+        lambda: admin.s3.put_bucket_notification_configuration(Bucket=GRANTED, NotificationConfiguration=notification),
     ]
     for request in refused:
         with aws_error("AccessDenied"):
@@ -151,19 +151,19 @@ def test_s3(reader, admin):
 
 
 def test_a_grant_on_a_folder_of_a_bucket_covers_listings_deletes_and_forms(cluster, owner):
-    with log_in(cluster, "uploads", f"write:s3:{MINE}/in/") as uploads:
+    with log_in(cluster, "uploads", f"write:s3:{GRANTED}/in/") as uploads:
         s3 = uploads.s3
-        s3.head_bucket(Bucket=MINE)
+        s3.head_bucket(Bucket=GRANTED)
         with urllib3.PoolManager(ca_certs=uploads.env["AWS_CA_BUNDLE"]) as http:
             for key, status in (("in/file", 204), ("file", 403)):
-                form = s3.generate_presigned_post(MINE, key)
+                form = s3.generate_presigned_post(GRANTED, key)
                 assert http.request("POST", form["url"], fields=form["fields"] | {"file": ("a", b"a")}).status == status
-        assert s3.list_objects_v2(Bucket=MINE, Prefix="in/")["KeyCount"] == 1
+        assert s3.list_objects_v2(Bucket=GRANTED, Prefix="in/")["KeyCount"] == 1
         with aws_error("AccessDenied"):
-            s3.list_objects_v2(Bucket=MINE)
+            s3.list_objects_v2(Bucket=GRANTED)
         with aws_error("AccessDenied"):
-            s3.delete_objects(Bucket=MINE, Delete={"Objects": [{"Key": "in/file"}, {"Key": "key"}]})
-        assert s3.get_object(Bucket=MINE, Key="in/file")["Body"].read() == b"a"
+            s3.delete_objects(Bucket=GRANTED, Delete={"Objects": [{"Key": "in/file"}, {"Key": "key"}]})
+        assert s3.get_object(Bucket=GRANTED, Key="in/file")["Body"].read() == b"a"
 
 
 def test_sqs(reader, admin):
@@ -175,9 +175,9 @@ def test_sqs(reader, admin):
         lambda: reader.sqs.send_message(QueueUrl=url, MessageBody="message"),
         lambda: reader.sqs.receive_message(QueueUrl=url),
         lambda: admin.sqs.list_queues(),
-        lambda: admin.sqs.send_message(QueueUrl=url.replace(MINE, OTHER), MessageBody="message"),
+        lambda: admin.sqs.send_message(QueueUrl=url.replace(GRANTED, OTHER), MessageBody="message"),
         lambda: admin.sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": policy}),
-        lambda: admin.sqs.start_message_move_task(SourceArn=ARN + MINE, DestinationArn=ARN + OTHER),
+        lambda: admin.sqs.start_message_move_task(SourceArn=ARN + GRANTED, DestinationArn=ARN + OTHER),
     ]
     for request in refused:
         with aws_error("AccessDenied"):
@@ -185,15 +185,15 @@ def test_sqs(reader, admin):
 
 
 def test_dynamodb(reader, admin):
-    admin.dynamodb.put_item(TableName=MINE, Item=ITEM)
-    assert reader.dynamodb.get_item(TableName=MINE, Key=ITEM)["Item"] == ITEM
-    puts = [{"Put": {"TableName": table, "Item": ITEM}} for table in (MINE, OTHER)]
+    admin.dynamodb.put_item(TableName=GRANTED, Item=ITEM)
+    assert reader.dynamodb.get_item(TableName=GRANTED, Key=ITEM)["Item"] == ITEM
+    puts = [{"Put": {"TableName": table, "Item": ITEM}} for table in (GRANTED, OTHER)]
     other_arn = f"arn:aws:dynamodb:us-east-1:000000000000:table/{OTHER}"
     refused = [
-        lambda: reader.dynamodb.put_item(TableName=MINE, Item=ITEM),
+        lambda: reader.dynamodb.put_item(TableName=GRANTED, Item=ITEM),
         lambda: admin.dynamodb.list_tables(),
         lambda: admin.dynamodb.list_tags_of_resource(ResourceArn=other_arn),
-        lambda: admin.dynamodb.batch_get_item(RequestItems={table: {"Keys": [ITEM]} for table in (MINE, OTHER)}),
+        lambda: admin.dynamodb.batch_get_item(RequestItems={table: {"Keys": [ITEM]} for table in (GRANTED, OTHER)}),
         lambda: admin.dynamodb.transact_write_items(TransactItems=puts),
     ]
     for request in refused:
@@ -205,17 +205,17 @@ def test_dynamodb(reader, admin):
 def test_redis(owner, reader, admin, variable, protocol):
     owner.redis(variable).set(OTHER, "secret")
     reading, writing = (clients.redis(variable, protocol=protocol) for clients in (reader, admin))
-    writing.set(MINE, "value")
-    assert reading.get(MINE) == b"value" and list(reading.scan_iter("app-*")) == [MINE.encode()]
+    writing.set(GRANTED, "value")
+    assert reading.get(GRANTED) == b"value" and list(reading.scan_iter("app-*")) == [GRANTED.encode()]
     refused = [
-        (reading, "SET", MINE, "changed"),
-        (reading, "PUBLISH", MINE, "message"),
-        (writing, "MGET", MINE, OTHER),
+        (reading, "SET", GRANTED, "changed"),
+        (reading, "PUBLISH", GRANTED, "message"),
+        (writing, "MGET", GRANTED, OTHER),
         (writing, "COPY", OTHER, "app-copy"),
         (writing, "KEYS", "*"),
         (writing, "SCAN", 0, "MATCH", "app-*", "MATCH", "*"),
         (writing, "SORT", "app-list", "GET", "other-*"),
-        (writing, "EVAL", f"return redis.call('GET', '{OTHER}')", 1, MINE),
+        (writing, "EVAL", f"return redis.call('GET', '{OTHER}')", 1, GRANTED),
         (writing, "PSUBSCRIBE", "app*"),
         (writing, "FLUSHDB"),
         (writing, "CLIENT", "KILL", "TYPE", "normal"),
@@ -223,29 +223,29 @@ def test_redis(owner, reader, admin, variable, protocol):
     for client, *words in refused:
         with pytest.raises(redis.exceptions.NoPermissionError):
             client.execute_command(*words)
-    allowed, denied = writing.pipeline(transaction=False).get(MINE).get(OTHER).execute(raise_on_error=False)
+    allowed, denied = writing.pipeline(transaction=False).get(GRANTED).get(OTHER).execute(raise_on_error=False)
     assert allowed == b"value" and isinstance(denied, redis.exceptions.NoPermissionError)
     with pytest.raises(redis.exceptions.NoPermissionError):
-        writing.pipeline().set(MINE, "changed").delete(OTHER).execute()
-    assert reading.get(MINE) == b"value"
+        writing.pipeline().set(GRANTED, "changed").delete(OTHER).execute()
+    assert reading.get(GRANTED) == b"value"
 
 
 def test_elasticsearch(owner, reader, admin):
     owner.elastic.indices.put_alias(index=OTHER, name="app-alias")
     hits = reader.elastic.search(index="*-data")["hits"]["hits"]
-    assert [hit["_index"] for hit in hits] == [MINE]
-    assert list(reader.elastic.indices.get_mapping()) == [MINE]
+    assert [hit["_index"] for hit in hits] == [GRANTED]
+    assert list(reader.elastic.indices.get_mapping()) == [GRANTED]
     operations = [line for index in ("app-logs", OTHER) for line in ({"index": {"_index": index}}, {"a": 1})]
     assert [item["index"]["status"] for item in admin.elastic.bulk(operations=operations)["items"]] == [201, 403]
     scroll_id = owner.elastic.search(index=OTHER, scroll="1m")["_scroll_id"]
     refused = [
-        lambda: reader.elastic.index(index=MINE, document={}),
+        lambda: reader.elastic.index(index=GRANTED, document={}),
         lambda: reader.elastic.search(index=OTHER),
         lambda: reader.elastic.search(index="app-alias"),
         lambda: reader.elastic.scroll(scroll_id=scroll_id),
         lambda: admin.elastic.reindex(source={"index": OTHER}, dest={"index": "app-copy"}),
         lambda: admin.elastic.indices.put_alias(index=OTHER, name="app-other"),
-        lambda: admin.elastic.indices.put_alias(index=MINE, name="other-alias"),
+        lambda: admin.elastic.indices.put_alias(index=GRANTED, name="other-alias"),
     ]
     for request in refused:
         with pytest.raises(elasticsearch.AuthorizationException):
@@ -253,18 +253,18 @@ def test_elasticsearch(owner, reader, admin):
 
 
 def test_kafka(reader, admin):
-    assert admin.produce(MINE, **{"sasl.mechanism": "SCRAM-SHA-512", "enable.idempotence": True}) is None
-    assert reader.produce(MINE, **{"sasl.mechanism": "SCRAM-SHA-256"}) == "TOPIC_AUTHORIZATION_FAILED"
+    assert admin.produce(GRANTED, **{"sasl.mechanism": "SCRAM-SHA-512", "enable.idempotence": True}) is None
+    assert reader.produce(GRANTED, **{"sasl.mechanism": "SCRAM-SHA-256"}) == "TOPIC_AUTHORIZATION_FAILED"
     assert admin.produce(OTHER) == "TOPIC_AUTHORIZATION_FAILED"
     for mechanism in ("PLAIN", "SCRAM-SHA-256"):
-        assert admin.produce(MINE, **{"sasl.mechanism": mechanism, "sasl.password": "wrong"}) == "_AUTHENTICATION"
+        assert admin.produce(GRANTED, **{"sasl.mechanism": mechanism, "sasl.password": "wrong"}) == "_AUTHENTICATION"
     kafka_admin = AdminClient(reader.kafka)
-    assert list(kafka_admin.list_topics(timeout=TIMEOUT_S).topics) == [MINE]
+    assert list(kafka_admin.list_topics(timeout=TIMEOUT_S).topics) == [GRANTED]
     with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
         kafka_admin.create_topics([NewTopic("app-new")])["app-new"].result(TIMEOUT_S)
     for group, error in (("app-group", None), ("other-group", "GROUP_AUTHORIZATION_FAILED")):
         consumer = Consumer(reader.kafka | {"group.id": group, "auto.offset.reset": "earliest"})
-        consumer.subscribe([MINE])
+        consumer.subscribe([GRANTED])
         message = consumer.poll(TIMEOUT_S)
         consumer.close()
         assert (message.error() and message.error().name()) == error
@@ -273,7 +273,7 @@ def test_kafka(reader, admin):
 def test_the_command_line_names_the_missing_right(admin, monkeypatch):
     for variable in ("TENFOLD_ADDRESS", "TENFOLD_TOKEN"):
         monkeypatch.setenv(variable, admin.env[variable])
-    assert tenfold("kv", "get", MINE).stdout.startswith(MINE.encode())
+    assert tenfold("kv", "get", GRANTED).stdout.startswith(GRANTED.encode())
     assert tenfold("status").returncode == 0
     assert b"PermissionDenied: Fault/" in tenfold("fault", "latency", "n1", "--by", "1ms").stderr
 
@@ -296,15 +296,15 @@ def test_a_revoked_credential_loses_its_connections_and_every_protocol(cluster, 
         with pytest.raises(redis.ConnectionError):
             subscriber.get_message(timeout=TIMEOUT_S)
         with pytest.raises((Unauthenticated, PermissionDenied)):
-            leaver.native.kv.get(MINE)
+            leaver.native.kv.get(GRANTED)
         with pytest.raises(redis.AuthenticationError):
-            leaver.redis().get(MINE)
+            leaver.redis().get(GRANTED)
         for request in (leaver.s3.list_buckets, leaver.sqs.list_queues, leaver.dynamodb.list_tables):
             with aws_error("InvalidAccessKeyId"):
                 request()
         with pytest.raises(elasticsearch.AuthenticationException):
             leaver.elastic.search()
-        assert leaver.produce(MINE) == "_AUTHENTICATION"
+        assert leaver.produce(GRANTED) == "_AUTHENTICATION"
         assert leaver.edge_status() == 404
 
 
@@ -322,7 +322,7 @@ def test_the_commands_show_a_secret_only_when_asked_and_rotation_replaces_it(clu
 
     rotated = run_json(root, "access", "rotate", "job")
     with SyncClient(cluster.addresses, token=rotated["token"]) as client:
-        assert client.kv.get(MINE) is not None
+        assert client.kv.get(GRANTED) is not None
     with pytest.raises(Unauthenticated), SyncClient(cluster.addresses, token=created["token"]):
         pass
     assert not any(rotated["secret"] in path.read_text() for path in root.glob("n*/node.log"))

@@ -129,8 +129,8 @@ def test_latency_and_slow_disks_delay_every_kind_of_write_until_they_end(cluster
 def test_an_isolated_node_acknowledges_no_write_while_the_shared_ports_keep_working(cluster, role, direction):
     primary = sql_primary(cluster)
     node = primary if role == "primary" else min(set(cluster.nodes) - {primary, cluster.wait_ready()[1]})
-    own, shared = Clients(cluster, node, REFUSED_S), Clients(cluster, timeout_s=10)
-    sqs, cache, connection = own.aws("sqs"), own.redis(), eventually(own.postgres)
+    direct, shared = Clients(cluster, node, REFUSED_S), Clients(cluster, timeout_s=10)
+    sqs, cache, connection = direct.aws("sqs"), direct.redis(), eventually(direct.postgres)
     writes = [
         lambda: sqs.send_message(QueueUrl="q", MessageBody="m"),
         lambda: cache.set("k", "v"),

@@ -172,9 +172,9 @@ def test_a_message_is_redelivered_until_it_is_acknowledged(nodes):
 def test_records_keep_their_keys_headers_and_tombstones(nodes):
     nodes[0]("Streams.CreateTopic", topic="clicks", partitions=3)
     headers = [{"name": "via", "value": b"app"}]
-    place = nodes[1]("Streams.Produce", topic="clicks", key=b"ann", value=b"", headers=headers)
+    position = nodes[1]("Streams.Produce", topic="clicks", key=b"ann", value=b"", headers=headers)
     nodes[2]("Streams.Produce", topic="clicks", key=b"ann")
-    page = nodes[0]("Streams.Fetch", topic="clicks", partition=place.partition, offset=place.offset)
+    page = nodes[0]("Streams.Fetch", topic="clicks", partition=position.partition, offset=position.offset)
     assert [(record.key, record.HasField("value")) for record in page.records] == [(b"ann", True), (b"ann", False)]
     assert ([as_fields(header) for header in page.records[0].headers], page.next_offset) == (headers, 2)
     partitions = nodes[1]("Streams.DescribeTopic", topic="clicks").partitions

@@ -29,7 +29,7 @@ from tenfold.node.protocols.http.server import Request, Response
 Json = dict[str, Any]
 """A JSON object of a request or a response. A request is checked against its shape before an operation reads it."""
 INLINE_BODY_BYTES_MAX = 2 * 1024 * 1024
-"""A larger body is decoded and checked in a thread, so that the node's other work goes on."""
+"""A larger body is decoded and checked in a thread, so that the node's other work continues."""
 VALUES_MAX = 100_000
 """The default limit on the JSON values in a request."""
 INVOCATION_HEADER = "amz-sdk-invocation-id"

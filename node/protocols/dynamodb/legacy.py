@@ -50,23 +50,23 @@ class Operator(NamedTuple):
 
 
 _NONE = range(1)
-_ONE = range(1, 2)
+_ONE_VALUE = range(1, 2)
 OPERATORS: Mapping[str, Operator] = MappingProxyType(
     {
-        "EQ": Operator("{name} = {0}", _ONE, _ANY_TYPE, applies_to_keys=True),
-        "NE": Operator("{name} <> {0}", _ONE, _ANY_TYPE),
-        "LE": Operator("{name} <= {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
-        "LT": Operator("{name} < {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
-        "GE": Operator("{name} >= {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
-        "GT": Operator("{name} > {0}", _ONE, SCALAR_TYPES, applies_to_keys=True),
+        "EQ": Operator("{name} = {0}", _ONE_VALUE, _ANY_TYPE, applies_to_keys=True),
+        "NE": Operator("{name} <> {0}", _ONE_VALUE, _ANY_TYPE),
+        "LE": Operator("{name} <= {0}", _ONE_VALUE, SCALAR_TYPES, applies_to_keys=True),
+        "LT": Operator("{name} < {0}", _ONE_VALUE, SCALAR_TYPES, applies_to_keys=True),
+        "GE": Operator("{name} >= {0}", _ONE_VALUE, SCALAR_TYPES, applies_to_keys=True),
+        "GT": Operator("{name} > {0}", _ONE_VALUE, SCALAR_TYPES, applies_to_keys=True),
         "BETWEEN": Operator("{name} BETWEEN {0} AND {1}", range(2, 3), SCALAR_TYPES, applies_to_keys=True),
-        "BEGINS_WITH": Operator("begins_with({name}, {0})", _ONE, frozenset({"S", "B"}), applies_to_keys=True),
+        "BEGINS_WITH": Operator("begins_with({name}, {0})", _ONE_VALUE, frozenset({"S", "B"}), applies_to_keys=True),
         "IN": Operator("{name} IN ({values})", range(1, IN_OPTIONS_MAX + 1), SCALAR_TYPES),
         "NULL": Operator("attribute_not_exists({name})", _NONE, _ANY_TYPE),
         "NOT_NULL": Operator("attribute_exists({name})", _NONE, _ANY_TYPE),
-        "CONTAINS": Operator("contains({name}, {0})", _ONE, SCALAR_TYPES | {"BOOL", "NULL"}),
+        "CONTAINS": Operator("contains({name}, {0})", _ONE_VALUE, SCALAR_TYPES | {"BOOL", "NULL"}),
         "NOT_CONTAINS": Operator(
-            "attribute_exists({name}) AND NOT contains({name}, {0})", _ONE, SCALAR_TYPES | {"BOOL", "NULL"}
+            "attribute_exists({name}) AND NOT contains({name}, {0})", _ONE_VALUE, SCALAR_TYPES | {"BOOL", "NULL"}
         ),
     }
 )
@@ -100,8 +100,8 @@ def translate_legacy_parameters(request: Json) -> Json:
     )
     for parameter in PLACEHOLDER_PARAMETERS:
         if parameter in request and parameter in generated:
-            if taken := request[parameter].keys() & generated[parameter].keys():
-                raise validation_error(f"{parameter}: {min(taken)} is reserved in a request with KeyConditions")
+            if reserved := request[parameter].keys() & generated[parameter].keys():
+                raise validation_error(f"{parameter}: {min(reserved)} is reserved in a request with KeyConditions")
             generated[parameter] |= request[parameter]
     return request | generated
 

@@ -172,7 +172,7 @@ def timeout_of(call: Call) -> float | None:
 def with_timeout(handler: Callable[[Call], Awaitable[Json]]) -> Callable[[Call], Awaitable[Json]]:
     """Make a change to indexes or aliases honour `timeout`.
 
-    As in Elasticsearch, a change that takes longer is reported as not acknowledged, and goes on in the background.
+    As in Elasticsearch, a change that takes longer is reported as not acknowledged, and continues in the background.
     """
 
     @wraps(handler)

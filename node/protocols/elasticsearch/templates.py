@@ -167,7 +167,7 @@ def _check_priority(name: str, composable: dict[str, JsonObject]) -> None:
     for other_name, other in composable.items():
         if other_name == name or other.get("priority", 0) != template.get("priority", 0):
             continue
-        if any(_overlap(mine, theirs) for mine in template["index_patterns"] for theirs in other["index_patterns"]):
+        if any(_overlap(new, existing) for new in template["index_patterns"] for existing in other["index_patterns"]):
             raise request_error(
                 f"the templates [{name}] and [{other_name}] match the same indexes: give them a different [priority]"
             )

@@ -29,7 +29,7 @@ class OwnSocket(socket.socket):
     """The names by which clients may call the node, besides those of loopback."""
 
     @cached_property
-    def wanted(self) -> asyncio.Event:
+    def start_requested(self) -> asyncio.Event:
         """Set when the protocol of this socket has to start: a client has connected, or another node needs it."""
         return asyncio.Event()
 

@@ -259,7 +259,7 @@ class Endpoints:
         sock = self._sockets.get(name)
         if sock is None or sock.fileno() < 0:
             return False
-        sock.wanted.set()
+        sock.start_requested.set()
         return True
 
     async def start_on_peers(self, name: str, nodes: Iterable[str]) -> set[str]:
@@ -366,7 +366,7 @@ def bind_own_port(host: str, port: int, fixed_port: int = 0) -> OwnSocket:
 async def wait_for_connection(sock: OwnSocket) -> None:
     """Return when a connection waits on the own or the shared port. It is accepted once the protocol has started."""
     loop = asyncio.get_running_loop()
-    connected = sock.wanted
+    connected = sock.start_requested
     loop.add_reader(sock, connected.set)
     if sock.shared is not None:
         sock.shared.watch(connected.set)

@@ -30,14 +30,14 @@ async def describe_topic(client: Client, request: api.DescribeTopicRequest) -> a
 
 
 async def produce(client: Client, request: api.ProduceRequest) -> api.ProduceResponse:
-    place = await client.stream.produce(
+    position = await client.stream.produce(
         request.topic,
         request.value if request.HasField("value") else None,
         key=request.key if request.HasField("key") else None,
         headers=[(header.name, header.value if header.HasField("value") else None) for header in request.headers],
         partition=request.partition if request.HasField("partition") else None,
     )
-    return api.ProduceResponse(partition=place.partition, offset=place.offset)
+    return api.ProduceResponse(partition=position.partition, offset=position.offset)
 
 
 async def fetch(client: Client, request: api.FetchRequest) -> api.FetchResponse:

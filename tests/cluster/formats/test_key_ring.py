@@ -30,7 +30,7 @@ def test_the_tenth_generation_is_newer_than_the_ninth():
 
 
 def test_concurrent_rotations_lose_neither_key():
-    one, other = begin_rotation(FIRST), begin_rotation(FIRST)
-    survivors = merge(end_rotation(one), end_rotation(other))
+    ring, other = begin_rotation(FIRST), begin_rotation(FIRST)
+    survivors = merge(end_rotation(ring), end_rotation(other))
     assert len(survivors) == 2
     assert len(end_rotation(begin_rotation(survivors))) == 1

@@ -1,4 +1,4 @@
-"""The kernel's answer to who is at the other end of a loopback connection."""
+"""How the kernel identifies the user at the other end of a loopback connection."""
 
 import os
 import socket

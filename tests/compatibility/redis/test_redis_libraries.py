@@ -1,4 +1,4 @@
-"""The quick starts of libraries that are built on Redis work unchanged, and go on when the database's leader dies.
+"""The quick starts of libraries that are built on Redis work unchanged, and continue when the database's leader dies.
 
 Each program in `programs/` does its work, prints `ready`, and waits for a line on its input. The test kills the node
 that leads the durable database in the meantime. The program then continues in the same process.

@@ -32,8 +32,8 @@ class Workspace:
         shutil.copy(Path(__file__).with_name("main.tf"), folder)
         self.folder = folder
         self.variables = variables
-        own = {"PATH": os.environ["PATH"], "HOME": str(folder), "TF_VAR_endpoint": variables["AWS_ENDPOINT_URL"]}
-        self.environment = variables | own | {"AWS_EC2_METADATA_DISABLED": "true", "CHECKPOINT_DISABLE": "1"}
+        overrides = {"PATH": os.environ["PATH"], "HOME": str(folder), "TF_VAR_endpoint": variables["AWS_ENDPOINT_URL"]}
+        self.environment = variables | overrides | {"AWS_EC2_METADATA_DISABLED": "true", "CHECKPOINT_DISABLE": "1"}
 
     async def run(self, *arguments, on_progress=None):
         """Run a command that must succeed, and return its output. `on_progress` runs after the first finished step."""

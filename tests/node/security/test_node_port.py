@@ -1,4 +1,4 @@
-"""Who gets through the node port, with real gRPC and real TLS."""
+"""Which callers the node port admits, with real gRPC and real TLS."""
 
 import asyncio
 import os
@@ -47,8 +47,8 @@ async def send_frame(channel):
         stream.cancel()
 
 
-def tls_channel(port, server_name, own=None):
-    tls = Tls(port.security.ca_file.read_bytes(), server_name, own)
+def tls_channel(port, server_name, key_pair=None):
+    tls = Tls(port.security.ca_file.read_bytes(), server_name, key_pair)
     return GrpcChannel(port.address, credentials=Credentials(tls, unix_socket=False))
 
 
@@ -72,7 +72,7 @@ async def test_a_client_logs_in_with_the_token_in_either_form_or_with_the_secret
 async def test_wrong_tokens_are_refused(open_port, closing):
     port = await open_port()
     token = port.security.files.token()
-    for wrong, reason in (
+    for bad_token, reason in (
         (replace(token, secret="the-tokeN"), "token is wrong"),
         (replace(token, name="nobody"), "token is wrong"),
         (replace(token, ca_hash="0" * 64), "another cluster"),
@@ -80,7 +80,7 @@ async def test_wrong_tokens_are_refused(open_port, closing):
     ):
         for request in (status, call):
             with refused(Code.UNAUTHENTICATED, reason):
-                await request(closing(TokenDial(wrong)(port.address)))
+                await request(closing(TokenDial(bad_token)(port.address)))
     with refused(Code.UNAUTHENTICATED, "needs a token"):
         await status(closing(tls_channel(port, NODE_NAME)))
     assert port.callers == []
@@ -102,9 +102,9 @@ async def test_a_rotated_token_is_refused_also_on_a_stream_that_was_open(open_po
 async def test_a_foreign_certificate_and_a_missing_one_fail_the_handshake(open_port, closing):
     port = await open_port()
     foreign = issue_certificate(create_authority("00" * 16), "n1", [], 3600)  # The CA even has the same name.
-    for own in (foreign, None):
+    for key_pair in (foreign, None):
         with pytest.raises(ChannelBroken):
-            await send_frame(closing(tls_channel(port, PEER_NAME, own)))
+            await send_frame(closing(tls_channel(port, PEER_NAME, key_pair)))
     with refused(Code.UNAUTHENTICATED, "needs a token"):
         await send_frame(closing(tls_channel(port, NODE_NAME, foreign)))
     assert port.callers == []

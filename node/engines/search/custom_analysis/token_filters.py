@@ -146,7 +146,7 @@ def _shingle(options: JsonObject) -> TokenFilter:
             if keeps_words and position in by_position:
                 yield by_position[position]
             for end in range(position + shortest, min(position + longest, word_count) + 1):
-                run = [by_position.get(place) for place in range(position, end)]
+                run = [by_position.get(run_position) for run_position in range(position, end)]
                 if words := [token for token in run if token]:
                     text = separator.join(token.text if token else filler for token in run)
                     yield Token(text, position, words[0].start, words[-1].end)

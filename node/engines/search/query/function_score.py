@@ -208,7 +208,7 @@ class FunctionScore:
 
 
 def _listed_functions(options: Mapping[str, Json]) -> list[Json]:
-    """Return the entries of `functions`, or the single function that stands beside the query."""
+    """Return the entries of `functions`, or the single function that is given next to the query."""
     single = {key: options[key] for key in ("weight", *FUNCTIONS) if key in options}
     if single and "functions" in options:
         raise parsing_error(f"[function_score] takes either [functions] or [{next(iter(single))}]")

@@ -1,4 +1,4 @@
-"""flask-limiter: each strategy goes on counting where it was, and can be reset."""
+"""flask-limiter: each strategy continues counting where it was, and can be reset."""
 
 import os
 

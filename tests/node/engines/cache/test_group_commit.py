@@ -1,4 +1,4 @@
-"""A batch waits for the writers of the last commit, and for nobody else."""
+"""A batch waits for the writers of the last commit, and for no others."""
 
 import asyncio
 

@@ -104,8 +104,8 @@ async def test_a_postgres_client_is_declined_gss_and_then_gets_tls():
 
 
 async def test_the_edge_presents_the_certificate_for_the_requested_name():
-    own = certificate_for(PUBLIC_CA, "shop.test", "*.apps.test")
-    stored = {"chain": own.chain, "key": own.key}
+    custom = certificate_for(PUBLIC_CA, "shop.test", "*.apps.test")
+    stored = {"chain": custom.chain, "key": custom.key}
 
     async def get(host, authority):
         tls = {"ssl": trusting(authority), "server_hostname": host}
@@ -130,13 +130,13 @@ async def test_the_edge_presents_the_certificate_for_the_requested_name():
 
 
 def test_a_certificate_is_read_as_editors_save_it_and_needs_its_own_key():
-    own = certificate_for(PUBLIC_CA, "Shop.test")
+    custom = certificate_for(PUBLIC_CA, "Shop.test")
     for encoding in ("utf-8-sig", "utf-16"):
-        assert as_pem(own.chain.replace("\n", "\r\n").encode(encoding)) == own.chain
-    assert "shop.test" in [entry.host for entry in describe(own.chain)]
+        assert as_pem(custom.chain.replace("\n", "\r\n").encode(encoding)) == custom.chain
+    assert "shop.test" in [entry.host for entry in describe(custom.chain)]
     with pytest.raises(InvalidArgument, match="key: must be the certificate's private key"):
-        server_context(Certificate(chain=own.chain, key=PUBLIC_CA.key.decode()))
+        server_context(Certificate(chain=custom.chain, key=PUBLIC_CA.key.decode()))
     with pytest.raises(InvalidArgument, match="certificate: must be"):
-        describe(own.key)
+        describe(custom.key)
     with pytest.raises(InvalidArgument, match="names no host"):
         describe(PUBLIC_CA.certificate.decode())

@@ -1,4 +1,4 @@
-"""Who has to log in at the Kafka port, and the SASL exchange of other clients than librdkafka."""
+"""Which clients must log in at the Kafka port, and the SASL exchange of other clients than librdkafka."""
 
 import asyncio
 import os
