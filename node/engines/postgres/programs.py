@@ -33,7 +33,7 @@ class Programs(NamedTuple):
 
     def has_library(self, name: str) -> bool:
         """Return whether a module of the server is installed, in one of the places that distributions use."""
-        return any((self.folder.parent / place / f"{name}.so").exists() for place in ("lib", "lib/postgresql"))
+        return any((self.folder.parent / lib / f"{name}.so").exists() for lib in ("lib", "lib/postgresql"))
 
 
 def find(cluster_folder: Path = Path("..")) -> Programs:

@@ -1,4 +1,4 @@
-"""confluent-kafka's consumers with `group.protocol=consumer` (KIP-848) go on when their coordinator is killed."""
+"""confluent-kafka's consumers with `group.protocol=consumer` (KIP-848) continue when their coordinator is killed."""
 
 import asyncio
 import time

@@ -1,4 +1,4 @@
-"""django-storages with public files: save one, wait for a line on the input, and go on."""
+"""django-storages with public files: save one, wait for a line on the input, and continue."""
 
 import sys
 from urllib.error import HTTPError

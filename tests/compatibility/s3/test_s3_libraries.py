@@ -1,4 +1,4 @@
-"""django-storages serves public and private files, and goes on when the leader of the bucket's shard dies."""
+"""django-storages serves public and private files, and continues when the leader of the bucket's shard dies."""
 
 import asyncio
 import os
