@@ -35,6 +35,7 @@ REMOTE_ADVICE = {
     "logs": "`tenfold serve` writes a node's log to its standard error",
     "recover": "restore a backup with `tenfold restore`",
     "serve": "every node serves the edge at TENFOLD_EDGE_URL; see `tenfold env`",
+    "up": "start each host's node with `tenfold serve`",
 }
 """What to do instead of a command that needs local processes, by the command's last word. Default: ON_ITS_HOST."""
 

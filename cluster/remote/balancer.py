@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -49,8 +49,9 @@ class _Backend:
 class _Balancer:
     """Sends each new connection to the next healthy node, and follows changes of the membership."""
 
-    def __init__(self, cluster: RemoteCluster) -> None:
+    def __init__(self, cluster: RemoteCluster, on_token_refused: Callable[[], None] | None) -> None:
         self._cluster = cluster
+        self._on_token_refused = on_token_refused
         self._backends: dict[str, _Backend] = {}
         self._turns = itertools.count()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -85,6 +86,9 @@ class _Balancer:
         """Ask a node for its endpoints. It is healthy if it answers and has contact with a majority."""
         backend = self._backends[node]
         health = await self._cluster.check_node(node, CHECK_TIMEOUT_S)
+        if health.refuses_token and self._on_token_refused is not None:
+            self._on_token_refused()
+            self._on_token_refused = None
         backend.endpoints = health.endpoints or backend.endpoints
         if health.has_majority:
             backend.unhealthy_since = None
@@ -147,12 +151,15 @@ def forwarded_protocols(cluster: RemoteCluster) -> list[str]:
 
 
 @asynccontextmanager
-async def behind_balancer(cluster: RemoteCluster, ports: Mapping[str, int] = ANY_PORTS) -> AsyncIterator[None]:
+async def behind_balancer(
+    cluster: RemoteCluster, ports: Mapping[str, int] = ANY_PORTS, on_token_refused: Callable[[], None] | None = None
+) -> AsyncIterator[None]:
     """Run a balancer during the block, and let `cluster.endpoints` and `cluster.env` name its addresses.
 
     A protocol that is not in `ports` gets a free port. Raises InvalidArgument if a port cannot be used.
+    `on_token_refused` is called the first time that a node refuses a health check because of the token.
     """
-    balancer = _Balancer(cluster)
+    balancer = _Balancer(cluster, on_token_refused)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(balancer.close)
         stack.callback(cluster.forwarded_endpoints.clear)

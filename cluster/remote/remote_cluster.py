@@ -50,6 +50,7 @@ class NodeHealth(NamedTuple):
     endpoints: dict[str, str]
     """Its own host:port by protocol."""
     has_majority: bool
+    refuses_token: bool = False
 
 
 class RemoteCluster(ClusterHandle):
@@ -248,7 +249,11 @@ class RemoteCluster(ClusterHandle):
     async def check_node(self, node: str, timeout_s: float = STATUS_TIMEOUT_S) -> NodeHealth:
         """Ask one node for its endpoints and its health. The reply also updates `nodes` and `addresses`."""
         address = self.addresses.get(node)
-        description = await self._try_describe(address, timeout_s) if address else DescribeReply()
+        try:
+            description = await self._describe(address, timeout_s) if address else DescribeReply()
+        except (ChannelBroken, TimeoutError, TenfoldError) as error:
+            refuses_token = isinstance(error, TenfoldError) and error.code == Code.UNAUTHENTICATED
+            return NodeHealth({}, has_majority=False, refuses_token=refuses_token)
         self._learn_map(description.map)
         return NodeHealth(dict(description.endpoints[node].addresses), description.has_majority)
 

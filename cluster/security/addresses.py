@@ -12,6 +12,8 @@ HOST_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,62}(\.[A-Za-z0-9_][A-Za-z0-
 
 def split_address(address: str) -> tuple[str, int]:
     """Return the host, without brackets, and the port. Raises ValueError with the reason."""
+    if "://" in address:
+        raise ValueError(f"{address!r} is not host:port; leave out {address.partition('://')[0]}://")
     host, _, port = address.rpartition(":")
     if not host or not (port.isascii() and port.isdecimal() and len(port) <= 5) or int(port) > PORT_MAX:
         raise ValueError(f"{address!r} is not host:port")

@@ -12,6 +12,8 @@ from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.protocols import SERVICE_NAMES, parse_service_names
+from tenfold.cluster.remote.target import target_in_environment
+from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.layout import Layout
@@ -174,6 +176,8 @@ async def token(
     from tenfold.cluster.local.layout import Layout
     from tenfold.cluster.security.host_directory import HostDirectory
 
+    if directory is DEFAULT_DIRECTORY and target_in_environment():
+        raise invalid("dir", f"is needed while {ADDRESS_VARIABLE} is set; run this command on one of the hosts")
     layout = Layout(directory)
     host = HostDirectory(directory)
     deadline = asyncio.get_running_loop().time() + SETUP_WAIT_S

@@ -21,7 +21,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local import node_command
 from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.layout import Layout
-from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.security.addresses import is_loopback, split_address
 from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, TrustFiles
 from tenfold.node.config import NodeConfig, read_config
 from tenfold.node.serve.first_host import create_cluster, gather_founders
@@ -86,6 +86,7 @@ async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
         if path.exists():
             config = read_config(path.read_bytes(), path)
             _check_settings_unchanged(config, options.new_cluster)
+            _check_still_reachable(config.address, options)
         else:
             founding = read_founding(TrustFiles(directory))
             if founding is None or (directory / "incarnation").exists():
@@ -113,6 +114,18 @@ def _check_same_node(directory: Path, options: ServeOptions) -> None:
     ca_hash = options.token.ca_hash if options.token is not None else ""
     if ca_hash and ca_hash != TrustFiles(directory).token().ca_hash:
         raise invalid("token", f"belongs to another cluster than the node in {directory.parent}")
+
+
+def _check_still_reachable(advertised_before: str, options: ServeOptions) -> None:
+    """Raise InvalidArgument if a node that other hosts connect to would move to loopback, which is the default."""
+    if is_loopback(split_address(advertised_before)[0]):
+        return
+    if is_loopback(split_address(options.advertise)[0]):
+        raise invalid(
+            "advertise",
+            f"this node was at {advertised_before}, and other hosts cannot reach {options.advertise}; "
+            "pass --listen and --advertise at every start",
+        )
 
 
 def _check_settings_unchanged(config: NodeConfig, requested: NewCluster) -> None:

@@ -21,6 +21,7 @@ from tenfold.node.config import FORMAT as NODE_FORMAT
 from tenfold.node.config import NodeConfig, read_config
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
 from tenfold.node.serve.founding import check_request, choose_name, enrollment_reply, read_founding
+from tenfold.node.serve.removal import was_removed
 from tenfold.node.transport.context import Context
 from tenfold.proto.gen import meta_pb2
 from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest, ReadSecretsRequest, RotateRequest, SecretsReply
@@ -51,6 +52,8 @@ class TrustService:
         if isinstance(self._security, HostSecurity):
             self._record_first_run(node.config)
             spawn(self._follow_rotations(node, self._security), "follow rotations")
+            if node.incarnation > 1:
+                spawn(_fail_if_removed(node, self._security), "check the membership")
 
     def _record_first_run(self, config: NodeConfig) -> None:
         """Set `born` in node.json, so that the node counts as having lost its disk if its log is ever missing."""
@@ -133,6 +136,14 @@ class TrustService:
         while True:
             _adopt_rotation(node.map.current, security)
             await node.map.changed()
+
+
+async def _fail_if_removed(node: Node, security: HostSecurity) -> None:
+    """End a former member, which would otherwise keep running without serving anything."""
+    name = node.config.node
+    if await was_removed(name, node.map.current, security.peer_dial):
+        advice = "to add this host again, delete its directory and use --join"
+        node.fail(invalid("dir", f"{name} was removed from the cluster; {advice}"))
 
 
 def _name_for(request: EnrollRequest, node: Node, shard_map: meta_pb2.ShardMap) -> str:

@@ -244,3 +244,23 @@ async def test_a_local_cluster_keeps_its_transport_and_rotates_its_secret(tmp_pa
         async with Client(cluster.addresses, token=rotation.stdout.decode(), deadline_s=DEADLINE_S) as client:
             await client.kv.put("key", "value")
         assert json.loads((cluster.layout.node_directory("n1") / "node.json").read_text())["transport"] == "socket"
+
+
+@pytest.mark.long
+def test_a_removed_host_does_not_run_again_and_the_proxy_warns_of_a_rotated_token(hosts):
+    first, second, third = hosts
+    first.start("--init", "--shards", 1, "--replicas", 1, "--protocols", "redis", token=CHOSEN_TOKEN)
+    second.start("--join", first.address, token=CHOSEN_TOKEN)
+    second.wait_until_ready()
+    with third.log_path.open("wb") as log:  # The third host is the client's machine.
+        proxy = [*TENFOLD, "proxy", "--dir", first.directory]
+        third.process = subprocess.Popen(proxy, stdout=subprocess.DEVNULL, stderr=log)
+
+    run_text(first.directory, "node", "remove", "n2", "--drain")
+    second.process.wait(LIMIT_S)
+    second.start()
+    assert second.process.wait(LIMIT_S) != 0 and "n2 was removed from the cluster" in second.log_path.read_text()
+
+    third.wait_for_log("forwarding")
+    run_text(first.directory, "token", "--rotate")
+    third.wait_for_log("the token has been rotated")

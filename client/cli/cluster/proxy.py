@@ -22,6 +22,11 @@ Ports = Annotated[
     ),
 ]
 
+TOKEN_REFUSED = (
+    "warning: the token has been rotated or revoked, so the proxy can no longer tell which nodes are healthy; "
+    "restart it with a valid token"
+)
+
 app = typer.Typer()
 
 
@@ -41,7 +46,7 @@ async def proxy(cluster: ClusterHandle, output: Output, port: Ports = None) -> N
     ports = parse_port_assignments(port or [], forwarded_protocols(cluster))
     require_distinct(ports)
     interrupted = catch_interrupts()
-    async with behind_balancer(cluster, ports):
+    async with behind_balancer(cluster, ports, on_token_refused=lambda: note(TOKEN_REFUSED)):
         variables = cluster.env()
         output.result(variables, "\n".join(f"export {name}={quote(value)}" for name, value in variables.items()))
         note("forwarding to the live nodes; press Ctrl-C to stop")

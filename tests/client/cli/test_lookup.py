@@ -39,6 +39,10 @@ def test_a_command_for_local_processes_says_what_to_do_instead(arguments, advice
     assert "needs the local processes" in error and "TENFOLD_ADDRESS" in error and advice in error
 
 
+def test_the_default_directory_is_not_rotated_in_place_of_the_remote_cluster():
+    assert "--dir: is needed while TENFOLD_ADDRESS is set" in error_of("token", "--rotate")
+
+
 @pytest.mark.parametrize("arguments", [["status"], ["kv", "get", "key"], ["sql", "dump"]])
 def test_the_directory_option_beats_the_address_even_with_its_default_value(arguments, remote_address):
     assert f"no node responds ({remote_address}" in error_of(*arguments)

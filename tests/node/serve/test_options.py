@@ -15,6 +15,7 @@ FULL_TOKEN = f"tenfold1-{'0' * 64}::tenfold:s3cret"
         ("", "use --init on the first host"),
         ("--init --listen 0.0.0.0:7400", "--advertise: is needed"),
         ("--init --listen ::1:7400", "in brackets"),
+        ("--join https://127.0.0.1:1", "leave out https://"),
         ("--init --listen 127.0.0.1:0", "needs a port"),
         ("--init --no-auth --listen 0.0.0.0:7400 --advertise a.invalid:7400", "only on loopback"),
         ("--init --open --advertise a.invalid:7400", "only on loopback"),
@@ -45,6 +46,17 @@ def test_a_token_file_may_come_from_any_editor_and_overrides_the_environment(enc
     (tmp_path / "token").write_bytes(f"{FULL_TOKEN}\r\n".encode(encoding))
     assert str(read_token(None, tmp_path / "token")) == FULL_TOKEN
     assert read_token(None, None) == Token("from-the-environment")
+
+
+def test_a_restart_without_the_addresses_does_not_move_the_node_to_loopback(tmp_path, monkeypatch):
+    monkeypatch.delenv("TENFOLD_TOKEN", raising=False)
+    monkeypatch.setattr("tenfold.node.serve.host._lock", lambda _: None)
+    monkeypatch.setattr("tenfold.node.serve.host.STOP_SIGNALS", ())
+    monkeypatch.setattr("tenfold.node.serve.host._run_node", lambda _: None)
+    assert tenfold("serve", "--dir", tmp_path, "--init", "--advertise", "a.invalid:7400").returncode == 0
+    process = tenfold("serve", "--dir", tmp_path)
+    assert process.returncode == 64 and b"this node was at a.invalid:7400" in process.stderr
+    assert tenfold("serve", "--dir", tmp_path, "--advertise", "b.invalid:7400").returncode == 0
 
 
 def test_of_hosts_with_one_command_line_only_the_first_may_create_the_cluster():

@@ -1,0 +1,36 @@
+"""Find out whether a host that starts again was removed from its cluster. The members no longer contact it."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.ports import ChannelBroken, Dial
+from tenfold.proto.gen import meta_pb2, node_pb2
+
+TIMEOUT_S = 10.0
+
+
+async def was_removed(node: str, own_map: meta_pb2.ShardMap, dial: Dial) -> bool:
+    """Return whether the node's own map, or that of a member which answers, lists the node as removed."""
+    if node in own_map.removed:
+        return True
+    for member in own_map.members:
+        if member.node != node and node in (await _fetch_map(member.address, dial)).removed:
+            return True
+    return False
+
+
+async def _fetch_map(address: str, dial: Dial) -> meta_pb2.ShardMap:
+    """Return the map of the node at `address`, which is empty if it does not answer."""
+    channel = dial(address)
+    try:
+        with suppress(ChannelBroken, TenfoldError, TimeoutError):
+            async with asyncio.timeout(TIMEOUT_S):
+                async for shard_map in channel.replies("Node", "WatchMap", node_pb2.MapRequest()):
+                    assert isinstance(shard_map, meta_pb2.ShardMap)
+                    return shard_map
+        return meta_pb2.ShardMap()
+    finally:
+        await channel.close()
