@@ -41,6 +41,7 @@ NO_VERSION = 0
 NOT_COUNTED = -1
 CODE_BY_STATUS = {429: Code.OVERLOADED, 500: Code.UNAVAILABLE, 503: Code.NOT_LEADER}
 """The error code for an HTTP status. Any other error status means an invalid argument."""
+SUSPENDED_INDEX = "index_closed_exception", "cluster_block_exception"
 NO_INDEX = "index_not_found_exception"
 ALREADY_EXISTS = "resource_already_exists_exception"
 ATTACHMENT_PREFIX = "{search}/"
@@ -372,6 +373,8 @@ def _search_body(query: Query) -> Json:
 
 def _error(status: int, error: Json) -> TenfoldError:
     """Convert an Elasticsearch error."""
+    if error.get("type") in SUSPENDED_INDEX:  # the document is valid, so an attached index must not skip it
+        return TenfoldError(Code.PERMISSION_DENIED, str(error["reason"]))
     return TenfoldError(CODE_BY_STATUS.get(status, Code.INVALID_ARGUMENT), str(error["reason"]))
 
 

@@ -128,6 +128,7 @@ ELASTICSEARCH = _operations(
     reads="get exists get_source exists_source mget search count msearch scroll",
     other_writes="""indices.create indices.delete indices.put_mapping indices.put_settings indices.put_alias
         indices.delete_alias indices.update_aliases indices.refresh open_point_in_time close_point_in_time
+        indices.close indices.open
         clear_scroll indices.put_index_template indices.delete_index_template indices.put_template
         indices.delete_template cluster.put_component_template cluster.delete_component_template""",
     other_reads="""info ping cluster.health cat.nodes cat.indices cat.shards indices.get indices.exists

@@ -225,7 +225,10 @@ def _search() -> Rows:
     return [
         ("A document is at most {}.", _size("tenfold.node.engines.search.store.SOURCE_BYTES_MAX")),
         ("A document's ID is at most {} long.", _size("tenfold.node.protocols.elasticsearch.documents.ID_BYTES_MAX")),
-        ("An index has at most {} fields.", _count("tenfold.node.engines.search.definitions.FIELDS_MAX")),
+        (
+            "The settings of an index can allow at most {} fields.",
+            _count("tenfold.node.engines.search.definitions.FIELDS_MAX"),
+        ),
         ("A `_bulk` request is at most {} long.", _size("tenfold.node.protocols.elasticsearch.bulk.BODY_BYTES_MAX")),
         ("An action line is at most {} long.", _size("tenfold.node.protocols.elasticsearch.bulk.ACTION_BYTES_MAX")),
         (

@@ -5,7 +5,8 @@ Besides settings such as `shards`, `refresh_s` and `dynamic`, a definition has t
 * `number` identifies the index and is never reused. `version` rises with every change.
 * `properties` is the mapping in Elasticsearch's nested form.
 * `fields` has the same fields by dotted path, with their slots (see fields.py).
-* `analysis`, if present, defines custom analyzers. It never changes.
+* `analysis`, if present, defines custom analyzers. Those that index a field never change.
+* `closed`, if true, makes the index refuse reads and writes.
 * `next` maps each series of slots to the highest slot number in use; the next field gets that number plus one.
 
 Each entry of `fields` has its `type`, its `slot`, and in `of` the path at which a document has its values. Definitions
@@ -22,8 +23,11 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.search.fields import CUSTOM_SERIES, SLOT_KINDS, SlotKind
 from tenfold.node.engines.search.messages import Json, JsonObject
 
-FIELDS_MAX = 1000
-COPIED_OPTIONS = "ignore_above", "format", "normalizer", "index"
+FIELDS_DEFAULT = 1000
+FIELDS_MAX = 5000
+"""The most fields that `FIELDS_SETTING` can allow."""
+FIELDS_SETTING = "index.mapping.total_fields.limit"
+COPIED_OPTIONS = "ignore_above", "format", "normalizer", "index", "copy_to"
 """The options of a mapping that an entry of `fields` repeats."""
 
 
@@ -76,6 +80,7 @@ def add_fields(definition: JsonObject, properties: Mapping[str, Json]) -> JsonOb
     Raises InvalidArgument if a field conflicts with another one, or if there are too many.
     """
     fields = dict(definition["fields"])
+    fields_max = min(definition.get(FIELDS_SETTING) or FIELDS_DEFAULT, FIELDS_MAX)
     last_slots = last_slot_numbers(definition)
     objects = {parent for field in fields.values() for parent in parent_paths(field["of"])}
     for path, mapping, source_path in declared_fields(properties):
@@ -91,8 +96,8 @@ def add_fields(definition: JsonObject, properties: Mapping[str, Json]) -> JsonOb
                 raise _conflict(f"[{parent}] is a {fields[parent]['type']} and cannot hold [{path}]")
         if path in objects:
             raise _conflict(f"[{path}] is an object and cannot be a {mapping['type']}")
-        if len(fields) >= FIELDS_MAX:
-            raise _conflict(f"Limit of total fields [{FIELDS_MAX}] has been exceeded")
+        if len(fields) >= fields_max:
+            raise _conflict(f"Limit of total fields [{fields_max}] has been exceeded")
         fields[path] = {"type": mapping["type"], "of": source_path, "slot": _take_slot(last_slots, series)}
         fields[path] |= {option: mapping[option] for option in COPIED_OPTIONS if option in mapping} | analyzers
         if mapping.get("fielddata"):

@@ -25,7 +25,7 @@ class DocumentBuilder:
     def __init__(self, fields: Mapping[str, Field], nested_paths: Collection[str]) -> None:
         self._fields = fields
         self._nested_paths = nested_paths
-        self._fields_by_source = group_by_key((field.source_path, field) for field in fields.values())
+        self._fields_by_source = group_by_key((path, field) for field in fields.values() for path in field.value_paths)
         self._whole_paths = {*structured_paths(fields), *nested_paths}
         self.is_fast = not nested_paths and not any(field.analyzer or field.terms_slot for field in fields.values())
         """Whether the work is small for a small document. Analyzing in Python and hidden documents multiply it."""

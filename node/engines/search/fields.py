@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.search import dates
 from tenfold.node.engines.search.messages import JsonObject
 
@@ -62,7 +63,7 @@ REPEATED_SUFFIX = "\0repeated"
 
 @dataclass(slots=True)
 class Field:
-    """A mapped field. It is never modified; it is not frozen only because every write builds one per field."""
+    """A mapped field. Only `parse_fields` modifies it. It is not frozen, because every write builds one per field."""
 
     type: str
     """Elasticsearch's type, such as `keyword` or `date`."""
@@ -83,6 +84,8 @@ class Field:
     terms_slot: str = ""
     """With `fielddata`, the keyword slot that has the terms of a text field for aggregations."""
     is_searchable: bool = True
+    copied_from: tuple[str, ...] = ()
+    """The other paths whose values the field gets through `copy_to`."""
 
     @classmethod
     def from_json(cls, path: str, stored: JsonObject, analysis: bytes = b"") -> Field:
@@ -101,6 +104,11 @@ class Field:
             terms_slot=stored.get("terms_slot", ""),
             is_searchable=stored.get("index", True),
         )
+
+    @property
+    def value_paths(self) -> tuple[str, ...]:
+        """All paths at which a document has values for the field."""
+        return self.source_path, *self.copied_from
 
     @property
     def kind(self) -> SlotKind | None:
@@ -122,7 +130,11 @@ class Field:
     @property
     def aggregated(self) -> Field:
         """The field that aggregations read: for text with `fielddata` its terms, and otherwise the field itself."""
-        return Field("keyword", self.path, self.source_path, self.terms_slot) if self.terms_slot else self
+        return (
+            Field("keyword", self.path, self.source_path, self.terms_slot, copied_from=self.copied_from)
+            if self.terms_slot
+            else self
+        )
 
     @property
     def is_float(self) -> bool:
@@ -151,7 +163,14 @@ METADATA_FIELDS: Mapping[str, Field] = MappingProxyType(
 def parse_fields(definition: JsonObject) -> dict[str, Field]:
     """Return the fields of an index definition by path."""
     analysis = encode_analysis(definition)
-    return {path: Field.from_json(path, stored, analysis) for path, stored in definition["fields"].items()}
+    fields = {path: Field.from_json(path, stored, analysis) for path, stored in definition["fields"].items()}
+    origins = group_by_key(
+        (target, path) for path, stored in definition["fields"].items() for target in stored.get("copy_to", ())
+    )
+    if origins:
+        for field in fields.values():
+            field.copied_from = tuple(origins.get(field.source_path, ()))
+    return fields
 
 
 def encode_analysis(definition: JsonObject) -> bytes:

@@ -26,7 +26,7 @@ from tenfold.node.engines.search.checksums import is_intact
 from tenfold.node.engines.search.definitions import nested_paths
 from tenfold.node.engines.search.document_builder import DocumentBuilder
 from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error
-from tenfold.node.engines.search.fields import parse_fields
+from tenfold.node.engines.search.fields import encode_analysis, parse_fields
 from tenfold.node.engines.search.layout import Layout
 from tenfold.node.engines.search.messages import JsonObject, ShardRequest, ShardResult
 from tenfold.node.engines.search.nested import ancestor_marker
@@ -106,6 +106,7 @@ class ShardIndex(Layout):
         """Adopt a new definition. Return False if the index must be rebuilt: it is damaged or lacks a slot."""
         self.version: int = definition["version"]
         self.fields = parse_fields(definition)
+        self.analysis = encode_analysis(definition)
         # A negative interval means that the index is refreshed only on request.
         self.refresh_s: float = definition["refresh_s"] if definition["refresh_s"] >= 0 else math.inf
         self.nested_paths = nested_paths(definition["properties"])

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import cast
 
 import msgspec
-from tantivy import DocAddress, Searcher
+from tantivy import DocAddress, Query, Searcher
 
 from tenfold.node.engines.search.aggregation.collector import Aggregator
 from tenfold.node.engines.search.aggregation.specs import parse_aggregations
@@ -21,7 +21,7 @@ from tenfold.node.engines.search.query.boolean import match_all
 from tenfold.node.engines.search.query.field_queries import FieldQueries
 from tenfold.node.engines.search.query.scanner import Scanner
 from tenfold.node.engines.search.query.translator import Translator
-from tenfold.node.engines.search.sorter import WINDOW, RankedHit, Sorter
+from tenfold.node.engines.search.sorter import WINDOW_MAX, After, RankedHit, Sorter, SortKeys
 from tenfold.node.engines.search.store import ANSWER_BYTES_MAX
 from tenfold.node.engines.search.stored import match_count, stored_id, stored_source
 from tenfold.node.engines.search.suggester import parse_suggestions, suggest
@@ -36,6 +36,7 @@ class ShardSearch:
         self._layout = layout
         self._searcher = searcher
         self._request = request
+        self._top_hits_bytes = 0
         self._fields = FieldQueries(layout, searcher, request.get("names", ()))
         self._scanner = Scanner(self._fields, layout.nested_paths)
         self._translator = Translator(self._fields, self._scanner)
@@ -47,28 +48,50 @@ class ShardSearch:
 
     def run(self) -> ShardResult:
         """Return the number of matches, the requested page of hits and the aggregations."""
-        size = self._request.get("size")
-        keys = self._request.get("sort") or []
-        if not isinstance(size, int) or not 0 <= size <= WINDOW or len(keys) > SORT_KEYS_MAX:
-            raise request_error(f"size must be 0 to {WINDOW}, and a sort may have at most {SORT_KEYS_MAX} fields")
-        # Tantivy needs a limit of at least 1, even if only the count is used.
-        by_score = self._searcher.search(self._query, 1 if keys else max(1, size))
-        if not size:
-            hits = []
-        elif keys:
-            hits = Sorter(self._fields, self._scanner, self._query).top_hits(keys, self._request.get("after"), size)
-        else:
-            hits = [
-                RankedHit(score, sort_values=[], created_seq=0, address=address) for score, address in by_score.hits
-            ]
-        result: ShardResult = {"total": match_count(by_score), "hits": self._fetch(hits)}
+        total, hits = self._rank(
+            self._query, self._request.get("sort") or [], self._request.get("size"), self._request.get("after")
+        )
+        result: ShardResult = {"total": total, "hits": self._fetch(hits)}
         if self._request.get("aggs"):
-            aggregator = Aggregator(self._searcher, self._translator, self._query)
+            aggregator = Aggregator(self._searcher, self._translator, self._query, self._find_top_hits)
             result["aggs"] = aggregator.run(parse_aggregations(self._request["aggs"]))
         if "suggest" in self._request:
             suggestions = parse_suggestions(self._request["suggest"])
             result["suggest"] = {suggestion.name: suggest(self._fields, suggestion) for suggestion in suggestions}
         return result
+
+    def _rank(self, query: Query, keys: SortKeys, size: int | None, after: After | None) -> tuple[int, list[RankedHit]]:
+        """Return the number of matches, and the first `size` hits. Without `keys`, they are ordered by score."""
+        if not isinstance(size, int) or not 0 <= size <= WINDOW_MAX or len(keys) > SORT_KEYS_MAX:
+            raise request_error(f"size must be 0 to {WINDOW_MAX}, and a sort may have at most {SORT_KEYS_MAX} fields")
+        # Tantivy needs a limit of at least 1, even if only the count is used.
+        by_score = self._searcher.search(query, 1 if keys else max(1, size))
+        if not size:
+            hits = []
+        elif keys:
+            hits = Sorter(self._fields, self._scanner, query).top_hits(keys, after, size)
+        else:
+            hits = [
+                RankedHit(score, sort_values=[], created_seq=0, address=address) for score, address in by_score.hits
+            ]
+        return match_count(by_score), hits
+
+    def _find_top_hits(self, query: Query, keys: SortKeys, size: int) -> ShardResult:
+        """Return the hits of one bucket for a `top_hits` aggregation."""
+        total, hits = self._rank(query, keys, size, after=None)
+        entries = []
+        for hit in hits:
+            document = self._searcher.doc(hit.address)
+            source = stored_source(document)
+            self._top_hits_bytes += len(source)
+            if self._top_hits_bytes > ANSWER_BYTES_MAX:
+                raise request_error(f"the [top_hits] exceed {ANSWER_BYTES_MAX} bytes: request fewer at once")
+            entry: ShardHit = {"_id": stored_id(document), "_score": hit.score}
+            entry["_source"] = msgspec.json.decode(source, type=msgspec.Raw)
+            if keys:
+                entry["sort"] = hit.sort_values
+            entries.append(entry)
+        return {"total": total, "hits": entries}
 
     def _fetch(self, hits: list[RankedHit]) -> list[ShardHit]:
         """Load the stored fields of the hits and highlight them."""

@@ -24,7 +24,9 @@ from tenfold.node.engines.search.query.scanner import Match, Scanner
 from tenfold.node.engines.search.stored import indexed_values, match_count, stored_id
 
 WINDOW = 10_000
-"""The most hits that one search can rank, like Elasticsearch's `index.max_result_window`."""
+"""The default of `index.max_result_window`, and the most hits that a sort ranks itself."""
+WINDOW_MAX = 100_000
+"""The most hits that `index.max_result_window` can allow."""
 ABOVE_ALL_SEQS = 1 << 63
 """Higher than the `created_seq` of every document."""
 

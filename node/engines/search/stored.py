@@ -31,7 +31,7 @@ def source_values(document: Document, field: Field) -> list[Json]:
     """Return the values that a document's source has for a field."""
     source = msgspec.json.decode(stored_source(document))
     whole = [field.source_path] if field.is_structured else []
-    return [value for path, value in walk_leaves(source, whole=whole) if path == field.source_path]
+    return [value for path, value in walk_leaves(source, whole=whole) if path in field.value_paths]
 
 
 def indexed_values(document: Document, field: Field) -> list[Json]:

@@ -70,12 +70,14 @@ class ByQuery:
         if "query" not in search:
             raise validation_error("query is missing")
         return await self._write_matches(
-            call, await self._indexes.for_call(call), search | {"_source": False}, SearchOp.DELETE
+            call, await self._indexes.searched_by(call), search | {"_source": False}, SearchOp.DELETE
         )
 
     async def _update(self, call: Call) -> Json:
         """Write every match again unchanged, which indexes it with the current mapping."""
-        return await self._write_matches(call, await self._indexes.for_call(call), _parse_search(call), SearchOp.INDEX)
+        return await self._write_matches(
+            call, await self._indexes.searched_by(call), _parse_search(call), SearchOp.INDEX
+        )
 
     async def _reindex(self, call: Call) -> Json:
         """Copy every match to another index."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.search.analysis import Analyzer
@@ -12,24 +13,35 @@ from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import encode_analysis
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.query.field_queries import TEXT_LENGTH_MAX
-from tenfold.node.engines.search.validation import as_list, matches_wildcard, parse_text
+from tenfold.node.engines.search.validation import as_list, matches_wildcard, parse_object, parse_text
 from tenfold.node.protocols.elasticsearch.dispatch import (
     ACKNOWLEDGED,
     EXPRESSION_PARAMETERS,
     METADATA_TIMEOUT,
     Call,
     Route,
+    check_value_count,
+    decode_request,
     with_timeout,
 )
 from tenfold.node.protocols.elasticsearch.errors import not_found_error, validation_error
-from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes, is_alias
+from tenfold.node.protocols.elasticsearch.indexes import NAME_CACHE_EXPIRY_S, Index, Indexes, is_alias
 from tenfold.node.protocols.elasticsearch.mappings import (
     MAPPING_KEYS,
     check_additions,
     check_analyzer_names,
     parse_mappings,
 )
-from tenfold.node.protocols.elasticsearch.settings import DYNAMIC_SETTINGS, parse_settings
+from tenfold.node.protocols.elasticsearch.settings import (
+    METADATA_BLOCKS,
+    WINDOW_SETTING,
+    WRITE_BLOCKS,
+    change_analysis,
+    check_setting_count,
+    flatten_settings,
+    normalize_settings,
+    parse_settings,
+)
 
 TOKENS_MAX = 10_000
 ANALYZE_KEYS = "analyzer normalizer tokenizer filter char_filter field text"
@@ -43,7 +55,7 @@ class Catalog:
         read_parameters = f"{EXPRESSION_PARAMETERS} {METADATA_TIMEOUT}"
         write_parameters = f"{EXPRESSION_PARAMETERS} {METADATA_TIMEOUT} timeout"
         create_parameters = f"wait_for_active_shards timeout {METADATA_TIMEOUT}"
-        settings_keys = f"settings index {DYNAMIC_SETTINGS} index.refresh_interval index.number_of_replicas"
+        state_parameters = f"wait_for_active_shards {METADATA_TIMEOUT}"
         self.routes = [
             Route(
                 "PUT",
@@ -84,8 +96,10 @@ class Catalog:
                 "/_settings /{index}/_settings",
                 with_timeout(self._put_settings),
                 parameters=write_parameters,
-                body_keys=settings_keys,
+                body_keys=None,
             ),
+            Route("POST", "/{index}/_close", partial(self._set_closed, closed=True), parameters=state_parameters),
+            Route("POST", "/{index}/_open", partial(self._set_closed, closed=False), parameters=state_parameters),
             Route("GET POST", "/_refresh /{index}/_refresh", self._refresh, parameters=EXPRESSION_PARAMETERS),
             Route("GET POST", "/_analyze /{index}/_analyze", self._analyze, body_keys=ANALYZE_KEYS),
             Route("GET", "/_resolve/index/{index}", self._resolve),
@@ -120,8 +134,9 @@ class Catalog:
     async def _get_metadata(self, call: Call) -> Json:
         """Return the indexes as the cluster state shows them. `elasticsearch.dsl` reads whether one is open."""
         descriptions = await self._get_index(call)
+        states = {index.name: index.state for index in await self._indexes.for_call(call)}
         indexes = {
-            name: description | {"state": "open", "aliases": list(description["aliases"])}
+            name: description | {"state": states.get(name, "open"), "aliases": list(description["aliases"])}
             for name, description in descriptions.items()
         }
         return {"cluster_name": "tenfold", "metadata": {"indices": indexes}}
@@ -154,7 +169,10 @@ class Catalog:
         for name in names:
             if is_alias(name, catalog):
                 raise request_error(f"[{name}] is an alias: name its indexes to delete them")
-        for index in await self._indexes.for_call(call):
+        indexes = await self._indexes.for_call(call)
+        for index in indexes:
+            index.require_unblocked(["index.blocks.read_only"])
+        for index in indexes:
             await self._indexes.delete(index, catalog)
         return ACKNOWLEDGED
 
@@ -193,6 +211,7 @@ class Catalog:
         if indexes_to_configure:
             self._indexes.require_upgraded("changing [dynamic], [dynamic_templates] or [_meta]")
         for index in indexes:
+            index.require_unblocked(METADATA_BLOCKS)
             check_analyzer_names(index.definition, changes | {"properties": properties})
             check_additions(index.definition, properties)
         for index in indexes:
@@ -208,23 +227,45 @@ class Catalog:
         for index in await self._indexes.for_call(call):
             settings = {
                 name: value
-                for name, value in index.settings.items()
+                for name, value in flatten_settings(index.settings)
                 if any(pattern == "_all" or matches_wildcard(pattern, f"index.{name}") for pattern in patterns)
             }
             if settings:
-                response[index.name] = {"settings": {"index": settings}}
+                response[index.name] = {"settings": {"index": normalize_settings(settings)}}
         return response
 
     async def _put_settings(self, call: Call) -> Json:
-        """Change the settings that may change after an index is created."""
-        wrapped = call.body.keys() == {"settings"}
-        changes = parse_settings(call.body["settings"] if wrapped else call.body, DYNAMIC_SETTINGS)
+        """Change the settings that may change after an index is created. All indexes are checked first."""
+        check_value_count(call.raw)
+        body = parse_object("settings", decode_request(call.raw) if call.raw.strip() else {})
+        changes = parse_settings(body["settings"] if body.keys() == {"settings"} else body)
         if not changes:
             raise validation_error("no settings to update")
+        if "shards" in changes:
+            raise request_error("the setting [number_of_shards] cannot be changed: create a new index and use _reindex")
         self._indexes.require_upgraded("changing settings")
-        for index in await self._require_indexes(call):
-            await self._indexes.configure(index, changes)
+        indexes = await self._require_indexes(call)
+        checked = [await asyncio.to_thread(_check_setting_changes, index, changes) for index in indexes]
+        for index, members in zip(indexes, checked, strict=True):
+            await self._indexes.configure(index, members)
+        if WINDOW_SETTING in changes:
+            await asyncio.sleep(NAME_CACHE_EXPIRY_S)  # until no node has the old window cached
         return ACKNOWLEDGED
+
+    async def _set_closed(self, call: Call, *, closed: bool) -> Json:
+        """Close or open indexes. A closed one keeps its memory and its files, and only refuses requests."""
+        if "*" in call.index_expression or "_all" in call.index_expression.split(","):
+            raise request_error("Wildcard expressions or all indices are not allowed")
+        self._indexes.require_upgraded("closing or opening an index")
+        indexes = await self._require_indexes(call)
+        for index in indexes:
+            index.require_unblocked(METADATA_BLOCKS)
+        for index in indexes:
+            await self._indexes.configure(index, {"closed": closed})
+        await self._indexes.refresh(indexes)
+        await asyncio.sleep(NAME_CACHE_EXPIRY_S)  # until no node has the old state cached
+        details = {"indices": {index.name: {"closed": True} for index in indexes}} if closed else {}
+        return ACKNOWLEDGED | {"shards_acknowledged": True} | details
 
     async def _refresh(self, call: Call) -> Json:
         return {"_shards": await self._indexes.refresh(await self._indexes.for_call(call))}
@@ -239,6 +280,21 @@ class Catalog:
         index = await self._indexes.get(call.index_expression) if call.index_expression else None
         analyzer = await asyncio.to_thread(_select_analyzer, call.body, index)
         return {"tokens": await asyncio.to_thread(_analyze_texts, analyzer, texts)}
+
+
+def _check_setting_changes(index: Index, changes: JsonObject) -> JsonObject:
+    """Return the members that `changes` replace in the definition. Raises ElasticsearchError if they cannot."""
+    if changes.keys() - set(WRITE_BLOCKS):
+        index.require_unblocked(block for block in METADATA_BLOCKS if changes.get(block, True))
+    check_setting_count(index.definition | changes)
+    if "analysis" not in changes:
+        return changes
+    if not index.is_closed:
+        raise request_error(f"the setting [analysis] cannot be changed while [{index.name}] is open: close it first")
+    other_changes = {key: value for key, value in changes.items() if key != "analysis"}
+    changed = changes | {"analysis": change_analysis(index.definition | other_changes, changes["analysis"])}
+    check_analyzer_names(index.definition | changed, index.definition)
+    return changed
 
 
 def _select_analyzer(body: JsonObject, index: Index | None) -> Analyzer:

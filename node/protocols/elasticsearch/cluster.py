@@ -106,7 +106,7 @@ class Cluster:
     async def _cat_indexes(self, call: Call) -> Json:
         """List the indexes with their document counts."""
         rows = [
-            ("green", "open", index.name, index.shard_count, sum(counts))
+            ("green", index.state, index.name, index.shard_count, sum(counts))
             for index, counts in await self._count_documents(call)
             if call.params.get("health", "green") == "green"
         ]

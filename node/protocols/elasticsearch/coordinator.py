@@ -28,6 +28,7 @@ from tenfold.node.engines.search.shard_index import search_empty
 from tenfold.node.engines.search.sorter import sort_key
 from tenfold.node.engines.search.validation import parse_object
 from tenfold.node.protocols.elasticsearch.errors import summarize_shards
+from tenfold.node.protocols.elasticsearch.filters import SourceFilter
 from tenfold.node.protocols.elasticsearch.indexes import Index, Indexes
 from tenfold.node.protocols.elasticsearch.search_plan import SearchOptions, SearchPlan, TargetHit, plan_search
 from tenfold.proto.gen.search_pb2 import SearchQuery
@@ -192,7 +193,7 @@ class Coordinator:
     ) -> list[EncodedSearch]:
         """Return the request for each target. It is encoded only once if all targets get the same."""
         shared_body = msgspec.json.encode(plan.request)
-        needs_names = b"_index" in shared_body and INDEX_FIELD.search(shared_body)
+        needs_names = b'"top_hits"' in shared_body or (b"_index" in shared_body and INDEX_FIELD.search(shared_body))
         aliases = await self._indexes.aliases_by_index() if needs_names else {}
         searches = []
         for target in targets:
@@ -282,12 +283,16 @@ def _merge_hits(results: dict[int, ShardResult], plan: SearchPlan) -> list[Targe
     return hits[plan.skip : plan.skip + plan.size]
 
 
+def _select_source(selection: Json, source: Json) -> JsonObject:
+    return SourceFilter(selection).source_member(source)
+
+
 async def _merge_aggregations(
     aggregations: Sequence[Aggregation], results: Iterable[ShardResult], indexes: list[Index], options: SearchOptions
 ) -> JsonObject:
     """Merge the shards' aggregations in a thread, since there may be many buckets."""
     fields = {path: field for index in indexes for path, field in index.fields.items()}
-    merger = Merger(fields, typed_keys=options.typed_keys)
+    merger = Merger(fields, _select_source, typed_keys=options.typed_keys)
     try:
         return await asyncio.to_thread(merger.merge, aggregations, [result["aggs"] for result in results])
     except TypeError:

@@ -251,7 +251,7 @@ class Cursors:
         """Open a point in time by recording the current position of each shard."""
         if "keep_alive" not in call.params:
             raise validation_error("[keep_alive] is missing")
-        indexes = await self._indexes.for_call(call)
+        indexes = await self._indexes.searched_by(call)
         keep_alive_s = call.params["keep_alive"]
         options = SearchOptions(preference=call.params.get("preference", ""))
         response, scan = await self._coordinator.scan(

@@ -24,6 +24,8 @@ OPERATION_NAMES: dict[str, dict[str, str]] = {
     "/_mapping/field/{fields}": {ANY_METHOD: "indices.get_field_mapping"},
     "/{index}/_mapping": {ANY_METHOD: "indices.put_mapping"},
     "/_settings": {"GET": "indices.get_settings", "PUT": "indices.put_settings"},
+    "/{index}/_close": {ANY_METHOD: "indices.close"},
+    "/{index}/_open": {ANY_METHOD: "indices.open"},
     "/_refresh": {ANY_METHOD: "indices.refresh"},
     "/_analyze": {ANY_METHOD: "indices.analyze"},
     "/_stats": {ANY_METHOD: "indices.stats"},

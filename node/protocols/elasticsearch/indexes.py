@@ -38,7 +38,12 @@ from tenfold.node.protocols.elasticsearch.mappings import (
     display_properties,
     needs_upgraded_nodes,
 )
-from tenfold.node.protocols.elasticsearch.settings import check_analysis, display_settings
+from tenfold.node.protocols.elasticsearch.settings import (
+    WRITE_BLOCKS,
+    check_analysis,
+    display_settings,
+    optional_settings,
+)
 from tenfold.node.protocols.elasticsearch.template_store import TemplateStore, matching_layers, merge_layers
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 
@@ -70,6 +75,24 @@ class Index:
         """Return the shard of the cluster that stores a document."""
         return self.shards[shard_of(document_id.encode(), self.shard_count) - 1]
 
+    @property
+    def is_closed(self) -> bool:
+        return bool(self.definition.get("closed"))
+
+    @property
+    def state(self) -> str:
+        return "close" if self.is_closed else "open"
+
+    def require_open(self) -> None:
+        if self.is_closed:
+            raise request_error(f"index [{self.name}] is closed", "index_closed_exception")
+
+    def require_unblocked(self, blocks: Iterable[str]) -> None:
+        """Raise ElasticsearchError if one of these settings is true."""
+        for block in blocks:
+            if self.definition.get(block):
+                raise request_error(f"index [{self.name}] blocked by: [{block}]", "cluster_block_exception", 403)
+
     @cached_property
     def fields(self) -> dict[str, Field]:
         return parse_fields(self.definition)
@@ -80,7 +103,7 @@ class Index:
         refresh_s = self.definition["refresh_s"]
         default_interval = f"{round(refresh_s * 1000)}ms" if refresh_s >= 0 else "-1"
         optional = {key: self.definition[key] for key in ("analysis", "max_ngram_diff") if key in self.definition}
-        return dict(display_settings(optional)) | {
+        return dict(display_settings(optional | optional_settings(self.definition))) | {
             "number_of_shards": str(self.shard_count),
             "number_of_replicas": str(self.definition.get("replicas", 1)),
             "refresh_interval": self.definition.get("refresh_interval", default_interval),
@@ -132,7 +155,10 @@ class Indexes:
         if len(members) > 1:
             raise request_error(f"alias [{name}] has several indexes: name one of them")
         if members:
-            return Index(members[0], catalog[members[0]], self._search)
+            index = Index(members[0], catalog[members[0]], self._search)
+            index.require_open()
+            index.require_unblocked(WRITE_BLOCKS if for_write else ())
+            return index
         if not create:
             raise not_found_error(name)
         index, _ = await self.create(name, {})
@@ -173,6 +199,17 @@ class Indexes:
         allow_none = call.params.get("allow_no_indices", True)
         return await self.select(call.index_expression, lenient=lenient, allow_none=allow_none)
 
+    async def searched_by(self, call: Call) -> list[Index]:
+        """Like `for_call`, but without the closed indexes that only a pattern or `ignore_unavailable` selects."""
+        names = call.index_expression.split(",")
+        skips_all = call.params.get("ignore_unavailable", False)
+        has_pattern = _is_pattern(call.index_expression)
+        return [
+            index
+            for index in await self.for_call(call)
+            if not (index.is_closed and (skips_all or (has_pattern and index.name not in names)))
+        ]
+
     def cached(self, expression: str) -> list[Index] | None:
         """Return what an expression selected a moment ago, or None. This saves a lookup between frequent searches.
 
@@ -180,7 +217,7 @@ class Indexes:
         drop an index or change an alias without waiting for the caches to expire.
         """
         indexes = None if access.is_restricted() else self._name_cache.peek_or_prefetch(expression)
-        if not indexes:
+        if not indexes or any(index.is_closed for index in indexes):
             return None
         has_lease = self._search.leased_position(indexes[0].home_shard, indexes[0].number)
         return indexes if has_lease else None
@@ -242,6 +279,8 @@ class Indexes:
         if definition.keys() & {"analysis", "dynamic_templates"}:
             self.require_upgraded("an index with [analysis] or [dynamic_templates]")
             await asyncio.to_thread(check_analysis, definition)
+        if optional_settings(definition):
+            self.require_upgraded("an index with these [settings]")
         check_analyzer_names(definition, definition)
         check_additions(definition | empty_mapping(), definition["properties"])
         self._check_supported(definition["properties"])

@@ -14,11 +14,13 @@ from tenfold.node.engines.search.definitions import (
     declared_fields,
     declared_objects,
     deep_merge,
+    nested_paths,
     parent_paths,
 )
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
-from tenfold.node.engines.search.fields import SLOT_KINDS, STRUCTURED_TYPES, encode_analysis
+from tenfold.node.engines.search.fields import SLOT_KINDS, STRUCTURED_TYPES, Field, encode_analysis
 from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.nested import level_of
 from tenfold.node.engines.search.validation import (
     as_list,
     check_keys,
@@ -47,7 +49,14 @@ FIELD_OPTIONS = MappingProxyType(
 `index_options` only save space in Lucene. They are stored and returned, and every field keeps all its data."""
 FLAGS = "index", "store", "doc_values", "norms", "fielddata"
 FIXED_OPTIONS = MappingProxyType(
-    {"format": DEFAULT_FORMAT, "ignore_above": None, "normalizer": None, "fielddata": False, "index": True}
+    {
+        "format": DEFAULT_FORMAT,
+        "ignore_above": None,
+        "normalizer": None,
+        "fielddata": False,
+        "index": True,
+        "copy_to": [],
+    }
 )
 """The options that cannot change, with their defaults."""
 OLD_OPTIONS = frozenset(("type", "fields", "analyzer", "ignore_above", "format"))
@@ -98,6 +107,8 @@ def _parse_dynamic_template(entry: Json) -> JsonObject:
             if condition == "match_mapping_type" and pattern not in ("*", *DYNAMIC_TYPES.split()):
                 raise mapping_error(f"[match_mapping_type] is [{pattern}], must be * or one of: {DYNAMIC_TYPES}")
     mapping = _parse_field(name, parse_object("mapping", rule["mapping"]))
+    if "copy_to" in mapping:
+        raise mapping_error("[dynamic_templates] does not support [copy_to]")
     if mapping["type"] in STRUCTURED_TYPES:
         raise mapping_error(f"[dynamic_templates] does not support the type [{mapping['type']}]")
     return {name: rule | {"mapping": mapping}}
@@ -136,7 +147,10 @@ def _parse_field(path: str, field: JsonObject) -> JsonObject:
     """Validate the mapping of a field that is not an object, and return it with its options normalized."""
     if (kind := str(field.get("type"))) not in SLOT_KINDS:
         raise mapping_error(f"No handler for type [{kind}] declared on field [{path}]")
-    field = dict(check_keys(path, field, f"type fields {FIELD_OPTIONS[kind]}"))
+    copy_option = "" if kind in STRUCTURED_TYPES else "copy_to"
+    field = dict(check_keys(path, field, f"type fields {copy_option} {FIELD_OPTIONS[kind]}"))
+    if "copy_to" in field:
+        field["copy_to"] = [parse_text("copy_to", target) for target in as_list(field["copy_to"])]
     for option in field.keys() & FLAGS:
         field[option] = parse_boolean(option, field[option])
     for option in field.keys() & {"analyzer", "search_analyzer", "normalizer"}:
@@ -153,8 +167,8 @@ def _parse_field(path: str, field: JsonObject) -> JsonObject:
             raise mapping_error(f"[{path}]: {error}") from None
     if "fields" in field:
         for name, subfield in parse_object("fields", field["fields"]).items():
-            if not name or "." in name or not isinstance(subfield, dict) or "fields" in subfield:
-                raise mapping_error(f"[{path}.{name}] cannot have a dot in its name, or fields of its own")
+            if not name or "." in name or not isinstance(subfield, dict) or subfield.keys() & {"fields", "copy_to"}:
+                raise mapping_error(f"[{path}.{name}] cannot have a dot in its name, [copy_to] or fields of its own")
         field["fields"] = {name: _parse_field(f"{path}.{name}", subfield) for name, subfield in field["fields"].items()}
     return field
 
@@ -234,6 +248,19 @@ def check_additions(definition: JsonObject, properties: Mapping[str, Json]) -> N
             if path in objects and mapping[option] != objects[path].get(option):
                 raise request_error(f"the [{option}] of the object [{path}] cannot be changed")
     try:
-        add_fields(definition, properties)
+        extended = add_fields(definition, properties)
     except TenfoldError as error:
         raise request_error(error.message) from None
+    _check_copy_targets(extended)
+
+
+def _check_copy_targets(definition: JsonObject) -> None:
+    """Reject a `copy_to` whose target is not a mapped string field in the same nested object."""
+    nested = nested_paths(definition["properties"])
+    for path, field in definition["fields"].items():
+        for target in field.get("copy_to", ()):
+            stored = definition["fields"].get(target)
+            if not stored or stored["of"] != target or not Field.from_json(target, stored).is_string:
+                raise mapping_error(f"[copy_to] of [{path}] names [{target}], which must be a mapped text or keyword")
+            if level_of(target, nested) != level_of(path, nested):
+                raise mapping_error(f"[copy_to] of [{path}] cannot cross the boundary of a nested field")

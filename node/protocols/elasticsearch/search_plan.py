@@ -8,11 +8,12 @@ from typing import NamedTuple
 
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject, ShardHit, ShardRequest, ShardResult
-from tenfold.node.engines.search.sorter import WINDOW
+from tenfold.node.engines.search.sorter import WINDOW, WINDOW_MAX
 from tenfold.node.engines.search.suggester import parse_suggestions
 from tenfold.node.engines.search.validation import parse_boolean, parse_integer, parse_object
 from tenfold.node.protocols.elasticsearch.filters import SourceFilter
 from tenfold.node.protocols.elasticsearch.indexes import Index
+from tenfold.node.protocols.elasticsearch.settings import WINDOW_SETTING
 from tenfold.node.protocols.elasticsearch.sorting import BY_SCORE, SortKey, parse_sort, read_search_after
 
 BODY_KEYS = (
@@ -115,8 +116,15 @@ def plan_search(body: Mapping[str, Json], options: SearchOptions, indexes: Seque
     """Validate what the coordinating node needs of a search. The shards validate the query itself."""
     size = parse_integer("size", body.get("size", 10))
     skip = parse_integer("from", body.get("from", 0))
-    if size + skip > WINDOW:
-        raise request_error(f"Result window is too large, from + size must be at most {WINDOW} but was {size + skip}")
+    for index in indexes:
+        index.require_open()
+    window = min((index.definition.get(WINDOW_SETTING) or WINDOW for index in indexes), default=WINDOW)
+    window = WINDOW if options.ids_only else min(window, WINDOW_MAX)  # a scroll's ranking is not a page
+    if size + skip > window:
+        raise request_error(
+            f"Result window is too large, from + size must be at most {window} but was {size + skip}: "
+            f"use [search_after], or set [{WINDOW_SETTING}], up to {WINDOW_MAX}"
+        )
     keys = parse_sort(body["sort"], indexes) if body.get("sort") else []
     if keys == [BY_SCORE] and not options.tie_breaker and "search_after" not in body:
         keys = []

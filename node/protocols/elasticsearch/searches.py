@@ -74,7 +74,7 @@ class Searches:
             if "timeout" in params:  # a scroll keeps its body, so that the limit applies to every page
                 body = body | {"timeout": f"{math.ceil(max(0, params['timeout']) * 1000)}ms"}
             response = await self._cursors.start_scroll(
-                await self._indexes.for_call(call), body, options, params["scroll"]
+                await self._indexes.searched_by(call), body, options, params["scroll"]
             )
         elif "pit" in body:
             if call.index_expression:
@@ -88,7 +88,7 @@ class Searches:
                 "suggest",
             }  # a cached one may lack new fields
             cached = None if needs_mapping else self._indexes.cached(call.index_expression)
-            indexes = cached or await self._indexes.for_call(call)
+            indexes = cached or await self._indexes.searched_by(call)
             response = await self._coordinator.search(indexes, body, options)
         return total_as_int(response) if params.get("rest_total_hits_as_int") else response
 
@@ -98,7 +98,7 @@ class Searches:
             raise request_error("[q] cannot be used together with a [query] in the body")
         body = call.body | query_from_parameters(call.params)
         options = SearchOptions(call.params.get("preference", ""))
-        response = await self._coordinator.search(await self._indexes.for_call(call), body | {"size": 0}, options)
+        response = await self._coordinator.search(await self._indexes.searched_by(call), body | {"size": 0}, options)
         return {"count": response["hits"]["total"]["value"], "_shards": response["_shards"]}
 
     async def _msearch(self, call: Call) -> Json:

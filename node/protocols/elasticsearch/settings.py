@@ -2,17 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from tenfold.node.engines.search.custom_analysis.catalog import SECTIONS, get_catalog
 from tenfold.node.engines.search.custom_analysis.tokenizers import GramSizes
-from tenfold.node.engines.search.definitions import deep_merge
+from tenfold.node.engines.search.definitions import FIELDS_SETTING, add_fields, deep_merge, empty_mapping
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import encode_analysis
 from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.validation import check_keys, parse_duration_s, parse_integer, parse_object, parse_text
+from tenfold.node.engines.search.validation import (
+    check_keys,
+    matches_wildcard,
+    parse_boolean,
+    parse_duration_s,
+    parse_integer,
+    parse_object,
+    parse_text,
+)
 
-DYNAMIC_SETTINGS = "refresh_interval number_of_replicas"
-"""The settings that may change after an index is created."""
-ALL_SETTINGS = f"{DYNAMIC_SETTINGS} number_of_shards max_ngram_diff analysis"
+CORE_SETTINGS = "refresh_interval", "number_of_replicas", "number_of_shards", "max_ngram_diff", "analysis"
+"""Any other setting is stored in the definition under its dotted name, after `OPTIONAL_PREFIX`. Null means unset."""
+OPTIONAL_PREFIX = "index."
+WINDOW_SETTING = "index.max_result_window"
+METADATA_BLOCKS = "index.blocks.read_only", "index.blocks.read_only_allow_delete"
+WRITE_BLOCKS = "index.blocks.write", *METADATA_BLOCKS
+INERT_SETTINGS = """auto_expand_replicas codec priority max_shingle_diff number_of_routing_shards translog.* merge.*
+    search.slowlog.* indexing.slowlog.* search.idle.after unassigned.* routing.allocation.* queries.cache.enabled
+    requests.cache.enable mapping.nested_fields.limit"""
+"""Patterns of the settings that tune parts of Elasticsearch which do not exist here. They are stored and returned."""
+OPTIONAL_SETTINGS_MAX = 100
+OPTIONAL_LENGTH_MAX = 255
 INTEGER_SETTINGS = (
     ("number_of_shards", "shards", 1),
     ("number_of_replicas", "replicas", 0),
@@ -42,15 +61,12 @@ def _expand_dots(members: JsonObject, depth: int) -> JsonObject:
     return nested
 
 
-def parse_settings(settings: Json, allowed: str) -> JsonObject:
+def parse_settings(settings: Json) -> JsonObject:
     """Return the members of an index's definition for the settings that are present. Null restores a default."""
     values = normalize_settings(settings)
-    for name, value in values.items():
-        if name in ALL_SETTINGS.split() and name not in allowed.split():
-            raise request_error(f"the setting [{name}] cannot be changed: create a new index and use _reindex")
-        if name not in ALL_SETTINGS.split():
-            raise request_error(f"[settings] does not support [{_first_leaf(name, value)}]")
-    members: JsonObject = {}
+    optional = {name: value for name, value in values.items() if name not in CORE_SETTINGS}
+    members = {OPTIONAL_PREFIX + name: _parse_optional(name, value) for name, value in flatten_settings(optional)}
+    check_setting_count(members)
     for name, key, minimum in INTEGER_SETTINGS:
         if name in values:
             members[key] = 1 if values[name] is None else parse_integer(name, str(values[name]), minimum)
@@ -62,12 +78,81 @@ def parse_settings(settings: Json, allowed: str) -> JsonObject:
     return members
 
 
-def _first_leaf(name: str, value: Json) -> str:
-    """Return the dotted name of the first setting inside a group."""
-    while isinstance(value, dict) and value:
-        key, value = next(iter(value.items()))
-        name += f".{key}"
-    return name
+def flatten_settings(settings: JsonObject, prefix: str = "") -> Iterator[tuple[str, Json]]:
+    """Yield the dotted name and the value of each setting."""
+    for name, value in settings.items():
+        if isinstance(value, dict):
+            yield from flatten_settings(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
+
+
+def _parse_optional(name: str, value: Json) -> Json:
+    """Validate a setting that is not among `CORE_SETTINGS`."""
+    key = OPTIONAL_PREFIX + name
+    if key in (WINDOW_SETTING, FIELDS_SETTING):
+        return None if value is None else parse_integer(name, value, 1)
+    if key in WRITE_BLOCKS:
+        return None if value is None else parse_boolean(name, value)
+    if not any(matches_wildcard(pattern, name) for pattern in INERT_SETTINGS.split()):
+        raise request_error(f"[settings] does not support [{name}]")
+    text = None if value is None else parse_text(name, value)
+    if max(len(name), len(text or "")) > OPTIONAL_LENGTH_MAX:
+        raise request_error(f"the name or the value of [{name[:100]}] has over {OPTIONAL_LENGTH_MAX} characters")
+    return text
+
+
+def check_setting_count(definition: JsonObject) -> None:
+    """Reject a definition with too many settings, since every write reads it."""
+    if sum(key.startswith(OPTIONAL_PREFIX) for key in definition) > OPTIONAL_SETTINGS_MAX:
+        raise request_error(f"an index has at most {OPTIONAL_SETTINGS_MAX} settings")
+
+
+def optional_settings(definition: JsonObject) -> JsonObject:
+    """Return the settings beyond `CORE_SETTINGS` that are set, as nested objects."""
+    return normalize_settings(
+        {key: value for key, value in definition.items() if key.startswith(OPTIONAL_PREFIX) and value is not None}
+    )
+
+
+def change_analysis(definition: JsonObject, changes: JsonObject) -> JsonObject:
+    """Return the `analysis` settings of an index with these changes merged into them.
+
+    Raises ElasticsearchError if a mapped field would be indexed differently. Replicas rebuild their indexes at
+    different times, so they would then disagree about the terms of old documents.
+    """
+    old = definition.get("analysis", {})
+    changed = definition | {"analysis": _without_nulls(deep_merge(old, changes))}
+    check_analysis(changed)
+    remapped = add_fields(changed | empty_mapping(), definition["properties"])["fields"]
+    for path, field in definition["fields"].items():
+        new_field = remapped[path]
+        for option in "analyzer", "normalizer":
+            old_steps = _steps(old, option, field.get(option))
+            if old_steps != _steps(changed["analysis"], option, new_field.get(option)):
+                raise request_error(
+                    f"the [{option}] of [{path}] cannot be changed: create a new index and use _reindex"
+                )
+        if field.get("search_analyzer") != new_field.get("search_analyzer"):
+            raise request_error(f"[default_search] cannot be added after [{path}]: set its [search_analyzer] instead")
+    return dict(changed["analysis"])
+
+
+def _without_nulls(value: Json) -> Json:
+    if not isinstance(value, dict):
+        return value
+    return {name: _without_nulls(member) for name, member in value.items() if member is not None}
+
+
+def _steps(analysis: JsonObject, section: str, name: str | None) -> Json:
+    """Return everything in `analysis` on which the tokens of an analyzer or a normalizer depend."""
+    recipe = analysis.get(section, {}).get(name, {})
+    steps = [name, recipe]
+    for kind in "char_filter", "tokenizer", "filter":
+        used = recipe.get(kind, [])
+        for step in used.split(",") if isinstance(used, str) else used:
+            steps.append(analysis.get(kind, {}).get(str(step).strip()))
+    return display_settings(steps)
 
 
 def check_analysis(definition: JsonObject) -> None:

@@ -20,7 +20,7 @@ from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import check_keys, matches_wildcard, parse_boolean, parse_object
 from tenfold.node.protocols.elasticsearch.errors import retryable_error
 from tenfold.node.protocols.elasticsearch.mappings import parse_mappings
-from tenfold.node.protocols.elasticsearch.settings import ALL_SETTINGS, parse_settings
+from tenfold.node.protocols.elasticsearch.settings import parse_settings
 
 PREFIX = "{search-templates}/"
 PARTS = "settings mappings aliases"
@@ -107,7 +107,7 @@ def merge_layers(layers: Iterable[Mapping[str, Json]]) -> Blueprint:
             entries = [*definition.get("dynamic_templates", ()), *mappings["dynamic_templates"]]
             by_name = {name: rule for entry in entries for name, rule in entry.items()}
             mappings["dynamic_templates"] = [{name: rule} for name, rule in by_name.items()]
-        definition = deep_merge(definition, parse_settings(layer.get("settings") or {}, ALL_SETTINGS)) | mappings
+        definition = deep_merge(definition, parse_settings(layer.get("settings") or {})) | mappings
         for name, options in parse_object("aliases", layer.get("aliases") or {}).items():
             aliases[name] = parse_alias_options(check_keys(f"alias {name}", options or {}, "is_write_index"))
     return Blueprint(definition, aliases)

@@ -24,10 +24,11 @@ from tenfold.node.engines.search.aggregation.specs import (
 )
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import METADATA_FIELDS, REPEATED_SUFFIX, UNMAPPED, Field
-from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.nested import ROOT, is_within
-from tenfold.node.engines.search.query.boolean import all_of
+from tenfold.node.engines.search.messages import Json, JsonObject, ShardResult
+from tenfold.node.engines.search.nested import ROOT, is_within, level_of
+from tenfold.node.engines.search.query.boolean import all_of, constant
 from tenfold.node.engines.search.query.translator import Translator
+from tenfold.node.engines.search.sorter import SortKeys
 from tenfold.node.engines.search.stored import match_count
 from tenfold.node.engines.search.validation import parse_text
 
@@ -42,11 +43,15 @@ HIGHEST_BOUND = 1e308
 EXACT_FLOAT_LIMIT = 2**53
 """Every integer below this is exact as a float."""
 
+HitFinder = Callable[[Query, SortKeys, int], ShardResult]
+"""Returns the first hits of a query, given their order and their number."""
+
 
 class Aggregator:
     """Computes the aggregations over the matches of one query."""
 
-    def __init__(self, searcher: Searcher, translator: Translator, query: Query) -> None:
+    def __init__(self, searcher: Searcher, translator: Translator, query: Query, find_hits: HitFinder) -> None:
+        self._find_hits = find_hits
         self._searcher = searcher
         self._translator = translator
         self._fields = translator.fields
@@ -73,6 +78,8 @@ class Aggregator:
             if aggregation.kind in ("filter", "filters"):
                 queries = self._translator.translate_without_highlighting([*aggregation.filters.values()])
                 self._filters[id(aggregation)] = dict(zip(aggregation.filters, queries, strict=True))
+            elif aggregation.kind == "top_hits":
+                self._check_top_hits(aggregation)
             else:
                 self._check_field(aggregation)
                 self._tantivy_requests(aggregation, {})  # raises if an option is invalid
@@ -108,6 +115,16 @@ class Aggregator:
         with self._scanner.at_level(level):
             return self._collect_bucket(in_scope, Query.all_query(), aggregation)
 
+    def _check_top_hits(self, aggregation: Aggregation) -> None:
+        """Reject `top_hits` of nested objects, or sorted by a field that has no order."""
+        if self._scanner.level != ROOT:
+            raise request_error(f"[top_hits] [{aggregation.name}] is not supported inside a [nested] aggregation")
+        for path, _ in aggregation.hit_order:
+            field = self._fields.field(path)
+            if path != "_score" and (not field or field.is_structured or level_of(path, self._scanner.nested_paths)):
+                raise request_error(f"[top_hits] cannot sort by [{path}]")
+        self._find_hits(Query.empty_query(), aggregation.hit_order, aggregation.hit_page.stop)
+
     def _check_field(self, aggregation: Aggregation) -> None:
         """Reject an aggregation that the type of its field does not support."""
         field = self._field(aggregation)
@@ -138,7 +155,7 @@ class Aggregator:
     def _suits_tantivy(self, aggregation: Aggregation) -> bool:
         """Return whether tantivy counts this aggregation and its children as Elasticsearch does."""
         kind = aggregation.kind
-        if kind in ("filter", "filters", *SCOPES):
+        if kind in ("filter", "filters", "top_hits", *SCOPES):
             return False
         field = self._field(aggregation)
         if field.slot == "_index":
@@ -212,6 +229,9 @@ class Aggregator:
     def _collect_by_queries(self, query: Query, aggregation: Aggregation) -> JsonObject:
         """Compute a bucket aggregation with one query per bucket, in the shape of tantivy's result."""
         name = aggregation.name
+        if aggregation.kind == "top_hits":
+            hits = self._find_hits(query, aggregation.hit_order, aggregation.hit_page.stop)
+            return {name: {**hits, "index": self._fields.names[0]}}
         if aggregation.kind in SCOPES:
             return {name: self._collect_scope(query, aggregation)}
         if aggregation.kind in ("filter", "filters"):
@@ -242,7 +262,7 @@ class Aggregator:
         if self._bucket_query_count > BUCKET_QUERIES_MAX:
             reason = f"[{aggregation.name}] has over {BUCKET_QUERIES_MAX} buckets that need a query each"
             raise request_error(reason, "too_many_buckets_exception")
-        in_bucket = all_of(query, condition)
+        in_bucket = all_of(query, constant(condition, score=0.0))
         return {"doc_count": self._count(in_bucket)} | self._collect(in_bucket, aggregation.children)
 
     def _range_query(self, aggregation: Aggregation, low: float | None, high: float | None) -> Query:

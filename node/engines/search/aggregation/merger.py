@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
@@ -26,9 +26,12 @@ from tenfold.node.engines.search.aggregation.specs import (
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import METADATA_FIELDS, UNMAPPED, Field, SlotKind
 from tenfold.node.engines.search.messages import Json, JsonObject
+from tenfold.node.engines.search.sorter import sort_key
 
 Parts = Sequence[Mapping[str, Json]]
 """The answers of the shards, or the buckets with one key from several shards."""
+SourceSelector = Callable[[Json, Json], JsonObject]
+"""Returns the `_source` member of a hit, given the option `_source` and the whole source."""
 
 
 class Sample(NamedTuple):
@@ -41,7 +44,8 @@ class Sample(NamedTuple):
 class Merger:
     """Merges the results for one search. With `typed_keys`, each name has its type as a prefix, as in `sterms#tags`."""
 
-    def __init__(self, fields: Mapping[str, Field], *, typed_keys: bool = False) -> None:
+    def __init__(self, fields: Mapping[str, Field], select_source: SourceSelector, *, typed_keys: bool = False) -> None:
+        self._select_source = select_source
         # A mapped field hides a metadata field of the same name, except for `_id`.
         self._fields = {**METADATA_FIELDS, **fields, "_id": METADATA_FIELDS["_id"]}
         self._typed_keys = typed_keys
@@ -74,6 +78,8 @@ class Merger:
         if kind == "percentiles":
             return _merge_percentiles(aggregation, parts, self._field(aggregation))
         results = [part[aggregation.name] for part in parts if aggregation.name in part]
+        if kind == "top_hits":
+            return self._merge_top_hits(aggregation, results)
         if kind in SCOPES:
             return self._merge_bucket(aggregation, results)
         if kind in ("filter", "filters"):
@@ -92,6 +98,19 @@ class Merger:
     def _merge_bucket(self, aggregation: Aggregation, parts: Parts) -> JsonObject:
         """Merge the shards' buckets that have the same key."""
         return {"doc_count": sum(part["doc_count"] for part in parts)} | self.merge(aggregation.children, parts)
+
+    def _merge_top_hits(self, aggregation: Aggregation, results: Parts) -> JsonObject:
+        """Order the best hits of all shards, and return the requested page of them."""
+        orders = [order for _, order in aggregation.hit_order]
+        hits = [{"_index": result["index"]} | hit for result in results for hit in result["hits"]]
+        hits.sort(key=lambda hit: sort_key(hit["sort"], orders) if orders else sort_key([hit["_score"]], ["desc"]))
+        page = [
+            {key: hit[key] for key in ("_index", "_id", "_score", "sort") if key in hit}
+            | self._select_source(aggregation.options.get("_source", True), hit["_source"])
+            for hit in hits[aggregation.hit_page]
+        ]
+        total = {"value": sum(result["total"] for result in results), "relation": "eq"}
+        return {"hits": {"total": total, "max_score": hits[0]["_score"] if hits and not orders else None, "hits": page}}
 
     def _merge_ranges(self, aggregation: Aggregation, parts: Parts) -> JsonObject:
         """Merge a `range` aggregation. Shards return each range under a name of its own."""

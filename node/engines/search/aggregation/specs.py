@@ -47,10 +47,12 @@ OPTIONS = MappingProxyType(
         "reverse_nested": "path",
         "global": "",
         "filters": "filters",
+        "top_hits": "size from sort _source",
     }
 )
 """The options of each type of aggregation, separated by spaces. The first one is required, except in
-`reverse_nested`."""
+`reverse_nested` and `top_hits`."""
+TOP_HITS_MAX = 100
 SCOPES = "nested", "reverse_nested", "global"
 """The aggregations with one bucket, whose sub-aggregations run on other documents than the matches."""
 DAY_MS = 86_400_000
@@ -150,6 +152,26 @@ class Aggregation:
         if size > BUCKETS_MAX:
             raise request_error(f"[size] is {size}, must be 1 to {BUCKETS_MAX}")
         return size
+
+    @property
+    def hit_page(self) -> slice:
+        """Which of the best hits `top_hits` returns."""
+        start = parse_integer("from", self.options.get("from", 0))
+        stop = start + parse_integer("size", self.options.get("size", 3), 1)
+        if stop > TOP_HITS_MAX:
+            raise request_error(f"[from] + [size] of [top_hits] is {stop}, at most {TOP_HITS_MAX}")
+        return slice(start, stop)
+
+    @property
+    def hit_order(self) -> list[tuple[str, str]]:
+        """The sort keys of `top_hits`, each a path with asc or desc. Without any, hits are ordered by score."""
+        keys = []
+        for entry in as_list(self.options.get("sort") or []):
+            for path, options in ({entry: {}} if isinstance(entry, str) else parse_object("sort", entry)).items():
+                order = options if isinstance(options, str) else check_keys("sort", options, "order").get("order")
+                default = "desc" if path == "_score" else "asc"
+                keys.append((path, parse_choice("order", order or default, "asc desc")))
+        return [] if keys == [("_score", "desc")] else keys
 
     @property
     def min_doc_count(self) -> int:
@@ -255,12 +277,12 @@ def _parse_aggregation(name: str, definition: Json, depth: int) -> Aggregation:
     kind = kinds[0]
     options = definition[kind]
     if kind != "filter":
-        required = "" if kind == "reverse_nested" else OPTIONS[kind].partition(" ")[0]
+        required = "" if kind in ("reverse_nested", "top_hits") else OPTIONS[kind].partition(" ")[0]
         check_keys(kind, options, OPTIONS[kind], required)
     if kind == "global" and depth > 1:
         raise request_error(f"the [global] aggregation [{name}] cannot be a sub-aggregation")
     children = parse_aggregations(nested[0] if nested else {}, depth + 1)
-    if children and kind in METRICS:
+    if children and kind in (*METRICS, "top_hits"):
         raise request_error(f"the [{kind}] aggregation [{name}] cannot have sub-aggregations")
     meta = parse_object("meta", definition["meta"]) if "meta" in definition else None
     if kind == "cardinality":  # the count is exact, which satisfies every threshold

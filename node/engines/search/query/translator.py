@@ -19,7 +19,7 @@ from tenfold.node.engines.search.dates import date_format, time_zone
 from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error, query_error, request_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.query import function_score, geo_queries, query_string
+from tenfold.node.engines.search.query import function_score, geo_queries, query_string, simple_query_string
 from tenfold.node.engines.search.query.boolean import (
     all_of,
     any_of,
@@ -373,6 +373,10 @@ def _build_query_string(translator: Translator, options: Options) -> Query:
     return query_string.QueryString(translator.fields, options).build()
 
 
+def _build_simple_query_string(translator: Translator, options: Options) -> Query:
+    return simple_query_string.SimpleQueryString(translator.fields, options).build()
+
+
 def _build_match_all(translator: Translator, options: Options) -> Query:
     return match_all()
 
@@ -441,6 +445,9 @@ OTHER_QUERIES: Mapping[str, QueryType] = MappingProxyType(
         "exists": QueryType(_build_exists, required=("field",)),
         "ids": QueryType(_build_ids, optional=("values",)),
         "query_string": QueryType(_build_query_string, required=("query",), optional=query_string.OPTIONS),
+        "simple_query_string": QueryType(
+            _build_simple_query_string, required=("query",), optional=simple_query_string.OPTIONS
+        ),
         "constant_score": QueryType(_build_constant_score, required=("filter",)),
         "dis_max": QueryType(_build_dis_max, required=("queries",), optional=("tie_breaker",)),
         "boosting": QueryType(_build_boosting, required=("positive", "negative", "negative_boost")),

@@ -427,7 +427,7 @@ REJECTED_REQUESTS = [
     ("_analyze", {"text": "a" * 5000, "filter": [{"type": "ngram", "min_gram": 200, "max_gram": 255}]}, "characters"),
     ("_search", {"sort": ["nothing"]}, "nothing"),
     ("_search", {"sort": ["text"]}, "text"),
-    ("_search", {"aggs": {"a": {"top_hits": {}}}}, "top_hits"),
+    ("_search", {"aggs": {"a": {"top_hits": {"size": 101}}}}, "top_hits"),
     ("_search", {"aggs": {"a": {"terms": {"field": "n", "size": 10**12}}}}, "65536"),
     ("_search", {"aggs": {"a": {"terms": {"field": "n", "order": {"b": "asc"}}}}}, "order"),
     ("_search", {"highlight": {"fields": 3}}, "int"),
@@ -440,7 +440,7 @@ REJECTED_REQUESTS = [
     ("_mapping", {"properties": {"word": {"type": "keyword", "ignore_above": 1}}}, "ignore_above"),
     ("_mapping", {"properties": {"x": {"type": "keyword", "normalizer": "plain"}}}, "plain"),
     ("_mapping", {"properties": {"x": {"type": "text", "search_analyzer": "plain"}}}, "plain"),
-    ("_close", {}, "_close"),
+    ("_freeze", {}, "_freeze"),
 ]
 
 

@@ -60,6 +60,18 @@ async def test_suggestions_and_nested_aggregations_are_merged(world):
     assert response["aggregations"]["sizes"] == {"doc_count": 2 * COUNT, "total": {"value": sum(range(COUNT)) + COUNT}}
 
 
+async def test_top_hits_of_each_bucket_are_merged(world):
+    best = {"best": {"top_hits": {"size": 2}}, "low": {"top_hits": {"sort": "n", "from": 1, "_source": ["n"]}}}
+    halves = {"histogram": {"field": "n", "interval": 6}, "aggs": best}
+    response = await search(world, query=BY_NUMBER, aggs={"halves": halves})
+    buckets = response["aggregations"]["halves"]["buckets"]
+    assert [ids(bucket["best"]["hits"]["hits"]) for bucket in buckets] == [[5, 4], [11, 10]]
+    assert [bucket["best"]["hits"]["max_score"] for bucket in buckets] == [5, 11]
+    assert [ids(bucket["low"]["hits"]["hits"]) for bucket in buckets] == [[1, 2, 3], [7, 8, 9]]
+    first = {"_index": "lines", "_id": "1", "_score": None, "sort": [1], "_source": {"n": 1}}
+    assert buckets[0]["low"]["hits"]["hits"][0] == first
+
+
 async def test_match_all_keeps_its_score_beside_a_filter(world):
     query = {"bool": {"must": {"match_all": {}}, "filter": {"term": {"n": 3}}}}
     response = await search(world, query={"function_score": {"query": query, "weight": 5}})

@@ -1,0 +1,138 @@
+"""The `simple_query_string` query, for text that end users type. No text is a syntax error.
+
+Operators have no precedence: they apply from left to right, so `a | b + c` means `(a | b) + c`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+
+from tantivy import Occur, Query
+
+from tenfold.node.engines.search.errors import request_error
+from tenfold.node.engines.search.fields import Field
+from tenfold.node.engines.search.messages import Json
+from tenfold.node.engines.search.query.boolean import Clauses, combine, match_all, without
+from tenfold.node.engines.search.query.field_queries import FieldQueries, check_text_length
+from tenfold.node.engines.search.query.lucene_syntax import DEPTH_MAX
+from tenfold.node.engines.search.query.options import (
+    best_field_query,
+    is_lenient,
+    parse_field_patterns,
+    parse_match_options,
+)
+from tenfold.node.engines.search.query.patterns import prefix_pattern
+from tenfold.node.engines.search.validation import parse_boolean, parse_choice, parse_text
+
+OPTIONS = (
+    "fields",
+    "default_operator",
+    "minimum_should_match",
+    "lenient",
+    "analyzer",
+    "analyze_wildcard",
+    "fuzzy_transpositions",
+    "flags",
+)
+TOKEN = re.compile(
+    r"""(?P<symbol>[+|()] | -(?=\S))
+      | (?: "(?P<phrase>(?:[^"\\]|\\.)*)" | (?P<word>(?:[^\s+|()"~\\-]|\\.)(?:[^\s+|()"~\\]|\\.)*) )
+        (?:~(?P<distance>\d{0,9}))?""",
+    re.VERBOSE | re.DOTALL,
+)
+"""Characters that are part of no token, such as a quote without its partner, are skipped."""
+ESCAPE = re.compile(r"\\(.)", re.DOTALL)
+QUOTES_MAX = 2048
+
+
+class SimpleQueryString:
+    """One `simple_query_string` query. The constructor validates its options."""
+
+    def __init__(self, queries: FieldQueries, options: Mapping[str, Json]) -> None:
+        parse_choice("flags", options.get("flags", "all"), "all")
+        self._queries = queries
+        self._text = check_text_length(parse_text("query", options["query"]))
+        patterns = parse_field_patterns(options.get("fields"))
+        self._fields = queries.expand(patterns)
+        self._lenient = is_lenient(options, patterns)
+        self._analyze_wildcard = parse_boolean("analyze_wildcard", options.get("analyze_wildcard", False))
+        match = parse_match_options(queries, options, "default_operator")
+        self._minimum = match.minimum
+        self._match_options = replace(match, minimum=None)
+        self._default_occur = Occur.Must if match.require_all else Occur.Should
+
+    def build(self) -> Query:
+        """Parse the text and return the query."""
+        if self._text.strip() == "*":
+            return match_all()
+        if self._text.count('"') > QUOTES_MAX:  # each one without a partner costs a pass over the text
+            raise request_error(f"[query] has over {QUOTES_MAX} quotes")
+        clauses = self._parse_group(TOKEN.finditer(self._text), depth=0)
+        if not clauses:
+            return Query.empty_query()
+        optional = sum(occur == Occur.Should for occur, _ in clauses)
+        return combine(clauses, self._minimum(optional) if self._minimum and len(clauses) > 1 else 0)
+
+    def _parse_group(self, tokens: Iterator[re.Match[str]], depth: int) -> Clauses:
+        """Consume tokens up to the end of the group, and return clauses that are all required or all optional."""
+        if depth > DEPTH_MAX:
+            raise request_error(f"groups are nested deeper than {DEPTH_MAX}")
+        clauses: Clauses = []
+        operator = None
+        operator_changes = 0
+        is_negated = False
+        for token in tokens:
+            symbol = token["symbol"]
+            if symbol == ")" and depth:
+                break
+            if symbol in ("+", "|") and operator is None:
+                operator = Occur.Must if symbol == "+" else Occur.Should
+            if symbol not in (None, "("):
+                is_negated = symbol == "-" and not is_negated
+                continue
+            if is_negated:
+                with self._queries.without_highlighting():
+                    query = self._parse_operand(token, tokens, depth)
+            else:
+                query = self._parse_operand(token, tokens, depth)
+            if query is not None:
+                occur = self._default_occur if operator is None else operator
+                if clauses and clauses[0][0] != occur:
+                    operator_changes += 1
+                    if operator_changes > DEPTH_MAX:  # each change nests the query one level deeper
+                        raise request_error(f"the operators of a group alternate over {DEPTH_MAX} times")
+                    clauses = [(occur, combine(clauses))]
+                clauses.append((occur, without(match_all(), query) if is_negated else query))
+                operator = None
+            is_negated = False
+        return clauses
+
+    def _parse_operand(self, token: re.Match[str], tokens: Iterator[re.Match[str]], depth: int) -> Query | None:
+        """Return the query for a word, a phrase or the group that `token` opens, or None if it has no terms."""
+        self._queries.count_clauses(1)
+        if token["symbol"]:
+            clauses = self._parse_group(tokens, depth + 1)
+            return combine(clauses) if clauses else None
+        build = partial(self._field_query, token)
+        return best_field_query(self._queries, self._fields, build, self._lenient, tie_breaker=1.0)
+
+    def _field_query(self, token: re.Match[str], field: Field) -> Query | None:
+        """Build the query for a word or a phrase on one field."""
+        queries = self._queries
+        options = self._match_options
+        word = token["word"]
+        text = ESCAPE.sub(r"\1", word or token["phrase"])
+        if word is None:
+            return queries.phrase(field, text, replace(options, slop=int(token["distance"] or 0)))
+        normalize = (options.analyzer or queries.analyzer(field)).normalize if field.is_string else str
+        if token["distance"] is not None:
+            distance = min(2, int(token["distance"] or 2))
+            return queries.fuzzy(field, normalize(text), str(distance), options.transpositions)
+        if len(text) == 1 or not ESCAPE.sub("_", word).endswith("*"):
+            return queries.match(field, text, options)
+        if self._analyze_wildcard and field.is_text:
+            return queries.match(field, text[:-1], options, prefix=True)
+        return queries.pattern(field, prefix_pattern(normalize(text[:-1])))
