@@ -24,6 +24,7 @@ from tenfold.node.engines.search.validation import (
     as_list,
     check_keys,
     parse_boolean,
+    parse_choice,
     parse_integer,
     parse_object,
     parse_text,
@@ -31,7 +32,8 @@ from tenfold.node.engines.search.validation import (
 )
 from tenfold.node.engines.search.values import try_indexed_value, walk_leaves
 
-OPTIONS = "pre_tags post_tags fragment_size number_of_fragments require_field_match"
+OPTIONS = "pre_tags post_tags fragment_size number_of_fragments require_field_match encoder"
+HTML_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "'": "&#x27;", "/": "&#x2F;"})
 Marker = Callable[[Sequence[Token]], list[Token]]
 """Returns the tokens of a text that one query matches."""
 
@@ -131,6 +133,7 @@ class _FieldHighlighter:
     tags: tuple[str, str]
     fragment_size: int
     fragments_max: int
+    escapes: Mapping[int, str]
 
     def best_fragments(self, values: Sequence[Json]) -> list[str]:
         """Return the fragments with the most marks, in the order of the text."""
@@ -165,9 +168,10 @@ class _FieldHighlighter:
         tagged = ""
         spans = _merge_overlaps(tokens)
         for span_start, span_end in spans:
-            tagged += text[start:span_start] + opening + text[span_start:span_end] + closing
+            tagged += text[start:span_start].translate(self.escapes)
+            tagged += opening + text[span_start:span_end].translate(self.escapes) + closing
             start = span_end
-        return _Fragment((tagged + text[start:end]).strip(), len(spans))
+        return _Fragment((tagged + text[start:end].translate(self.escapes)).strip(), len(spans))
 
 
 def _merge_overlaps(tokens: Sequence[Token]) -> list[tuple[int, int]]:
@@ -211,6 +215,8 @@ class Highlighter:
         size = 0  # without a limit on the fragments, values stay whole
         if fragments_max:
             size = max(0, parse_integer("fragment_size", options.get("fragment_size", 100), minimum=-1))
+        encoder = parse_choice("encoder", options.get("encoder", "default"), "default html")
+        escapes = HTML_ESCAPES if encoder == "html" else {}
         same_field_only = parse_boolean("require_field_match", options.get("require_field_match", True))
         for path in select_by_wildcard(pattern, self._layout.fields):
             field = self._layout.fields[path]
@@ -218,7 +224,7 @@ class Highlighter:
             markers = [marker for slot in slots for marker in self._markers.get(slot, ())]
             if markers and field.is_string:
                 analyzer = index_analyzer(field)
-                self._fields[path] = _FieldHighlighter(field, analyzer, markers, tags, size, fragments_max)
+                self._fields[path] = _FieldHighlighter(field, analyzer, markers, tags, size, fragments_max, escapes)
 
 
 def _first_tag(options: Mapping[str, Json], key: str, default: str) -> str:

@@ -100,7 +100,12 @@ class Catalog:
             ),
             Route("POST", "/{index}/_close", partial(self._set_closed, closed=True), parameters=state_parameters),
             Route("POST", "/{index}/_open", partial(self._set_closed, closed=False), parameters=state_parameters),
-            Route("GET POST", "/_refresh /{index}/_refresh", self._refresh, parameters=EXPRESSION_PARAMETERS),
+            Route(
+                "GET POST",
+                "/_refresh /{index}/_refresh /_flush /{index}/_flush",
+                self._refresh,
+                parameters=EXPRESSION_PARAMETERS,
+            ),
             Route("GET POST", "/_analyze /{index}/_analyze", self._analyze, body_keys=ANALYZE_KEYS),
             Route("GET", "/_resolve/index/{index}", self._resolve),
             Route(
@@ -268,6 +273,7 @@ class Catalog:
         return ACKNOWLEDGED | {"shards_acknowledged": True} | details
 
     async def _refresh(self, call: Call) -> Json:
+        """Commit the indexes, which makes all writes searchable. A flush is the same commit."""
         return {"_shards": await self._indexes.refresh(await self._indexes.for_call(call))}
 
     async def _analyze(self, call: Call) -> Json:

@@ -38,6 +38,7 @@ class Clients:
         self._engine = engine
         self.connections: dict[Connection, None] = {}
         self._last_serial = 0
+        self.started_at = time.monotonic()
 
     def new_id(self) -> int:
         """Return an id that no other node uses, and that this node has not used before a restart."""

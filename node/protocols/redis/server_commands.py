@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 
@@ -171,6 +172,7 @@ def CONFIG(connection: Connection, subcommand: bytes, *globs: bytes) -> bytes | 
         b"save": b"",
         b"appendonly": b"yes" if on_disk else b"no",
         b"appendfsync": b"always" if on_disk else b"no",
+        b"cluster-enabled": b"no",
         b"databases": b"%d" % DATABASES,
         b"maxmemory": b"%d" % connection.engine.memory.limit_bytes,
         b"maxmemory-policy": _eviction_policy(connection).encode(),
@@ -192,6 +194,14 @@ async def _keyspace_section(connection: Connection) -> dict[str, str]:
     return {f"db{db}": f"keys={keys},expires={expiring},avg_ttl=0" for db, (keys, expiring) in counts if keys}
 
 
+def _format_size(size_bytes: int) -> str:
+    """Return a size as INFO spells it, such as `1.50M`."""
+    for unit, shift in ("G", 30), ("M", 20), ("K", 10):
+        if size_bytes >> shift:
+            return f"{size_bytes / (1 << shift):.2f}{unit}"
+    return f"{size_bytes}B"
+
+
 async def INFO(connection: Connection, *names: bytes) -> bytes:
     """Return statistics as text.
 
@@ -200,12 +210,21 @@ async def INFO(connection: Connection, *names: bytes) -> bytes:
     """
     engine = connection.engine
     pools = engine.memory.pools
+    uptime_s = int(time.monotonic() - connection.clients.started_at)
     sections: dict[str, Mapping[str, str | int]] = {
-        "Server": {"redis_version": VERSION, "redis_mode": "standalone", "tcp_port": engine.host.ports["redis"]},
+        "Server": {
+            "redis_version": VERSION,
+            "redis_mode": "standalone",
+            "tcp_port": engine.host.ports["redis"],
+            "uptime_in_seconds": uptime_s,
+            "uptime_in_days": uptime_s // 86_400,
+        },
         "Clients": {"connected_clients": len(connection.clients.connections)},
         "Memory": {
             "used_memory": engine.memory.used_bytes,
+            "used_memory_human": _format_size(engine.memory.used_bytes),
             "maxmemory": engine.memory.limit_bytes,
+            "maxmemory_human": _format_size(engine.memory.limit_bytes),
             "maxmemory_policy": _eviction_policy(connection),
         },
         "Persistence": {"loading": 0},
@@ -217,6 +236,7 @@ async def INFO(connection: Connection, *names: bytes) -> bytes:
             "expired_keys": sum(pool.removals["ttl"] for pool in pools.values()),
         },
         "Replication": {"role": "master", "connected_slaves": 0},
+        "Cluster": {"cluster_enabled": 0},
     }
     requested = {printable(name).capitalize() for name in names}
     everything = not requested or bool(requested & {"All", "Default", "Everything"})

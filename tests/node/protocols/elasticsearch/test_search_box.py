@@ -1,4 +1,4 @@
-"""What a search box needs: `copy_to` and `simple_query_string`."""
+"""What a search box needs: `copy_to`, `simple_query_string` and highlights that are safe in HTML."""
 
 import pytest
 
@@ -41,3 +41,12 @@ async def test_copied_values_can_be_sorted_and_need_a_mapped_target(world):
     assert [hit["sort"] for hit in hits] == [["cat"], ["dog"], ["fox"]]
     status, response = await world("PUT", "/lines/_mapping", {"properties": {"x": {"type": "text", "copy_to": "y"}}})
     assert status == 400 and "[copy_to]" in response["error"]["reason"]
+
+
+async def test_the_html_encoder_escapes_the_text_but_not_the_tags(world):
+    await world("PUT", "/lines/_doc/d", {"name": "<b>owl</b> & co"})
+    await world("POST", "/lines/_flush")
+    response = await search(
+        world, query={"match": {"name": "owl"}}, highlight={"encoder": "html", "fields": {"name": {}}}
+    )
+    assert response["hits"]["hits"][0]["highlight"] == {"name": ["&lt;b&gt;<em>owl</em>&lt;&#x2F;b&gt; &amp; co"]}

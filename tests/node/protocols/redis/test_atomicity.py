@@ -149,6 +149,7 @@ async def test_all_nodes_show_the_same_clients_scripts_subscribers_and_keys(worl
     assert {db: (row["keys"], row["expires"]) for db, row in keyspace.items()} == {"db0": (1, 1), "db1": (8, 0)}
     await clients[2].flushall()
     assert await clients[2].info("keyspace") == {}
+    assert {"uptime_in_seconds", "used_memory_human", "cluster_enabled"} <= (await clients[2].info()).keys()
 
 
 @every_database
