@@ -162,6 +162,7 @@ class Indexes:
         if not create:
             raise not_found_error(name)
         index, _ = await self.create(name, {})
+        index.require_unblocked(WRITE_BLOCKS)  # a template may set one
         return index
 
     async def read_catalog(self) -> Definitions:
