@@ -48,7 +48,7 @@ FIELD_OPTIONS = MappingProxyType(
 """The options that a type of field takes besides `type` and `fields`. `store`, `doc_values`, `norms` and
 `index_options` only save space in Lucene. They are stored and returned, and every field keeps all its data."""
 FLAGS = "index", "store", "doc_values", "norms", "fielddata"
-FIXED_OPTIONS = MappingProxyType(
+FIXED_OPTIONS: Mapping[str, Json] = MappingProxyType(
     {
         "format": DEFAULT_FORMAT,
         "ignore_above": None,
