@@ -258,6 +258,7 @@ WITHOUT_DATA = {
     "engines/access",
     "engines/reset",
     "protocols/aws",
+    "protocols/typed_grpc",
     "protocols/endpoints",
     "protocols/http",
     "protocols/metrics",

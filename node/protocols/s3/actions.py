@@ -52,10 +52,10 @@ VERSION_ACTIONS = {
         "GetObjectTagging",
         "PutObjectTagging",
         "DeleteObjectTagging",
+        "GetObjectAttributes",
     )
 }
 """The action that takes the place of another if the request names a version."""
-VERSION_ACTIONS["GetObjectAttributes"] = "GetObjectVersionAttributes"
 BYPASS_GOVERNANCE = "BypassGovernanceRetention"
 _WITHOUT_OPERATION = (
     *("GetObjectTorrent", "GetObjectVersionTorrent", "GetObjectVersionForReplication", "RestoreObject"),

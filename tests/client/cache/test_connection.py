@@ -18,7 +18,8 @@ async def test_a_connection_is_closed_if_its_handshake_fails(reply, failure, mon
     reader.feed_data(reply)
     writer = Mock(asyncio.StreamWriter)
     monkeypatch.setattr(asyncio, "open_connection", AsyncMock(return_value=(reader, writer)))
-    context = SimpleNamespace(environment=Mock(return_value=["redis://127.0.0.1"]), tasks=Mock(close_hooks={}))
+    environment = Mock(return_value=["redis://127.0.0.1"])
+    context = SimpleNamespace(environment=environment, tasks=Mock(close_hooks={}), tls_for=Mock(return_value=None))
     with pytest.raises(failure):
         async with ConnectionPool(context).borrow(0):
             pytest.fail("the handshake succeeded")

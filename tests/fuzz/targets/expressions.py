@@ -74,7 +74,7 @@ def check(data):
         tree = expressions.parse(parameter)
     except DynamoDbError:
         return
-    assert parse_expression(kind, "\t".join(tokenize(text))).tree == tree
+    assert parse_expression(kind, "\t".join(tokenize(text, frozenset()))).tree == tree
     placeholders = expressions.placeholders
     if parameter == "KeyConditionExpression":
         with suppress(DynamoDbError):

@@ -54,6 +54,9 @@ class Transport:
 
     abort = close
 
+    def get_extra_info(self, name):
+        """Return None, as a connection without TLS does for `ssl_object`."""
+
     def is_closing(self):
         return self.closed
 

@@ -223,11 +223,12 @@ class LeaderTable:
         core = replica.core
         now_s = time.monotonic()
         read_index = core.lease_read_index()
-        if read_index is None or read_index > core.applied_index:
-            return None
         if state is None:
-            if shard not in self._takeovers:
+            # The takeover does not wait for the lease, because the last leader may be about to stop.
+            if shard not in self._takeovers and core.applied_index >= core.term_start:
                 self._takeovers[shard] = self.spawn(self._take_over(shard, replica))
+            return None
+        if read_index is None or read_index > core.applied_index:
             return None
         tick_s = self.limits.tick_ms / 1000
         # A quiescent leader has no lease. So reset its idle timer, and come back before that timer can fire.

@@ -114,7 +114,7 @@ class Nodes:
         node = SimpleNamespace(config=config, ports=ports, shards=shards, limits=DEFAULT)
         node.faults = SimpleNamespace(disk=None)
         node.backup_service = SimpleNamespace(in_progress=False)
-        return SimpleNamespace(client=client, node=node)
+        return SimpleNamespace(client=client, node=node, peer_streams=None)
 
     def set_voters(self, *nodes):
         """Change the placement so that all replicas belong on these nodes."""
