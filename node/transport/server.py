@@ -14,6 +14,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import grpc
@@ -41,6 +42,7 @@ from tenfold.node.transport.tls_port import BACKLOG, ServerTls, TlsPort
 
 PUBLIC_PACKAGE = "tenfold.api."
 """Reflection lists the services of this protobuf package. Like the health check, it needs no credential."""
+FIRST_REQUEST_WAIT_S = 1.0
 STREAMS_PER_PEER = 4  # the open streams allowed for each other node
 
 
@@ -288,7 +290,7 @@ class Server:
             self._stream_tasks[task] = _OpenStream(caller, method, context)
             limit.used += 1
             try:
-                context.identity = await self._admit(caller, method)
+                context.identity = await self._admit_stream(caller, method, stream)
                 await run_stream(request, stream, context)
                 return
             except ChannelBroken:  # the caller is gone
@@ -312,6 +314,20 @@ class Server:
 
         self._local_routes[method.path] = method, serve
         return _grpc_handler(method, serve_grpc)
+
+    async def _admit_stream(self, caller: Caller, method: Method, stream: ServerStream) -> Identity | None:
+        """Return the identity of a stream's caller, or raise the refusal once its first request has arrived.
+
+        grpc.aio reports a refusal that races with a write as a broken connection, which would hide the reason.
+        """
+        try:
+            return await self._admit(caller, method)
+        except TenfoldError:
+            if method.client_streaming and isinstance(stream, GrpcServerStream):
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(FIRST_REQUEST_WAIT_S):
+                        await stream.read()
+            raise
 
     def _internal_error(self, method: Method, error: Exception) -> TenfoldError:
         """Log an unexpected exception and return an INTERNAL error that does not reveal its text."""

@@ -176,7 +176,7 @@ async def enable(
     client: Client,
     cluster: ClusterHandle,
     output: Output,
-    extension: Annotated[str, typer.Argument(metavar="EXTENSION", help="postgis or pg_stat_statements.")],
+    extension: Annotated[str, typer.Argument(metavar="EXTENSION", help="Either postgis or pg_stat_statements.")],
 ) -> None:
     """Create an extension that needs a superuser, in all present and future databases.
 
