@@ -158,7 +158,8 @@ def _find_refused_retries(attempts: Attempts) -> Iterator[Witness]:
 def find_long_waits(transfers: Sequence[Operation]) -> Iterator[Witness]:
     """Report deadlock and starvation among the contending transfers after healing.
 
-    A long wait is a violation if all transfers stalled for more than half of it, or if it did not end in success.
+    A long wait is a violation if all transfers stalled for more than half of it, or if it ended without an answer.
+    A refusal for insufficient funds is an answer.
     """
     successes_ns = sorted(transfer.done_ns for transfer in transfers if transfer.type == "ok")
     for transfer in transfers:
@@ -168,7 +169,8 @@ def find_long_waits(transfers: Sequence[Operation]) -> Iterator[Witness]:
         waited_s = sum(gaps_s)
         stalled_s = sum(gap_s for gap_s in gaps_s if gap_s >= STALL_S)
         mostly_stalled = 2 * stalled_s > waited_s
-        if waited_s > WAIT_S_MAX and (mostly_stalled or transfer.type != "ok"):
+        was_answered = transfer.type == "ok" or transfer.error == Code.CONDITION_FAILED.name
+        if waited_s > WAIT_S_MAX and (mostly_stalled or not was_answered):
             yield Witness(f"{transfer.value} waited {waited_s:.1f} s although no fault was active", [transfer])
 
 

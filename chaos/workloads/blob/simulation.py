@@ -46,6 +46,7 @@ class BlobSidecar(Sidecar):
     """Runs the blob engine's background tasks for one run of a simulated node."""
 
     service = "blob"
+    peer_streams = None  # Simulated nodes are on one host.
 
     def __init__(self, cluster: SimCluster, host: Host) -> None:
         super().__init__(cluster, host)

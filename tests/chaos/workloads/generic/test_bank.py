@@ -105,6 +105,13 @@ def test_contention_is_distinguished_from_deadlock_and_starvation(others_s, type
     assert len(list(find_long_waits(transfers))) == violations
 
 
+@pytest.mark.parametrize(("error", "violations"), [("CONDITION_FAILED", 0), ("TRANSACTION_CONFLICT", 1)])
+def test_a_late_refusal_for_insufficient_funds_is_not_starvation(error, violations):
+    others = [Operation(0, "transfer", "bank", "ok", 0, 1, 0, index * 500_000_000, MOVED) for index in range(1, 10)]
+    refused = Operation(0, "transfer", "bank", "fail", 0, 1, 0, 5_200_000_000, MOVED, error=error)
+    assert len(list(find_long_waits([refused, *others]))) == violations
+
+
 async def test_a_transfer_that_cannot_be_planned_after_healing_is_recorded_as_failed(tmp_path):
     class UnreadableBank:
         async def plan(self, *arguments, deadline_s):
