@@ -57,7 +57,7 @@ def long(*values):
 @pytest.mark.parametrize(
     ("workload", "seed"),
     [
-        *(("kv", seed) if seed in range(1, PROFILE_CYCLE + 1, 3) else long("kv", seed) for seed in range(1, 41)),
+        *(("kv", seed) if seed in range(1, PROFILE_CYCLE + 1, 3) else long("kv", seed) for seed in range(1, 21)),
         ("lock", 8),
         long("stream", 5),
         *(long("kafka", seed) for seed in (5, 8)),

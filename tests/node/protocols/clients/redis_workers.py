@@ -20,6 +20,8 @@ MODULE = Path(__file__).stem
 SCRIPTS_FOLDER = Path(sys.executable).parent
 WORKERS = (f"{SCRIPTS_FOLDER}/rq worker --url {URL} powers", f"{SCRIPTS_FOLDER}/celery -A {MODULE} worker -P solo")
 TIMEOUT_S = 40
+WORKER_LIFETIME_S = 900
+"""Ends workers that a failed test leaves behind. It must outlast everything between `before` and `after`."""
 
 app = Celery(MODULE, broker=URL, backend=URL)
 connection = redis.Redis.from_url(URL)
@@ -60,7 +62,12 @@ def run_jobs():
 def before():
     for worker in WORKERS:
         with LOG.open("a") as log:
-            Popen(["timeout", "120", *worker.split()], cwd=Path(__file__).parent, stdout=log, stderr=STDOUT)
+            Popen(
+                ["timeout", str(WORKER_LIFETIME_S), *worker.split()],
+                cwd=Path(__file__).parent,
+                stdout=log,
+                stderr=STDOUT,
+            )
     run_jobs()
 
 
