@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import ssl
 from datetime import datetime
 from typing import NamedTuple
 
 from tenfold.client.edge.spec import Certificate
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.security.memory_file import memory_file
 
 
 class CertificateInfo(NamedTuple):
@@ -22,12 +22,9 @@ class CertificateInfo(NamedTuple):
 def server_context(certificate: Certificate) -> ssl.SSLContext:
     """Return a context that presents a certificate. Raises InvalidArgument if it is unusable."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    # OpenSSL reads keys only from files. This one exists only in memory.
-    with open(os.memfd_create("certificate"), "w", encoding="utf-8") as file:
-        file.write(f"{certificate.chain}\n{certificate.key}\n")
-        file.flush()
+    with memory_file(f"{certificate.chain}\n{certificate.key}\n".encode()) as path:
         try:
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password=_refuse_password)
+            context.load_cert_chain(path, password=_refuse_password)
         except ssl.SSLError as error:
             problem = error.reason or "it cannot be read"
             raise invalid("key", f"must be the certificate's private key in PEM format ({problem})") from None

@@ -6,7 +6,6 @@ The private key never touches the disk. Renewal changes what new connections pre
 from __future__ import annotations
 
 import asyncio
-import os
 import ssl
 import time
 from collections.abc import Sequence
@@ -15,6 +14,7 @@ from weakref import WeakSet
 import structlog
 
 from tenfold.cluster.security.certificates import PEER_NAME, KeyPair, issue_certificate
+from tenfold.cluster.security.memory_file import memory_file
 from tenfold.cluster.wire.credentials import Tls
 
 RENEW_AFTER = 1 / 3
@@ -71,8 +71,5 @@ class NodeCertificate:
         return context
 
     def _load_into(self, context: ssl.SSLContext) -> None:
-        """Load the certificate through a file in memory, because the ssl module accepts only paths."""
-        with os.fdopen(os.memfd_create("certificate"), "wb") as file:
-            file.write(self.current.key + self.current.certificate)
-            file.flush()
-            context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+        with memory_file(self.current.key + self.current.certificate) as path:
+            context.load_cert_chain(path)

@@ -61,7 +61,6 @@ FILE_OPENERS = (
     "bench/manual.py",
     "bench/report.py",
     "bench/request_hook.py",
-    "client/edge/certificates.py",
     "client/generate.py",
     "client/ui/server.py",
     "bench/peers/h2load.py",
