@@ -47,7 +47,7 @@ class StandalonePostgres(ServerGroup):
     async def _start_servers(self) -> None:
         await self._take_base_backup()
         settings = {
-            "config_file": shutil.copy(self._source / "tenfold.conf", self._data),
+            "config_file": self._copy_configuration(),
             "hba_file": self._data / "pg_hba.conf",
             "listen_addresses": HOST,
             "port": self._port,
@@ -64,6 +64,13 @@ class StandalonePostgres(ServerGroup):
             command = ["setpriv", "--reuid=nobody", "--clear-groups", "--pdeathsig=KILL", *command]
         await self.start(*command)
         await self.wait_ready(self._is_ready)
+
+    def _copy_configuration(self) -> Path:
+        """Copy the source's settings, without the files that they include from the node's private directory."""
+        lines = (self._source / "tenfold.conf").read_text().splitlines(keepends=True)
+        copy = self._data / "tenfold.conf"
+        copy.write_text("".join(line for line in lines if not line.startswith("include ")))
+        return copy
 
     async def _take_base_backup(self) -> None:
         """Copy the source server's data through its Unix socket, and make the copy start as a primary."""

@@ -65,6 +65,7 @@ FILE_OPENERS = (
     "client/ui/server.py",
     "bench/peers/h2load.py",
     "bench/peers/nginx.py",
+    "bench/peers/postgres.py",
     "bench/peers/rabbitmq.py",
     "bench/peers/zookeeper.py",
     "node/engines/postgres/server.py",
