@@ -72,7 +72,7 @@ def _describe_who_waited(results: Results, setup: Setup, baseline: Setup, delay_
             slower.append(work)
     threshold = format_ms(WAITED_SHARE_MIN * delay_ms)
     if not slower:
-        return f"With {node}, no kind of write was slower by {threshold} or more beyond the noise."
+        return f"With {node}, no kind of write was clearly slower, meaning by {threshold} or more."
     return f"With {node}, these were slower by {threshold} or more: {_name_requests(slower)}."
 
 
@@ -281,7 +281,7 @@ TOPICS = {
         "In the other sections, a caller sends a request only after its last reply, so a slow system gets less load. "
         "Here requests arrive at random times at a fixed rate (an open loop), and latency counts from when a request "
         "was due. A client has one call per shard in flight, so a request also waits for the rest of the previous "
-        "commit: half a round trip on average.",
+        "commit, which can add up to one round trip. At a low rate, the median rests on few requests.",
         _find_open_loop,
     ),
     "transport": Topic(

@@ -84,7 +84,7 @@ def test_the_sentences_answer_the_three_questions(run):
     )
     assert "a put takes 43.0 ms instead of 3.0 ms (14 times as long)" in findings(report, "rtt")
     assert f"40 ms slower, a put takes 3.0 ms against 3.0 ms, {NOISE}" in findings(report, "followers")
-    assert "no kind of write was slower" in findings(report, "followers")
+    assert "no kind of write was clearly slower" in findings(report, "followers")
     assert len(report["checks"]) == 24 and all(check["within"] for check in report["checks"])
 
 
