@@ -281,7 +281,8 @@ class Evidence:
         """Return until when the holder relies on its lease after `operation`, or would be entitled to."""
         if operation.type != "ok" or operation.f == RESEND:
             return 0
-        if operation.lock_request.lacks_renewals:
+        # A `believe` note renews nothing, and a holder that was paused may record it after the time that it states.
+        if operation.lock_request.lacks_renewals or operation.f == "believe":
             return operation.lock_reply.until_ns
         return max(
             operation.lock_reply.until_ns, operation.invoked_ns + self.shortest_real_ns(operation.lock_request.ttl_ms)

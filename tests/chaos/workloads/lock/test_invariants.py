@@ -189,6 +189,7 @@ QUEUE = [
     ),
 ]
 OLD_HISTORIES = [
+    ("a paused holder records its note late", f"{OLD_CLIENT_HOLDS} 1800 free 9; 4000 believe A 900", ""),
     ("holder relies on an expired lease", f"{OLD_CLIENT_HOLDS} 800 believe A 2700; 1800 free 9", "early"),
     ("grant while an old client still relies on the lock", f"{OLD_CLIENT_HOLDS} 500 take B 9", "early overlap"),
 ]
