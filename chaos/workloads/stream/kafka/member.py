@@ -201,7 +201,7 @@ class Reader:
         self._begin_poll()
 
     def _commit(self, messages: list[PolledMessage], offsets: list[TopicPartition]) -> CommitResult:
-        """Commit the offsets. Only `Copier`, which overrides this, needs the `messages`."""
+        """Commit the offsets of `messages`."""
         started_s = time.monotonic()
         try:
             results = self._consumer.commit(offsets=offsets, asynchronous=False)
@@ -211,7 +211,20 @@ class Reader:
         if not problems:
             return CommitResult("ok", None)
         is_definite = problems[0].code() in REBALANCE_ERRORS and time.monotonic() <= started_s + SINGLE_ATTEMPT_S
+        if is_definite:
+            self._read_again(messages)
         return CommitResult("fail" if is_definite else "info", problems[0].name())
+
+    def _read_again(self, messages: list[PolledMessage]) -> None:
+        """Go back to records whose commit was refused.
+
+        With KIP-848 a member keeps its partitions after such a refusal, and its next commit would cover these records.
+        """
+        first_offsets = {message.partition(): message.offset() for message in reversed(messages)}
+        for partition, offset in first_offsets.items():
+            self._drained.discard(partition)
+            with suppress(KafkaException):  # the partition was revoked
+                self._consumer.seek(TopicPartition(self._config.topic, partition, offset))
 
     def close(self) -> None:
         """Commit, leave the group, and complete the last receive as empty."""
