@@ -110,6 +110,7 @@ class ReadyLoop:
         self._on_failed = on_failed
 
         self._dirty: dict[Replica, None] = {}
+        self._has_leftover_work = False  # A replica has used up its time slice in this round's step.
         # Replicas with committed entries to apply, by priority. Only those in `_apply_now` are "urgent".
         self._apply_now: dict[Replica, None] = {}
         self._apply_when_idle: dict[Replica, None] = {}
@@ -134,6 +135,8 @@ class ReadyLoop:
                 await self._run_jobs()
                 await self._run_round()
                 _resolve_all(self._activity_waiters)
+                if self._has_leftover_work:
+                    await asyncio.sleep(0)  # A round may never have waited, and peers and timers need their turn.
             await self._apply_everything()  # This leaves less to replay at the next start.
         except Exception as error:  # After a failed write or a bug in a state machine, nothing can be trusted.
             self._on_failed(error)
@@ -328,6 +331,7 @@ class ReadyLoop:
             if replica.to_apply:
                 schedule = self._apply_now if replica.apply_is_urgent else self._apply_next_tick
                 schedule[replica] = None
+        self._has_leftover_work = bool(self._dirty)
         return steps
 
     async def _append(self, writes: list[ShardRound]) -> bool:

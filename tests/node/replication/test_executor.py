@@ -4,7 +4,7 @@ import asyncio
 import base64
 import itertools
 import random
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 import pytest
@@ -13,6 +13,7 @@ from tenfold.client import items
 from tenfold.client.queue import op, send_op
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.database import leader as database_leader
+from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.txn_pb2 import TxnOp
 from tests.node.cluster_world import FAST, ClusterWorld
@@ -75,6 +76,37 @@ async def test_slow_queries_are_spread_over_rounds(monkeypatch):
         states = await asyncio.gather(*(client.queue.raw_states("q") for _ in range(20)))
         assert [state.ready for (state,) in states] == [1] * 20
         assert node.ready_loop.rounds - rounds >= 20, "others have their turn after each"
+
+
+@pytest.mark.parametrize("work", ["commands", "queries"])
+async def test_the_event_loop_runs_between_the_rounds_of_a_backlog(monkeypatch, work):
+    """Otherwise the node reads no replies and sends no heartbeats until the backlog is gone."""
+    async with ClusterWorld(limits=replace(FAST, entry_requests_max=1)) as world, world.client() as client:
+        await client.queue.send("q", b"first")
+        leader = (await world.wait_for_leader()).shards.replicas[1]
+        monkeypatch.setattr(leader.reads, "_now", itertools.count(1).__next__)
+        steps_in_this_pass = []
+        streaks = []
+
+        def step(*times):
+            steps_in_this_pass.append(times)
+            streaks.append(len(steps_in_this_pass))
+            world.loop.call_soon(steps_in_this_pass.clear)
+            return Replica.step(leader, *times)
+
+        monkeypatch.setattr(leader, "step", step)
+        if work == "commands":
+            async with AsyncExitStack() as stack:
+                clients = [await stack.enter_async_context(world.client()) for _ in range(10)]
+                with monkeypatch.context() as held:
+                    held.setattr(leader, "_execute_and_propose", lambda now: None)
+                    sends = asyncio.gather(*(sender.queue.send("q", b"next") for sender in clients))
+                    await world.until(lambda: sum(map(len, leader.executor._queues.values())) >= 10, "all are queued")
+                leader.mark_dirty()
+                await sends
+        else:
+            await asyncio.gather(*(client.queue.raw_states("q") for _ in range(10)))
+        assert len(streaks) >= 10 and max(streaks) <= 2
 
 
 async def test_a_command_too_large_for_an_entry_is_rejected_without_effect():
