@@ -84,12 +84,16 @@ class Repairer:
         """The files that should be here and are not, each with the time at which to fetch it."""
         self._misplaced: dict[str, None] = {}
         """The files that are here and should not be, as an ordered set."""
-        self._backlog: set[str] | None = None
-        """The files that the last full scan found missing, or None until it has ended."""
+        self._scanned: set[str] = set()
+        """The nodes whose whole list has been read since the last full scan began."""
+        self._backlog: set[str] = set()
+        """The files that were missing when such a list had been read."""
 
     def count_backlog(self) -> int:
         """Return how many files this node has yet to fetch for the current placement, or 1 until it knows."""
-        if self._backlog is None or self._placement != self._stores.placement_inputs():
+        placement = self._stores.placement_inputs()
+        _, *data_shards = placement.voters  # The metadata shard has no files.
+        if self._placement != placement or not all(map(self._scanned.issuperset, data_shards)):
             return 1
         return len(self._backlog & self._missing.keys())
 
@@ -118,11 +122,11 @@ class Repairer:
         # A lost file is due at once, unless it is already scheduled: the right operand of `|` wins.
         self._missing = dict.fromkeys(sorted(self._chunks.lost), now_s) | self._missing
         for node in self._stores.nodes():
-            reports_only_new_files = node in self._cursors
+            reports_only_new_files = node in self._scanned
             fetch_at_s = (now_s + ARRIVAL_GRACE_S) if reports_only_new_files else now_s
-            await self._poll(node, fetch_at_s)
-        if self._backlog is None:
-            self._backlog = set(self._missing)
+            if await self._poll(node, fetch_at_s) and not reports_only_new_files:
+                self._scanned.add(node)
+                self._backlog.update(self._missing)
 
     def _start_full_scan(self, placement: PlacementInputs, now_s: float) -> None:
         """Discard the results of earlier polls, so that the next ones read every node's whole list."""
@@ -131,17 +135,20 @@ class Repairer:
         self._cursors = {}
         self._missing = {}
         self._misplaced = {}
-        self._backlog = None
+        self._scanned = set()
+        self._backlog = set()
 
-    async def _poll(self, node: str, fetch_at_s: float) -> None:
+    async def _poll(self, node: str, fetch_at_s: float) -> bool:
         """Read which files have arrived on `node` since the last poll, and note what is missing or misplaced here.
 
         Another node's list reveals missing files, which are scheduled to be fetched at `fetch_at_s`. This node's own
-        list reveals misplaced ones.
+        list reveals misplaced ones. Return whether the list was read to its end.
         """
         while True:
             # A node numbers its files in the order of their arrival. `above` and `upto` are such sequence numbers.
             page = await self._list_files(node, ListChunks(above=self._cursors.get(node, 0)))
+            if page is None:
+                return False
             self._cursors[node] = page.upto
             for index, name in enumerate(page.chunks):
                 await yield_periodically(index)
@@ -150,7 +157,7 @@ class Repairer:
                 elif self._node not in self._stores.holders(name):
                     self._misplaced[name] = None
             if not page.more:
-                return
+                return True
 
     def _note_missing_files(self, remote_name: str, fetch_at_s: float) -> None:
         """Schedule a fetch for each file of the same chunk as `remote_name` that belongs here and is absent."""
@@ -158,12 +165,12 @@ class Repairer:
             if name not in self._chunks.names and self._node in self._stores.holders(name):
                 self._missing.setdefault(name, fetch_at_s)
 
-    async def _list_files(self, node: str, request: ListChunks) -> Chunks:
-        """Ask a node for its files. A node that does not answer counts as having none to report."""
+    async def _list_files(self, node: str, request: ListChunks) -> Chunks | None:
+        """Ask a node for its files. Return None if it does not answer."""
         try:
             return await self._stores.for_node(node).list(request)
         except CHUNK_STORE_ERRORS:
-            return Chunks(upto=request.above)
+            return None
 
     async def _fetch_missing(self, names: list[str]) -> int:
         """Fetch the files among `names` that are still absent, and return how many were fetched.
@@ -227,5 +234,5 @@ class Repairer:
         unconfirmed: set[str] = set()
         for node, names in names_by_node.items():
             reply = await self._list_files(node, ListChunks(chunks=names))
-            unconfirmed |= set(names) - set(reply.chunks)
+            unconfirmed |= set(names) - set(reply.chunks if reply else ())
         return unconfirmed

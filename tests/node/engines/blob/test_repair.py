@@ -8,15 +8,17 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.client.blob import bodies, chunk_download, chunk_upload
+from tenfold.client.blob.chunk_stores import RemoteChunkStore
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, fragment_names
+from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.ring.shard_map import LEARNER, LEAVING, VOTER
 from tenfold.cluster.wire.local import SEND_BUFFER_BYTES
 from tenfold.node.engines.blob import chunk_service
 from tenfold.node.engines.blob.background import BlobTasks, apply_lifecycle_rules
 from tenfold.node.engines.blob.garbage import READER_GRACE_MAX_S, READER_GRACE_S
-from tenfold.node.engines.blob.repair import Repairer
+from tenfold.node.engines.blob.repair import FETCH_RETRY_S, Repairer
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, Block
 from tests.node.engines.blob.blob_world import DATA, Nodes
 
@@ -373,6 +375,25 @@ async def test_files_follow_the_replication_factor_and_the_backlog_says_when(nod
             await repairer.repair()
             assert not repairer.count_backlog()
         assert [name for name in nodes.names if nodes.files(name)] == holders
+
+
+async def test_the_backlog_includes_the_files_of_a_holder_that_answers_late(nodes, monkeypatch):
+    async def refuse(*_):
+        raise ChannelBroken("partitioned")
+
+    nodes.set_voters("n2")
+    await nodes.blobs["n2"].bodies.store(1, data_blocks())
+    nodes.set_voters("n1", "n2")
+    await nodes.stop("n3")  # It holds nothing, so nobody waits for it.
+    repairer, *_ = nodes.repairers()
+    for target, method in (RemoteChunkStore, "list"), (nodes.services["n1"], "write_file"):
+        with monkeypatch.context() as patch:
+            patch.setattr(target, method, refuse)
+            await repairer.repair()
+        assert repairer.count_backlog() == 1 and not nodes.files("n1")
+    nodes.ahead_s += FETCH_RETRY_S
+    await repairer.repair()
+    assert not repairer.count_backlog() and nodes.files("n1")
 
 
 async def test_coded_data_survives_a_zone(tmp_path):
