@@ -132,6 +132,7 @@ class FrameStream(asyncio.Protocol):
         while end - offset >= FRAME.size:
             kind, size = FRAME.unpack_from(data, offset)
             if size > self._bytes_max:
+                self._fail(ChannelBroken(f"a message of {size} bytes, at most {self._bytes_max}"))
                 self._transport.abort()
                 return
             if end - offset < FRAME.size + size:

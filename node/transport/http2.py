@@ -18,6 +18,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 import hpack
+from google.protobuf.message import DecodeError
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -57,6 +58,7 @@ INITIAL_WINDOW_SIZE = 4
 CONNECTION = 0
 CALL = 1
 
+WITHOUT_RESERVED_BIT = 0x7FFF_FFFF  # a mask for stream identifiers and window increments
 PRIORITY_BYTES = 5
 PING_BYTES = 8
 PAYLOAD_BYTES_MAX = 16 * 1024  # HTTP/2's default, which every peer accepts
@@ -86,6 +88,8 @@ class Http2Stream(FrameStream):
         self._preface_due = b""  # what the peer must still send before its first frame
         self._incomplete_frame = b""
         self._header_block = b""
+        self._is_continuation_due = False
+        self._has_headers = False  # whether a complete header block has been handled
         self._headers_end_stream = False
         self._encoder = hpack.Encoder()
         self._decoder = hpack.Decoder(HEADER_BLOCK_BYTES_MAX)
@@ -124,15 +128,21 @@ class Http2Stream(FrameStream):
             while len(data) - offset >= HEADER.size and self._failure is None:
                 length_and_type, flags, stream = HEADER.unpack_from(data, offset)
                 length = length_and_type >> 8
+                stream &= WITHOUT_RESERVED_BIT
                 if length > PAYLOAD_BYTES_MAX or stream > CALL:
                     raise ValueError(f"a frame of {length} bytes for stream {stream}")
+                frame_type = length_and_type & 0xFF
+                if self._is_continuation_due != (frame_type == CONTINUATION):
+                    raise ValueError("an interrupted header block, or a continuation without one")
+                if frame_type == DATA and not (stream == CALL and self._has_headers):
+                    raise ValueError("data outside the call")
                 end = offset + HEADER.size + length
                 if end > len(data):
                     break
-                self._handle_http2_frame(length_and_type & 0xFF, flags, stream, data[end - length : end])
+                self._handle_http2_frame(frame_type, flags, stream, data[end - length : end])
                 offset = end
             self._incomplete_frame = data[offset:]
-        except (ValueError, struct.error, hpack.HPACKError) as error:
+        except (ValueError, struct.error, hpack.HPACKError, DecodeError) as error:
             self.abort(f"invalid HTTP/2: {error}")
 
     def _strip_preface(self, data: bytes) -> bytes:
@@ -155,10 +165,11 @@ class Http2Stream(FrameStream):
         elif frame_type in (HEADERS, CONTINUATION):
             self._collect_headers(frame_type, flags, payload)
         elif frame_type == WINDOW_UPDATE:
+            increment = int.from_bytes(payload) & WITHOUT_RESERVED_BIT
             if stream == CONNECTION:
-                self._connection_window += int.from_bytes(payload)
+                self._connection_window += increment
             else:
-                self._call_window += int.from_bytes(payload)
+                self._call_window += increment
             self._send_within_window()
         elif frame_type == SETTINGS and not flags & ACK:
             self._apply_settings(payload)
@@ -184,10 +195,12 @@ class Http2Stream(FrameStream):
         self._header_block += payload
         if len(self._header_block) > HEADER_BLOCK_BYTES_MAX:
             raise ValueError(f"headers of more than {HEADER_BLOCK_BYTES_MAX} bytes")
+        self._is_continuation_due = not flags & END_HEADERS
         if flags & END_HEADERS:
             block, self._header_block = self._header_block, b""
             headers = {str(name): str(value) for name, value in self._decoder.decode(block)}
             self._handle_headers(headers, ends_stream=self._headers_end_stream)
+            self._has_headers = True
 
     def _handle_headers(self, headers: Mapping[str, str], *, ends_stream: bool) -> None:
         raise NotImplementedError
@@ -286,6 +299,8 @@ class Http2ClientStream(Http2Stream):
         status = headers.get("grpc-status")
         message = unquote(headers.get("grpc-message", ""))
         if status == "0":
+            if self._buffered_bytes:
+                raise ValueError("the stream ends within a message")
             self._deliver(None)
         elif CODE_KEY in headers:
             details = base64.b64decode(headers.get(DETAILS_KEY, "") + "==")  # gRPC may omit the padding.

@@ -282,6 +282,8 @@ class Server:
         The wrapper also rejects calls while the server is stopping.
         """
         limit = self._calls
+        if method.service == "RaftListener":  # The calls of clients may all be waiting for this peer to connect.
+            limit = _ConcurrencyLimit(limit.maximum, "peers connecting")
 
         async def serve(request: Any, context: Any) -> Any:
             """Run the handler unless the limit is reached or the server is stopping. Convert unexpected errors."""

@@ -4,7 +4,9 @@ import asyncio
 import os
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
+from unittest.mock import Mock
 
+import hpack
 import pytest
 
 from tenfold.cluster.errors import Code, TenfoldError
@@ -39,7 +41,7 @@ class Echo:
 class Network(AsyncExitStack):
     async def serve(self):
         """Start a server, and return the port of each implementation."""
-        server = Server([("Peer", Echo())], address=f"{HOST}:0")
+        server = self.server = Server([("Peer", Echo())], address=f"{HOST}:0")
         port = await server.start()
         self.push_async_callback(server.stop, 0)
         return {"grpcio": port, "loop": (await server._raft_listener.locate(None, None)).port}
@@ -114,14 +116,16 @@ async def test_invalid_input_closes_only_its_connection(network, monkeypatch):
     monkeypatch.setattr(http2.Http2Stream, "_check_liveness", lambda _: None)
     port = (await network.serve())["loop"]
     healthy = await network.connect("loop", port)
+    path = hpack.Encoder().encode({":path": raft_listener.RAFT_STREAM.path})
+    request = PREFACE + encode_frame(HEADERS, http2.END_HEADERS, CALL, path)
     for data in (
         b"GET / HTTP/1.1\r\n\r\n",
         PREFACE + b"\xff" * 9,
         PREFACE + encode_frame(HEADERS, http2.END_HEADERS, CALL, b"\xff\xff"),
-        PREFACE + 2 * encode_frame(HEADERS, 0, CALL, bytes(10_000)),
-        PREFACE + encode_frame(DATA, 0, CALL, b"\0\xff\xff\xff\xff"),
-        PREFACE + encode_frame(DATA, 0, CALL, b"\1\0\0\0\0"),
-        PREFACE + encode_frame(DATA, http2.PADDED, CALL, b"\x09"),
+        PREFACE + encode_frame(HEADERS, 0, CALL) + 2 * encode_frame(http2.CONTINUATION, 0, CALL, bytes(10_000)),
+        request + encode_frame(DATA, 0, CALL, b"\0\xff\xff\xff\xff"),
+        request + encode_frame(DATA, 0, CALL, b"\1\0\0\0\0"),
+        request + encode_frame(DATA, http2.PADDED, CALL, b"\x09"),
         PREFACE + encode_frame(http2.SETTINGS, 0, 0, b"\0"),
     ):
         reader, writer = await asyncio.open_connection(HOST, port)
@@ -154,3 +158,52 @@ async def test_a_node_uses_grpcio_only_for_an_older_peer(network, monkeypatch, i
     stream = network.channel(PeerChannel, (await network.serve())["grpcio"]).stream("Peer", "Frames")
     await check_echo(stream)
     assert type(stream._stream) is (GrpcStream if is_older_release else Http2ClientStream)
+
+
+async def test_a_peer_can_connect_while_clients_use_every_call_slot(network):
+    ports = await network.serve()
+    network.server._calls.used = DEFAULT.calls_in_flight_max
+    await check_echo(network.channel(PeerChannel, ports["grpcio"]).stream("Peer", "Frames"))
+
+
+RESPONSE = encode_frame(HEADERS, http2.END_HEADERS, CALL, hpack.Encoder().encode({":status": "200"}))
+STATUS_OK = encode_frame(
+    HEADERS, http2.END_HEADERS | http2.END_STREAM, CALL, hpack.Encoder().encode({"grpc-status": "0"})
+)
+EMPTY_MESSAGE = bytes(5)
+
+
+def stream_that_received(data):
+    stream = Http2ClientStream(raft_listener.RAFT_STREAM, HOST, DEFAULT)
+    stream.connection_made(Mock())
+    stream.data_received(data)
+    stream.connection_lost(None)
+    return stream
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        pytest.param(b"", id="data before headers"),
+        pytest.param(RESPONSE + encode_frame(DATA, 0, 0, EMPTY_MESSAGE), id="data outside the call"),
+        pytest.param(RESPONSE + encode_frame(HEADERS, 0, CALL), id="data inside a header block"),
+        pytest.param(RESPONSE + encode_frame(http2.CONTINUATION, http2.END_HEADERS, CALL), id="stray continuation"),
+        pytest.param(RESPONSE + encode_frame(DATA, 0, CALL, b"\0\xff\xff\xff\xff"), id="oversized message"),
+        pytest.param(RESPONSE + encode_frame(DATA, 0, CALL, b"\0\0\0\0\1\xff"), id="not protobuf"),
+        pytest.param(RESPONSE + encode_frame(DATA, 0, CALL, b"\0\0\0\0\1") + STATUS_OK, id="truncated message"),
+    ],
+)
+async def test_nothing_is_delivered_after_a_protocol_violation(data):
+    with pytest.raises(ChannelBroken):
+        await stream_that_received(data + encode_frame(DATA, 0, CALL, EMPTY_MESSAGE)).read()
+
+
+async def test_split_headers_unknown_frames_and_the_reserved_bit_are_accepted():
+    stream = stream_that_received(
+        encode_frame(HEADERS, 0, CALL)
+        + encode_frame(http2.CONTINUATION, http2.END_HEADERS, CALL, RESPONSE[http2.HEADER.size :])
+        + encode_frame(0xFE, 0, 0)
+        + encode_frame(DATA, 0, 1 << 31 | CALL, EMPTY_MESSAGE)
+        + STATUS_OK
+    )
+    assert [await stream.read(), await stream.read()] == [Frame(), None]
