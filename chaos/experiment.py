@@ -81,6 +81,8 @@ FULL_RATE_WORKLOADS_MAX = 4
 REDUCED_INTENSITY = 0.1
 """With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
 HEAL_TIMEOUT_S = 60.0
+READ_BACK_TIMEOUT_S = 600.0
+"""The limit for one workload's final reads. It is generous, because a long run leaves many keys to read."""
 PROGRESS_INTERVAL_S = 5.0
 
 
@@ -341,7 +343,26 @@ async def run_under_load(
     recorder.record_fault("ok", "healed")
     progress("the cluster is healthy; reading the data back")
     for workload in workloads:
-        await workload.read_back()
+        await _read_back(workload, progress)
+
+
+async def _read_back(workload: BaseWorkload, progress: Progress) -> None:
+    """Make a workload's final reads, and report it if they are slow. Raises RecoveryError if they do not end."""
+    name = workload.recorder.workload or DEFAULT_WORKLOAD
+    deadline_s = time.monotonic() + READ_BACK_TIMEOUT_S
+    task = start_task(workload.read_back(), "final reads")
+    try:
+        while True:
+            await asyncio.wait([task], timeout=PROGRESS_INTERVAL_S)
+            if task.done():
+                task.result()
+                return
+            if time.monotonic() >= deadline_s:
+                raise RecoveryError(f"the final reads of {name} did not end within {READ_BACK_TIMEOUT_S:.0f} s")
+            progress(f"still reading back {name}")
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
 
 
 async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInjector, progress: Progress) -> None:

@@ -242,14 +242,14 @@ class Recorder:
         self._start = clock() if start is None else start
         self._buffer_bytes_max = _BUFFER_BYTES_MAX if buffered else 0
         self._indexes = itertools.count()
-        self._workload = ""
+        self.workload = ""
         self._buffer = bytearray(self._encoder.encode(header) + b"\n")
         self.flush()
 
     def for_workload(self, workload: str) -> Recorder:
         """Return a recorder that writes to the same history and marks its events with the name of a workload."""
         recorder = copy.copy(self)  # shares the file, the buffer and the event counter
-        recorder._workload = workload
+        recorder.workload = workload
         return recorder
 
     def now_ns(self) -> int:
@@ -258,7 +258,7 @@ class Recorder:
 
     def record(self, process: int | str, type: EventType, f: str, **fields: Json) -> Event:
         """Append an event with the current time, and return it. `fields` are optional fields of `Event`."""
-        event = Event(next(self._indexes), self.now_ns(), process, type, f, **fields, workload=self._workload)
+        event = Event(next(self._indexes), self.now_ns(), process, type, f, **fields, workload=self.workload)
         self._encoder.encode_into(event, self._buffer, len(self._buffer))
         self._buffer += b"\n"
         if len(self._buffer) > self._buffer_bytes_max:
