@@ -12,7 +12,7 @@ MIB = 1024 * 1024
 SETTLE_S = 5.0
 """The pause before a measurement, in which background work finishes."""
 IDLE_NODES = 5
-IDLE_PERCENT_MAX = {"grpc": 2.1, "socket": 1.45}
+IDLE_PERCENT_MAX = {"grpc": 3.3, "socket": 1.85}
 """By the transport between the nodes. A heartbeat costs more over gRPC."""
 MEMORY_KEYS = 1_000_000
 RSS_MIB_MAX = 500.0

@@ -1,13 +1,13 @@
 """How the benchmarks turn figures into verdicts and reports."""
 
 import sys
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from tenfold import compose
 from tenfold.bench import compare, lock, move
-from tenfold.bench.comparisons import stream
+from tenfold.bench.comparisons import resources, stream
 from tenfold.bench.comparisons.stream import DeliveryDelay
 from tenfold.bench.load import Phase
 from tenfold.bench.lock import Expiry
@@ -204,3 +204,13 @@ def test_a_kafka_error_is_not_measured_as_a_delivery(monkeypatch, delivery_error
     monkeypatch.setitem(sys.modules, "confluent_kafka", kafka)
     with pytest.raises(RuntimeError, match=message):
         next(stream._measure_delivery_delays("unused", b"record"))
+
+
+@pytest.mark.parametrize(("percentages", "met"), [((2.6, 1.5), True), ((3.4, 1.9), False)])
+async def test_the_idle_guards_accept_a_quiet_host_and_refuse_a_third_more(percentages, met, monkeypatch):
+    cluster = MagicMock()
+    cluster.__aenter__.return_value = cluster
+    cluster.usage().cpu_seconds.side_effect = [reading for percent in percentages for reading in (0, percent)]
+    monkeypatch.setattr(resources, "BenchCluster", lambda **_: cluster)
+    monkeypatch.setattr(resources, "asyncio", AsyncMock())
+    assert [target.met for target in await resources.measure_idle_cpu(100)] == [met, met]
