@@ -140,3 +140,24 @@ def test_a_workload_reader_that_is_reassigned_during_a_transaction_does_not_star
         assert accepted == [b"new"]
     finally:
         consumer.close()
+
+
+@pytest.mark.long
+def test_a_workload_reader_reaches_the_end_although_it_could_not_fetch_its_offsets(cluster_dir):
+    run_text(cluster_dir, "stream", "create", "stranded", "--partitions", 1)
+    run_text(cluster_dir, "stream", "produce", "stranded", "only")
+    run_text(cluster_dir, "fault", "error", "kafka", "--op", "OffsetFetch", "--resource", "stranded", "--first", 1)
+    settings = {"bootstrap.servers": run_json(cluster_dir, "status")["doors"]["kafka"], "group.id": "stranded"}
+    consumer = Consumer(settings | {"auto.offset.reset": "earliest", "enable.partition.eof": True})
+    reader = Reader(Mock(topic="stranded", partitions=1), consumer, Mock())
+    accepted = []
+    reader._add = lambda message: accepted.append(message.value())
+    try:
+        reader.subscribe()
+        deadline = time.monotonic() + 40
+        while reader.read():
+            assert time.monotonic() < deadline
+    finally:
+        consumer.close()
+        run_text(cluster_dir, "heal")
+    assert accepted == [b"only"]

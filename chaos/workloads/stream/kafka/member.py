@@ -54,6 +54,8 @@ REBALANCE_ERRORS = frozenset(
 """The errors which mean that a member has lost its partitions, or is about to."""
 FENCING_ERRORS = frozenset((KafkaError._FENCED, KafkaError.PRODUCER_FENCED, KafkaError.INVALID_PRODUCER_EPOCH))
 """The errors which mean that the coordinator has moved a transactional id to a newer epoch."""
+OFFSET_FETCH_FAILED = "Failed to fetch committed offset"
+"""After this error, librdkafka does not read the partitions until they are assigned again (its issue 5586)."""
 SINGLE_ATTEMPT_S = 0.05
 """A commit that ends within this time was sent only once, because it is half of librdkafka's retry backoff.
 
@@ -185,9 +187,16 @@ class Reader:
                     self._add(message)
             elif message.error().code() == KafkaError._PARTITION_EOF:
                 self._on_end_of_partition(message)
+            elif OFFSET_FETCH_FAILED in message.error().str():
+                self._consumer.unsubscribe()
+                self.subscribe()
         if len(self._polled) == COMMIT_RECORDS_MAX or time.monotonic() > self._commit_at_s:
             self.commit_polled()
         return len(self._drained) < self._config.partitions
+
+    def subscribe(self) -> None:
+        """Join the topic's group."""
+        self._consumer.subscribe([self._config.topic], on_assign=self.on_assign, on_revoke=self.on_revoke)
 
     def on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         """Note the partitions whose starting position must be confirmed."""
@@ -485,7 +494,7 @@ def consume(config: MemberConfig, workload: BaseWorkload, settings: ClientSettin
         if config.uses_transactions
         else Reader(config, consumer, LogicalProcess(workload))
     )
-    consumer.subscribe([config.topic], on_assign=reader.on_assign, on_revoke=reader.on_revoke)
+    reader.subscribe()
     print("serves", flush=True)  # any line shows the parent that this process is ready
     while not wait_for_stdin_eof():
         has_more = reader.read()
