@@ -37,7 +37,7 @@ PROBE_COMMANDS = 1000
 SHOWN_OUTPUT_CHARS_MAX = 300
 """An error message quotes this much of the end of redis-benchmark's output."""
 
-DURABLE_RATIO_MIN = 0.16
+DURABLE_RATIO_MIN = 0.18
 WRITERS = 16
 SETS_PER_PIPELINE = 100
 PREPARED_PIPELINES = 64

@@ -12,7 +12,7 @@ from tenfold.bench.peers.zookeeper import ZooKeeperClient, describe_missing
 from tenfold.bench.targets import Target, ratio_at_least
 
 CALLERS = 48
-RATIO_MIN = 0.33
+RATIO_MIN = 0.92
 WARM_WINDOW_SHARE = 1.25
 """The default window of four seconds gives ZooKeeper the longest warm-up that `bench lock` allows."""
 
