@@ -75,7 +75,16 @@ class Planner:
         self._rivals = _index_by_key(self.calls.values())
 
     def single_faults(self) -> Iterator[Candidate]:
-        for shape in self._shapes_in_turns():
+        """Yield the plans with one fault. The processes take turns in each rank, so a short budget reaches them all."""
+        by_rank: dict[int, dict[str, list[Candidate]]] = defaultdict(lambda: defaultdict(list))
+        for candidate in self._single_faults_by_shape():
+            by_rank[candidate.rank][candidate.plan[0].point.shape.process].append(candidate)
+        for by_process in by_rank.values():
+            for turn in zip_longest(*by_process.values()):
+                yield from filter(None, turn)
+
+    def _single_faults_by_shape(self) -> Iterator[Candidate]:
+        for shape in sorted(self.calls, key=lambda shape: not self.calls[shape][0].changes_data):
             calls = self.calls[shape]
             stable_count = min(trace.count_of(shape) for trace in self._clean)
             working = [request for request in calls if not request.is_startup]
@@ -90,13 +99,6 @@ class Planner:
                     cost = MIDDLE
                 for fault_cost, action in [*_failures(request), *self._holds(request, is_first=position == 0)]:
                     yield from self._candidates(cost + fault_cost, PlannedFault(request.point, action), request)
-
-    def _shapes_in_turns(self) -> list[Shape]:
-        """Return the shapes with the processes taking turns, so that a short budget reaches each of them."""
-        by_process = defaultdict(list)
-        for shape in sorted(self.calls, key=lambda shape: not self.calls[shape][0].changes_data):
-            by_process[shape.process].append(shape)
-        return [shape for turn in zip_longest(*by_process.values()) for shape in turn if shape]
 
     def _candidates(self, rank: int, fault: PlannedFault, request: Request) -> Iterator[Candidate]:
         """Yield a fault if it is selected. If only its variant that fails all retries is, yield that."""

@@ -33,3 +33,16 @@ def test_unknown_keys_conflict_with_all_others(keys, races):
 def test_all_retries_are_throttled_if_no_error_is_legal():
     (fault,) = planned("all-retries", [("a", [])], [Rule("throttle", protocol="postgres").to_message()])
     assert (fault.action, fault.fails_retries) == (THROTTLE, True)
+
+
+def test_processes_take_turns_however_many_of_their_shapes_have_no_plan():
+    trace = Trace()
+    offered = [Rule("lose-reply", protocol="redis").to_message()]
+    for actor, operation in [("web", "SET"), ("web", "DEL"), ("worker", "BRPOP"), ("worker", "SET")]:
+        message = TracedRequest(
+            protocol="redis", operation=operation, is_write=True, resources=["celery??3"], faults=offered
+        )
+        trace.add_call(Request(actor, message, Point(trace.shape_of(actor, message)), tuple(map(Action.of, offered))))
+    candidates = Planner([trace], parse_selection(None, (), ["web", "worker"])).single_faults()
+    first = sorted(candidates, key=lambda candidate: candidate.rank)[:4]
+    assert [candidate.plan[0].point.shape.process for candidate in first] == ["web", "worker"] * 2
