@@ -77,12 +77,14 @@ class ExplorationResults:
         self.directory = Path(getattr(config, "workerinput", {}).get("tenfold_directory", own))
         self._results: list[str] = []
         self._lines: list[str] = []
+        self._finished_count = 0
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:
         node.workerinput["tenfold_directory"] = str(self.directory)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._finished_count += report.when == "teardown"
         if result := getattr(report, "tenfold_exploration", None):
             self._results.append(result)
 
@@ -91,7 +93,12 @@ class ExplorationResults:
             return
         from tenfold.chaos.pytest_explore.summary import Summary
 
-        summary = Summary(self._results, self.directory, has_failures=session.exitstatus != pytest.ExitCode.OK)
+        summary = Summary(
+            self._results,
+            self.directory,
+            has_failures=session.exitstatus != pytest.ExitCode.OK,
+            has_stopped_early=self._finished_count < session.testscollected,
+        )
         summary.write()
         self._lines = summary.lines()
         if summary.verdict == "unknown" and session.exitstatus == pytest.ExitCode.OK:

@@ -47,6 +47,7 @@ class ExploreHooks:
         self._phase = Phase.FIXTURE
         self._test_count = 0
         self._pid = os.getpid()
+        self._initial_variables: set[str] = set()
 
     @cached_property
     def cluster(self) -> ExploredCluster:
@@ -69,6 +70,21 @@ class ExploreHooks:
     def set_variables(self) -> None:
         """Point the environment at the cluster for the rest of the session."""
         self._resources.enter_context(self.cluster.running_test())
+        self._initial_variables = set(os.environ)
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_setupnodes(self) -> None:
+        """Keep workers from inheriting the variables that a conftest.py has derived from this cluster's.
+
+        Each worker has its own cluster and imports that file again, but `setdefault` would keep the inherited value.
+        """
+        endpoints, _ = self.cluster.endpoints()
+        own_values = {address.rpartition(":")[2] for address in (*endpoints.values(), *self.cluster.addresses.values())}
+        if (protocols := self.cluster.settings.protocols) and protocols.secret:
+            own_values.add(protocols.secret)
+        for name in os.environ.keys() - self._initial_variables:
+            if any(value in os.environ[name] for value in own_values):
+                del os.environ[name]
 
     def close(self) -> None:
         if os.getpid() == self._pid:  # A test may have forked.
@@ -104,9 +120,16 @@ class ExploreHooks:
     def _run_on_own_cluster(self, item: pytest.Function, next_item: pytest.Item | None) -> bool:
         """Run a test once, without sharing any fixture with the explored tests."""
         item.session._setupstate.teardown_exact(None)
+        self._delete_fixture_data()
         run = ItemRun(item, is_reset_due=lambda: True)
         run.perform(next_item, is_rerun=False, has_faults=False)
+        self._delete_fixture_data()
         return _publish(item, run.reports, CaseResult(item.nodeid, "excluded"))
+
+    def _delete_fixture_data(self) -> None:
+        """Reset the explored cluster, to which the session's variables lead the shared fixtures of every test."""
+        if self.options.is_enabled:
+            self.cluster.reset()
 
     def _case(self, item: pytest.Item, *, is_last: bool) -> Case:
         options = options_for(item, self.options)
@@ -193,6 +216,7 @@ def _publish(item: pytest.Item, reports: list[pytest.TestReport], result: CaseRe
         failure = pytest.CallInfo.from_call(lambda: pytest.fail(result.failure, pytrace=False), "call")
         assert failure.excinfo is not None
         call.outcome, call.longrepr = "failed", item.repr_failure(failure.excinfo)
+        vars(call).pop("wasxfail", None)  # With it, neither the exit code nor JUnit would count the failure.
     vars(reports[-1])["tenfold_exploration"] = msgspec.json.encode(result).decode()
     reports[-1].user_properties += [("tenfold_status", result.status), ("tenfold_plans_tried", result.tried)]
     for report in reports:

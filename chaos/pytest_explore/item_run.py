@@ -40,7 +40,7 @@ class ItemRun:
         self._hooks = item.ihook
         self._is_reset_due = is_reset_due
         self._raised: Raised | None = None
-        self._has_lost_thread = False
+        self._thread_errors: set[str] = set()
 
     def perform(self, next_item: pytest.Item | None, *, is_rerun: bool, has_faults: bool) -> Ending:
         item = self._item
@@ -64,7 +64,7 @@ class ItemRun:
             runtestprotocol(item, nextitem=next_item)
         output = next((report.longreprtext for report in self.reports if report.failed), "")
         is_skipped = any(report.skipped for report in self.reports if type(report) is pytest.TestReport)
-        return Ending(self._raised, is_skipped, self._has_lost_thread, output)
+        return Ending(self._raised, is_skipped, frozenset(self._thread_errors), output)
 
     def _make_report(self, item: pytest.Item, call: pytest.CallInfo[None]) -> pytest.TestReport:
         report: pytest.TestReport = self._hooks.pytest_runtest_makereport(item=item, call=call)
@@ -75,8 +75,8 @@ class ItemRun:
     def _tear_down(self, item: pytest.Item, nextitem: pytest.Item | None) -> None:
         self._hooks.pytest_runtest_teardown(item=item, nextitem=None if self._is_reset_due() else nextitem)
 
-    def _note_lost_thread(self, _arguments: object) -> None:
-        self._has_lost_thread = True
+    def _note_lost_thread(self, arguments: threading.ExceptHookArgs) -> None:
+        self._thread_errors.add(arguments.exc_type.__qualname__)
 
 
 def forget_run(item: pytest.Function) -> None:

@@ -96,8 +96,8 @@ class Ending:
 
     raised: Raised | None = None
     is_skipped: bool = False
-    has_lost_thread: bool = False
-    """Whether another thread ended with an exception."""
+    thread_errors: frozenset[str] = frozenset()
+    """The types of the exceptions that ended other threads."""
     output: str = ""
 
 

@@ -18,7 +18,7 @@ COUNTING_WRITES = ("DEL", "UNLINK", "HDEL", "HSET", "SADD", "SREM", "ZADD", "ZRE
 def has_failed_openly(ending: Ending, trace: Trace, origin_of: Callable[[Request], Origin]) -> bool:
     """Return whether a failed run is no finding, by the rules in docs/explore-tests.md."""
     raised = ending.raised
-    if raised is None or ending.has_lost_thread:
+    if raised is None or ending.thread_errors:
         return True
     if raised.is_timeout:
         return False

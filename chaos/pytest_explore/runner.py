@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
 from multiprocessing.connection import Connection
 from typing import Any
 
@@ -95,6 +96,7 @@ class CaseRunner:
         self._client = client
         self._timeout_s = case.timeout_s
         self._clean_write_count = 0
+        self._clean_thread_errors: set[str] = set()
 
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
         process = self._process
@@ -113,6 +115,8 @@ class CaseRunner:
             self._timeout_s += time.time() - start_s
         if not plan:
             self._clean_write_count = _count_writes(run)
+            self._clean_thread_errors |= ending.thread_errors
+        ending = replace(ending, thread_errors=ending.thread_errors - self._clean_thread_errors)
         self.run_count += 1
         self._add_origins(run)
         self._add_ending(run, ending, start_s)

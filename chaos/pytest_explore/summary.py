@@ -30,10 +30,11 @@ STATUSES = {
 class Summary:
     """`results` has each `CaseResult` as JSON."""
 
-    def __init__(self, results: Iterable[str], directory: Path, *, has_failures: bool) -> None:
+    def __init__(self, results: Iterable[str], directory: Path, *, has_failures: bool, has_stopped_early: bool) -> None:
         self._results = [msgspec.json.decode(result, type=CaseResult) for result in results]
         self._path = directory / "report.json"
         self._has_failures = has_failures
+        self._has_stopped_early = has_stopped_early
         self._statuses = Counter(result.status for result in self._results)
         self._findings = [{"test": result.test, **finding} for result in self._results for finding in result.findings]
         self._accepted = {key: text for result in self._results for key, text in result.accepted.items()}
@@ -67,7 +68,7 @@ class Summary:
             "verdict": self.verdict,
             "reason": self.reason,
             "runs": sum(result.runs for result in self._results),
-            "complete": all(result.complete for result in self._results),
+            "complete": not self._has_stopped_early and all(result.complete for result in self._results),
             "coverage": {"planned": self._planned, "tried": self._tried},
             "findings": self._findings,
             "accepted": self._accepted,

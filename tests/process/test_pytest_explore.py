@@ -134,3 +134,68 @@ def test_standard_ports_serve_a_fixed_address_and_never_reach_another_server(pro
     (finding,) = results(project.run(*options, *EXPLORE))["n"]["findings"]
     assert read_replay(Path(finding["replay"])).standard_ports
     assert project.left_behind() == []
+
+
+@pytest.mark.long
+def test_tests_with_a_cluster_of_their_own_leave_no_data_of_shared_fixtures(project):
+    project.write(
+        "import app, pytest\n"
+        "@pytest.fixture(scope='session', autouse=True)\n"
+        "def seed():\n"
+        "    assert app.cache.incr('seeded') == 1\n"
+        "def test_offline(): pass\n"
+        "@pytest.mark.tenfold(nodes=1)\n"
+        "def test_own(): pass\n"
+        "def test_explored():\n"
+        "    app.rename('a')\n"
+    )
+    output = project.run(*EXPLORE)
+    assert project.exit_code == 0 and "3 passed" in output, output
+
+
+@pytest.mark.long
+def test_neither_xfail_nor_a_thread_that_always_dies_hides_a_finding(project):
+    project.write(
+        "import app, pytest, threading\n"
+        "def test_thread():\n"
+        "    thread = threading.Thread(target=lambda: 1 / 0)\n"
+        "    thread.start()\n"
+        "    thread.join()\n"
+        "    app.count()\n"
+        "    assert app.cache.get('visits') == b'1'\n"
+        "@pytest.mark.xfail(raises=KeyError)\n"
+        "def test_xfail():\n"
+        "    app.log('a')\n"
+        "    assert app.cache.llen('log') == 1\n"
+    )
+    output = project.run(*EXPLORE, "--junitxml=junit.xml")
+    assert len(list(ElementTree.parse(project.root / "junit.xml").iter("failure"))) == 2, output
+
+
+@pytest.mark.long
+def test_a_session_that_stops_early_is_not_complete(project):
+    project.write("def test_first(): assert False\ndef test_second(): pass\n")
+    project.run(*EXPLORE, "-x")
+    (report,) = project.root.glob("build/chaos/*/report.json")
+    assert not json.loads(report.read_text())["complete"]
+
+
+@pytest.mark.extended
+def test_a_worker_of_xdist_derives_its_own_variables_and_its_finding_replays(project):
+    (project.root / "conftest.py").write_text(
+        "import os\nos.environ.setdefault('CACHE_URL', os.environ['REDIS_URL'])\n"
+    )
+    (project.root / "app.py").write_text(APP.replace("REDIS_URL", "CACHE_URL"))
+    project.write(
+        "import app, pytest\n"
+        "@pytest.mark.xdist_group('cache')\n"
+        "@pytest.mark.parametrize('user', ['a@b'])\n"
+        "def test_count(user):\n"
+        "    app.count()\n"
+        "    assert app.cache.get('visits') == b'1'\n"
+    )
+    output = project.run(*EXPLORE, "-n", "1", "--dist=loadgroup")
+    (test,) = results(output).values()
+    assert test["findings"], output
+    output = project.run("--tenfold-replay", test["findings"][0]["replay"])
+    assert "1 failed in" in output, output
