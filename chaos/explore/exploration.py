@@ -117,6 +117,7 @@ class Exploration:
             Result.DELAYED: "{:,} left work delayed by a lock or a timeout",
             Result.ACCEPTED: "{:,} showed an accepted finding",
             Result.UNCONFIRMED: "{:,} failed once but not again",
+            Result.INCONCLUSIVE: "Celery itself lost a task in {:,} more",
             Result.NOT_REACHED: "{:,} did not reach their request",
             Result.SKIPPED: "{:,} would only repeat a finding",
         }

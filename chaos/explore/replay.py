@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from tenfold.chaos.explore.findings import describe_plan
-from tenfold.chaos.explore.runs import TRIED
+from tenfold.chaos.explore.runs import TRIED, Result
 from tenfold.chaos.explore.search import Settings
 from tenfold.chaos.explore.session import open_search, print_report, write_report
 from tenfold.chaos.run_directory import create_run_directory
@@ -37,7 +37,9 @@ async def replay(options: Options, out: Path | None, minimize: bool, output: Out
     directory = create_run_directory(out, f"replay-{experiment.file_name}")
     async with open_search(experiment, settings, directory, jobs=1) as search:
         assessment = await search.replay(experiment.plan)
-    if assessment is not None and assessment.result not in TRIED:
+    if assessment is not None and assessment.result is Result.INCONCLUSIVE:
+        search.exploration.obstacle = "Celery itself lost a task, which may explain the failure; run the replay again"
+    elif assessment is not None and assessment.result not in TRIED:
         search.exploration.obstacle = (
             f"the plan did not take effect ({describe_plan(experiment.plan)}); "
             "if the program has changed, run `tenfold chaos explore` on this file"

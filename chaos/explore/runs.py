@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from tenfold.chaos.explore.comparison import Baseline, Change, Difference, Dump
+from tenfold.chaos.gating.housekeeping import has_broken_handover
 from tenfold.chaos.gating.plan import Plan
 from tenfold.chaos.gating.scheduler import Pacing
 from tenfold.chaos.gating.trace import Trace
@@ -67,6 +68,8 @@ class Result(StrEnum):
     """It failed, and the file of accepted findings has its id."""
     UNCONFIRMED = "not repeated"
     """It failed once, and not again."""
+    INCONCLUSIVE = "inconclusive"
+    """It failed, but Celery itself had lost a task, so the plan counts as not tried."""
     NOT_REACHED = "not reached"
     NO_EFFECT = "no effect"
     """The fault changed nothing at its point, so the plan does not count."""
@@ -108,6 +111,16 @@ def assess(run: Run, baseline: Baseline | None, *, has_check: bool, strict: bool
     else:
         result = Result.GAVE_UP if run.gave_up else Result.PASSED
     return Assessment(run, result, damage, allowed)
+
+
+def is_inconclusive(assessment: Assessment, clean: Sequence[Run]) -> bool:
+    """Return whether a task that Celery lost may explain a failure. It explains no surplus and no broken invariant."""
+    run = assessment.run
+    if assessment.result not in FINDINGS or any(map(_is_surplus, assessment.damage)):
+        return False
+    if run.violation and run.violation.run.name == "invariant":
+        return False
+    return has_broken_handover(run.trace) and not any(has_broken_handover(other.trace) for other in clean)
 
 
 def _is_surplus(difference: Difference) -> bool:

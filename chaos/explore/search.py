@@ -14,7 +14,7 @@ from tenfold.chaos.explore.comparison import Baseline, Dump
 from tenfold.chaos.explore.exploration import EXAMPLES_MAX, Exploration
 from tenfold.chaos.explore.findings import Finding, describe_damage, describe_failure, describe_plan
 from tenfold.chaos.explore.planner import MIDDLE, Candidate, Planner, generic_operations, serial_orders
-from tenfold.chaos.explore.runs import FINDINGS, TRIED, Assessment, Result, Run, Runner, assess
+from tenfold.chaos.explore.runs import FINDINGS, TRIED, Assessment, Result, Run, Runner, assess, is_inconclusive
 from tenfold.chaos.explore.selection import DEFAULT, Selection
 from tenfold.chaos.gating.housekeeping import CELERY_HANDOVER_NOTE, is_celery_handover
 from tenfold.chaos.gating.plan import Plan, Shape
@@ -116,7 +116,10 @@ class Search:
 
     def _assess(self, run: Run) -> Assessment:
         settings = self._settings
-        return assess(run, self.exploration.baseline, has_check=settings.has_check, strict=settings.rules.strict)
+        assessment = assess(run, self.exploration.baseline, has_check=settings.has_check, strict=settings.rules.strict)
+        if is_inconclusive(assessment, self.exploration.clean):
+            return replace(assessment, result=Result.INCONCLUSIVE)
+        return assessment
 
     # -- clean runs ----------------------------------------------------------------------------------------------------
 
@@ -227,6 +230,9 @@ class Search:
             if run.failure and not run.trace.hits:
                 self._note_failure_without_fault(run)
         assessment = self._assess(run)
+        if assessment.result is Result.INCONCLUSIVE:  # That may depend on timing.
+            run = await self._run(runner, candidate.plan)
+            assessment = self._assess(run)
         if assessment.result is Result.DELAYED:  # A short timeout can be waited out.
             assessment = await self._run_patiently(runner, candidate.plan)
             run = assessment.run
@@ -239,7 +245,8 @@ class Search:
             exploration.add_note(difference.place, text)
         if run.gave_up and assessment.result is Result.GAVE_UP and len(exploration.gave_up) < EXAMPLES_MAX:
             exploration.gave_up[run.plan] = describe_failure(run.gave_up)
-        self._enqueue(planner.follow_ups(candidate, run.trace))
+        if assessment.result is not Result.INCONCLUSIVE:
+            self._enqueue(planner.follow_ups(candidate, run.trace))
         return assessment.result
 
     async def _investigate(self, runner: Runner, first: Assessment) -> Result:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from tenfold.chaos.gating.trace import EVENTS_MAX, Request, Trace
 from tenfold.proto.gen.trace_pb2 import TracedRequest
 
 CELERY = r"_kombu\.binding[._]|celery[.-]pidbox|celeryev|unacked_(mutex|index)$"
@@ -28,6 +29,21 @@ def is_celery_handover(message: TracedRequest) -> bool:
     if message.operation == "BRPOP":
         return _names_celery_queue(message)
     return message.shape.endswith("ZADD; HSET") and any(name.endswith("unacked_index") for name in message.resources)
+
+
+def has_broken_handover(trace: Trace) -> bool:
+    """Return whether Celery took more tasks than it recorded, although no fault was aimed at those requests."""
+    if len(trace.events) >= EVENTS_MAX or any(is_celery_handover(hit.message) for hit in trace.hits.values()):
+        return False
+    steps = [
+        event.message.operation
+        for event in trace.events
+        if isinstance(event, Request)
+        and is_celery_handover(event.message)
+        and event.outcome == "ok"
+        and not event.is_empty
+    ]
+    return steps.count("BRPOP") > steps.count("EXEC")
 
 
 def _names_celery_queue(message: TracedRequest) -> bool:

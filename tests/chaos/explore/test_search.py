@@ -52,12 +52,18 @@ class Store:
     def decide(self, decision):
         self._decision = decision
 
-    def send(self, op, key, value=0, attempts=1, is_empty=False):
+    def send(self, op, key, value=0, attempts=1, is_empty=False, shape=""):
         for _ in range(attempts):
             text = f"{op} {key} {value}"
             id = next(self._ids)
-            fields = {"resources": [key], "summary": text, "digest": text.encode(), "is_write": True, "faults": OFFERED}
-            self.scheduler.on_request(self, TracedRequest(id=id, protocol="redis", operation=op, **fields))
+            fields = {
+                "resources": key.split(),
+                "summary": text,
+                "digest": text.encode(),
+                "is_write": True,
+                "faults": OFFERED,
+            }
+            self.scheduler.on_request(self, TracedRequest(id=id, protocol="redis", operation=op, shape=shape, **fields))
             fault = self._decision.fault.kind
             outcome = "dropped" if self._decision.drop else "LOADING" if fault == "error" else "ok"
             if outcome == "ok":
@@ -284,3 +290,33 @@ async def test_a_fault_is_not_blamed_once_every_run_fails():
     exploration = await explore(sets, lambda data: next(runs) < 4)
     assert (exploration.verdict, exploration.findings) == ("unknown", [])
     assert "files that it leaves" in exploration.reason
+
+
+def celery_worker(*, records_before=False, records_after=False, extra_key=None):
+    """Return a worker that takes a task, and abandons it if a request of another task fails meanwhile."""
+
+    def program(store):
+        store.send("BRPOP", "celery??3")
+        if records_before:
+            store.send("EXEC", "unacked unacked_index", shape="ZADD; HSET")
+        try:
+            store.send("SET", "other", 1)
+        except ConnectionError:
+            store.data.update([extra_key] if extra_key else [])
+            return
+        if records_after:
+            store.send("EXEC", "unacked unacked_index", shape="ZADD; HSET")
+        store.send("SET", "done", 1, attempts=3)
+
+    return program
+
+
+async def test_a_task_that_celery_loses_after_a_fault_elsewhere_is_no_finding():
+    exploration = await explore(celery_worker(records_after=True), lambda data: data["done"])
+    assert exploration.verdict == "ok"
+    assert "Celery itself lost a task in 3 more" in exploration.reason
+
+
+@pytest.mark.parametrize("worker", [{"records_before": True}, {}, {"records_after": True, "extra_key": "charge"}])
+async def test_the_handover_excuses_no_recorded_task_no_worker_that_never_records_and_no_surplus(worker):
+    assert (await explore(celery_worker(**worker), lambda data: data["done"])).verdict == "violation"
