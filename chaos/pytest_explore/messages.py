@@ -88,6 +88,8 @@ class Raised:
     """Whether it came from a client library, or was raised while such an error was being handled."""
     test_lines: frozenset[int] = frozenset()
     """The lines of the test function through which it and its causes passed."""
+    has_caught_client_error: bool = False
+    """Whether the test had caught an error of a client library with `pytest.raises` or `assertRaises`."""
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,8 @@ def has_failed_openly(ending: Ending, trace: Trace, origin_of: Callable[[Request
         return False
     if _was_only_slow(trace, origin_of):
         return True
+    if raised.has_caught_client_error and _ends_with_injected_error(trace):
+        return True
     if raised.is_assertion:
         is_error_status = _has_failed_call(trace) and _compares_status(raised)
         return raised.has_client_error or is_error_status or _asserts_on_reply(raised, trace)
@@ -55,6 +57,15 @@ def _asserts_on_reply(raised: Raised, trace: Trace) -> bool:
     counts = re.fullmatch(r"(?:assert )?(\d+) [=!]= (\d+)", raised.message)
     is_counting = first.message.operation in COUNTING_WRITES
     return is_counting and counts is not None and set(counts.groups()) == {first.result, last.result}
+
+
+def _ends_with_injected_error(trace: Trace) -> bool:
+    """Return whether a fault failed the last attempt of the last call, so that the test has read no data since."""
+    last_attempts = [trace.retries.get(fault, [request])[-1] for fault, request in trace.hits.items()]
+    is_injected = any(
+        last.fault and last.fault.action.kind not in HOLDS and _has_failed(last) for last in last_attempts
+    )
+    return is_injected and not _has_later_call(trace)
 
 
 def _has_failed_call(trace: Trace) -> bool:

@@ -161,7 +161,21 @@ class Stacks:
             is_from_test=_innermost_source(stacks[0]) is Source.TESTS and not _is_client_error(error),
             has_client_error=any(map(_is_in_client, stacks[1:])) or any(map(_is_client_error, _causes(error))),
             test_lines=frozenset(frame.site.line for frames in stacks for frame in frames if frame.is_test_function),
+            has_caught_client_error=any(
+                _is_client_error(cause) for caught in self._caught_errors(error) for cause in _causes(caught)
+            ),
         )
+
+    def _caught_errors(self, failure: BaseException) -> Iterator[BaseException]:
+        """Yield what `pytest.raises` and `assertRaises` had stored in the test's variables when it failed."""
+        frames = (frame for frame, _ in traceback.walk_tb(failure.__traceback__) if frame.f_code is self._test_code)
+        for variable in [variable for frame in frames for variable in frame.f_locals.values()]:
+            with suppress(AssertionError, AttributeError):  # Nothing was raised in its block.
+                # `isinstance` would evaluate a lazy object.
+                if type(variable) is pytest.ExceptionInfo:
+                    yield variable.value
+                elif type(variable).__name__ == "_AssertRaisesContext":
+                    yield variable.exception
 
 
 def _own_frames(frames: list[Frame]) -> list[Frame]:

@@ -199,3 +199,30 @@ def test_a_worker_of_xdist_derives_its_own_variables_and_its_finding_replays(pro
     assert test["findings"], output
     output = project.run("--tenfold-replay", test["findings"][0]["replay"])
     assert "1 failed in" in output, output
+
+
+@pytest.mark.long
+def test_an_injected_error_that_a_test_catches_is_a_finding_only_if_the_data_is_wrong(project):
+    project.write(
+        "import app, pytest, redis, unittest\n"
+        "def refuse():\n"
+        "    app.impatient.set('busy', 1)\n"
+        "    app.impatient.delete('busy')\n"
+        "    raise redis.DataError('refused')\n"
+        "pytestmark = pytest.mark.tenfold_explore\n"
+        "def test_message():\n"
+        "    with pytest.raises(redis.RedisError) as caught:\n"
+        "        refuse()\n"
+        "    assert str(caught.value) == 'refused'\n"
+        "class Unit(unittest.TestCase):\n"
+        "    def test_unit(self):\n"
+        "        with self.assertRaises(redis.RedisError) as caught:\n"
+        "            refuse()\n"
+        "        self.assertEqual(str(caught.exception), 'refused')\n"
+        "def test_data():\n"
+        "    with pytest.raises(redis.RedisError) as caught:\n"
+        "        refuse()\n"
+        "    assert not app.cache.exists('busy')\n"
+    )
+    output = project.run(*EXPLORE)
+    assert [name for name, test in results(output).items() if test["findings"]] == ["data"], output
