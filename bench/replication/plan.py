@@ -93,6 +93,13 @@ class Plan:
             Metric.THROUGHPUT: [Case(Work.PUT, setup, MANY_CALLERS) for setup in setups],
         }
 
+    def other_factor_series(self) -> list[list[Case]]:
+        """Return the cases by replication factor of each kind of write that `factor_series` leaves out."""
+        cases = set(self.cases())
+        lines = _lines_by_work(self.writes[1:], list(map(Setup, self.replicas))).values()
+        series = [[case for case in line if case in cases] for line in lines]
+        return [line for line in series if len(line) > 1]
+
     def counted_cases(self) -> list[Case]:
         """Return the cases whose messages, bytes and fsyncs are counted."""
         return [Case(Work.PUT, Setup(replicas), callers) for callers in GRID_CALLERS for replicas in self.replicas]

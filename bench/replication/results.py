@@ -107,7 +107,7 @@ class Results:
     rounds: Mapping[Case, Sequence[Phase]]
     disk_fsync_ms: float
     factor_rounds: Mapping[Case, Sequence[Phase]] = field(default_factory=dict)
-    """The rounds of `Plan.factor_series`."""
+    """The rounds of `Plan.factor_series` and `Plan.other_factor_series`."""
     counts: Mapping[Case, Counts] = field(default_factory=dict)
     modes: Sequence[ModeResult] = ()
 

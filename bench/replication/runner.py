@@ -80,11 +80,15 @@ async def run_plan(plan: Plan) -> Results:
             for case, phase in phases.items():
                 rounds[case].append(phase)
     modes = await measure_modes(plan.rounds, plan.seconds)
+    disk_fsync_ms = min(disk_fsync_ms, measure_disk_fsync_ms())  # A busy disk must not raise the theoretical minimum.
     return Results(plan, dict(rounds), disk_fsync_ms, factor_rounds, counts, modes)
 
 
 async def _sample_factors(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[Case, list[Phase]]:
-    """Measure the series of `Plan.factor_series`. Each gets an equal part of the time that is left."""
+    """Measure the series of `Plan.factor_series`. Each gets an equal part of the time that is left.
+
+    The other kinds of write then get the fewest rounds that give a confidence interval.
+    """
 
     async def measure_case(case: Case) -> Phase:
         return await _measure_case(testbeds[case.setup], case, FACTOR_WINDOWS * plan.seconds)
@@ -96,6 +100,9 @@ async def _sample_factors(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict
         limit_s = max(0.0, end - time.monotonic()) / (len(series) - position)
         note(f"bench: comparing replication factors with {format_callers(cases[0].callers)}, for up to {limit_s:.0f} s")
         rounds |= await sample_until_narrow(cases, metric, measure_case, limit_s)
+    for cases in plan.other_factor_series():
+        note(f"bench: comparing replication factors: {cases[0].work_name}")
+        rounds |= await sample_until_narrow(cases, Metric.P50, measure_case, limit_s=0)
     return rounds
 
 

@@ -1,9 +1,11 @@
 """The replication benchmark's options, sentences and reports, on figures from a model instead of from clusters."""
 
+import asyncio
 import json
 import random
 import sys
 from dataclasses import replace
+from unittest.mock import AsyncMock, MagicMock
 from xml.etree import ElementTree
 
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from tenfold import compose
 from tenfold.bench import manual, replication
 from tenfold.bench.load import Phase
+from tenfold.bench.replication import runner
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import Counts
 from tenfold.bench.replication.findings import NOISE, compare_latencies
@@ -124,6 +127,14 @@ async def test_sampling_ends_when_the_interval_is_narrow_or_the_time_is_up(noise
     ratio = compare_factors(cases, rounds, Metric.P50)[3, 5]
     assert (ratio.pairs > PAIRS_MIN, ratio.is_narrow) == (is_extended, limit_s > 0)
     assert ratio.low < 5 / 3 < ratio.high
+
+
+def test_every_kind_of_write_is_compared_across_factors_in_rounds_of_its_own(run, monkeypatch):
+    run()
+    monkeypatch.setattr(runner, "_measure_case", AsyncMock(return_value=Phase("", 1, 1, latencies=[1])))
+    rounds = asyncio.run(runner._sample_factors(run.plan, MagicMock()))
+    assert [len(rounds[Case(Work.SEND, Setup(factor))]) for factor in (1, 3, 5)] == [PAIRS_MIN] * 3
+    assert {case.setup.replicas for case in rounds if case.work is Work.BLOB_CODED} == {3, 5}
 
 
 @pytest.mark.parametrize(("mode", "exit_code"), [("Redis SET, durable", 1), ("get, lease", 1), ("get, stale", 0)])
