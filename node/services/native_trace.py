@@ -23,6 +23,7 @@ from tenfold.proto.gen.kv_pb2 import KvAnswer, KvResult
 from tenfold.proto.gen.lock_pb2 import LockResult
 from tenfold.proto.gen.node_pb2 import QUERY, STALE, SubReply, SubRequest
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
+from tenfold.proto.gen.stream_group_pb2 import GroupOp
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamQuery
 from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnOp, TxnResults
 
@@ -76,8 +77,12 @@ def describe_operations(operations: Sequence[NamedOperation]) -> Details:
         shape="; ".join(dict.fromkeys(part.shape for part in parts)),
         keys=[key for part in parts for key in part.keys] if knows_keys else [],
         may_block=any(isinstance(message, StreamQuery) and message.wait_ms for _, _, message in operations),
-        is_housekeeping=True if all(name in SESSION_OPERATIONS for name, _, _ in operations) else None,
+        is_housekeeping=True if all(_maintains_session(name, message) for name, _, message in operations) else None,
     )
+
+
+def _maintains_session(name: str, message: object) -> bool:
+    return name in SESSION_OPERATIONS or (isinstance(message, GroupOp) and message.kind == GroupOp.BEAT)
 
 
 def _describe(name: str, resources: Sequence[str | bytes], message: object) -> _Part:
