@@ -42,9 +42,9 @@ def main() -> None:
         case _:
             sys.exit(__doc__)
     state.mkdir(exist_ok=True)
-    home = Path(pyflink.__file__).parent
-    os.environ.update(FLINK_HOME=str(home), FLINK_LOG_DIR=str(state), FLINK_PID_DIR=str(state))
-    os.execv(home / "bin" / program, [program, *arguments])
+    flink_directory = Path(pyflink.__file__).parent
+    os.environ.update(FLINK_HOME=str(flink_directory), FLINK_LOG_DIR=str(state), FLINK_PID_DIR=str(state))
+    os.execv(flink_directory / "bin" / program, [program, *arguments])
 
 
 if __name__ == "__main__":

@@ -71,8 +71,8 @@ class ObjectVersions(BodyReferences):
 
     def _assign_generation(self, new: BlobObject, previous: BlobObject | None, now_ms: int) -> None:
         """Give a new version its generation. It follows shard time, which never goes back, not even in a failover."""
-        taken = max(self._last_generation, generation_of(previous))
-        new.generation = self._last_generation = max(FIRST_GENERATION + now_ms * 1000, taken + 1)
+        highest_generation = max(self._last_generation, generation_of(previous))
+        new.generation = self._last_generation = max(FIRST_GENERATION + now_ms * 1000, highest_generation + 1)
         new.updates = new.updated_ms = 0  # A copy arrives with those of its source.
 
     def _require_object(self, bucket: str, key: str, version: str = "", etag: str = "") -> BlobObject:

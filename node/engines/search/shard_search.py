@@ -83,12 +83,12 @@ class ShardSearch:
         """Restrict the query to the matches with at least this score. Raises ElasticsearchError if they are many."""
         (threshold,) = array("f", [min_score])  # scores have 32 bits
         best = self._searcher.search(self._query, min(self._searcher.num_docs, SCAN_DOCUMENTS_MAX) + 1)
-        kept = [address for score, address in best.hits if score >= threshold]
-        if len(kept) > SCAN_DOCUMENTS_MAX:
+        qualifying_hits = [address for score, address in best.hits if score >= threshold]
+        if len(qualifying_hits) > SCAN_DOCUMENTS_MAX:
             raise request_error(f"over {SCAN_DOCUMENTS_MAX} documents of one shard reach [min_score]: raise it")
-        if len(kept) == match_count(best):
+        if len(qualifying_hits) == match_count(best):
             return self._query
-        ids = self._scanner.ids_query(stored_id(self._searcher.doc(address)) for address in kept)
+        ids = self._scanner.ids_query(stored_id(self._searcher.doc(address)) for address in qualifying_hits)
         return all_of(self._query, constant(ids, score=0.0))
 
     def _collapse(self, path: str, hits: list[RankedHit]) -> dict[Json, RankedHit]:

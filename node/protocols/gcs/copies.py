@@ -45,10 +45,10 @@ async def copy(call: Call) -> Json:
         raise unsupported("objects with a customer-provided key")
     must_encrypt = (await call.blob.cached_settings(call.bucket)).encrypted and not _is_encrypted(source)
     if call.blob.shard_of(bucket) == call.blob.shard_of(call.bucket) and not must_encrypt:
-        about = _describe_copy(call, source)
-        about.checksums.extend(source.about.checksums)
+        description = _describe_copy(call, source)
+        description.checksums.extend(source.about.checksums)
         reference = {"bucket": bucket, "key": key, "version": source.version}
-        step = {"kind": BlobOp.COPY, "key": call.key, "source": reference, "about": about}
+        step = {"kind": BlobOp.COPY, "key": call.key, "source": reference, "about": description}
         try:
             created = await call.commit(require_unchanged(source) | {"bucket": bucket}, step)
             return resources.object_resource(call, created)
@@ -107,7 +107,7 @@ def parse_composition(document: Json) -> Composition:
 async def compose(call: Call) -> Json:
     """Concatenate objects by writing their data again. As in Cloud Storage, the result has no MD5."""
     composition = parse_composition(call.document)
-    about = resources.describe(composition.destination or {})
+    description = resources.describe(composition.destination or {})
     sources = []
     guards = []
     for component in composition.source_objects:
@@ -120,8 +120,8 @@ async def compose(call: Call) -> Json:
         version = source.version if generation else ""
         guards.append({"kind": BlobOp.CHECK, "key": source.key, "version": version, "conditions": conditions})
     count = sum(int(from_pairs(source.about.headers).get(resources.COMPONENT_COUNT, 1)) for source in sources)
-    about.headers.add(name=resources.COMPONENT_COUNT, value=str(min(count, COMPONENT_COUNT_MAX)))
+    description.headers.add(name=resources.COMPONENT_COUNT, value=str(min(count, COMPONENT_COUNT_MAX)))
     data = chain_blocks(*map(call.blob.read_blocks, sources))
-    put = await prepare_put(call, data, about, encrypted=any(map(_is_encrypted, sources)))
+    put = await prepare_put(call, data, description, encrypted=any(map(_is_encrypted, sources)))
     put["etag"] += NOT_MD5_SUFFIX
     return resources.object_resource(call, await call.commit(*guards, put))

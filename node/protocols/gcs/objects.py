@@ -69,11 +69,11 @@ async def update(call: Call) -> Json:
     while True:
         stored = await call.find()
         target = {"key": call.key, "version": stored.version}
-        about = describe(call.document, stored.about)
+        description = describe(call.document, stored.about)
         guard = require_unchanged(stored)
         if not call.number("generation"):
             guard["version"] = ""  # It must also still be the live one.
-        change = target | {"kind": BlobOp.DESCRIBE, "about": about, "fields": ["headers", "meta"]}
+        change = target | {"kind": BlobOp.DESCRIBE, "about": description, "fields": ["headers", "meta"]}
         if updated := await _commit_unless_changed(call, guard, change, target | {"kind": BlobOp.CHECK}):
             return resources.object_resource(call, updated)
 

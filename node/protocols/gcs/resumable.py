@@ -41,11 +41,11 @@ class Chunk(NamedTuple):
 
 
 async def start(call: Call) -> Response:
-    about = describe(call.document)
-    about.headers.append(SESSION_MARK)
+    description = describe(call.document)
+    description.headers.append(SESSION_MARK)
     size = parse_number("X-Upload-Content-Length", call.headers.get("x-upload-content-length"))
     # The preconditions are evaluated by the last chunk. Here, CHECK only makes a leader of an older release refuse.
-    steps: list[Json] = [{"kind": BlobOp.CHECK}, {"kind": BlobOp.BEGIN, "key": call.key, "about": about}]
+    steps: list[Json] = [{"kind": BlobOp.CHECK}, {"kind": BlobOp.BEGIN, "key": call.key, "about": description}]
     _, begun = await call.blob.execute_all(call.bucket, steps)
     session = call.arguments | {"name": call.key, "upload_id": begun.upload}
     if hashes := expected_hashes(call):
@@ -89,13 +89,13 @@ async def _continue(call: Call, session: BlobAnswer) -> Reply:
         return await _finish(call, session, chunk, stored_bytes)
     if 0 < chunk.end - chunk.start < CHUNK_UNIT_BYTES:
         raise GcsError(f"Every chunk but the last must have at least {CHUNK_UNIT_BYTES} bytes.")
-    kept_end = chunk.end - chunk.end % CHUNK_UNIT_BYTES
-    if kept_end > stored_bytes:
+    aligned_end = chunk.end - chunk.end % CHUNK_UNIT_BYTES
+    if aligned_end > stored_bytes:
         if len(session.parts) + 1 >= CHUNKS_MAX:
             raise GcsError(f"An upload has at most {CHUNKS_MAX} chunks. Send larger ones.")
-        part = await _store_part(call, session.parts, _slice_body(call, chunk, stored_bytes, kept_end))
+        part = await _store_part(call, session.parts, _slice_body(call, chunk, stored_bytes, aligned_end))
         await call.blob.execute_all(call.bucket, [{"kind": BlobOp.CHECK}, _append_step(call, part)])
-        stored_bytes = kept_end
+        stored_bytes = aligned_end
     headers = {"Range": f"bytes=0-{stored_bytes - 1}"} if stored_bytes else {}
     if call.headers.get("x-guploader-no-308") == "yes":
         return Response(200, headers | {"X-Http-Status-Code-Override": "308"})

@@ -40,14 +40,19 @@ async def insert(call: Call) -> Json:
 
 
 async def prepare_put(
-    call: Call, data: AsyncIterator[bytes], about: BlobAbout, expected: Iterable[str] = (), *, encrypted: bool = False
+    call: Call,
+    data: AsyncIterator[bytes],
+    description: BlobAbout,
+    expected: Iterable[str] = (),
+    *,
+    encrypted: bool = False,
 ) -> Json:
     """Store and verify data, and return the operation that makes it the request's object."""
     digests = Digests(FIELD_OF_HASH)
     body = await store_data(call, data, digests, encrypted=encrypted)
     verify_hashes(expected, {algorithm: digests.base64(algorithm) for algorithm in FIELD_OF_HASH})
-    about.checksums.extend(to_pairs({"crc32c": digests.base64("crc32c")}))
-    put = {"kind": BlobOp.PUT, "key": call.key, "etag": digests.raw("md5").hex(), "about": about}
+    description.checksums.extend(to_pairs({"crc32c": digests.base64("crc32c")}))
+    put = {"kind": BlobOp.PUT, "key": call.key, "etag": digests.raw("md5").hex(), "about": description}
     return put | {"size": body.size, "bodies": [body]} if body else put
 
 

@@ -52,7 +52,7 @@ class Watcher(Protocol):
         """Send an event after the replies that precede `zxid`, and before all others."""
 
     def disconnect(self, reason: str = "") -> None:
-        """Close the connection, and log the reason if there is one. The session goes on."""
+        """Close the connection, and log the reason if there is one. The session stays open."""
 
 
 class Watches:

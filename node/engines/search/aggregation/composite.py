@@ -36,10 +36,12 @@ class Source:
         self.field = field
         self.order = parse_choice("order", aggregation.options.get("order", "asc"), "asc desc")
         self.has_missing_bucket = aggregation.flag("missing_bucket")
-        place = parse_choice("missing_order", aggregation.options.get("missing_order", "default"), "default first last")
-        if place != "default" and not self.has_missing_bucket:
+        missing_order = parse_choice(
+            "missing_order", aggregation.options.get("missing_order", "default"), "default first last"
+        )
+        if missing_order != "default" and not self.has_missing_bucket:
             raise request_error("[missing_order] requires [missing_bucket]")
-        self._is_missing_first = self.order == "asc" if place == "default" else place == "first"
+        self._is_missing_first = self.order == "asc" if missing_order == "default" else missing_order == "first"
         self._values = aggregation.value_format(field)
 
     def rank(self, part: Json) -> tuple[int, Json]:
