@@ -3,14 +3,20 @@
 A client is *admitted* from the start if the cluster has no secret, or if it is the cluster's own operating-system user
 on loopback. Any other must first send Tenfold's `USER:SECRET` with the scheme `digest`. An admitted client may add
 further `digest` identities for ACLs.
+
+A revoked credential leaves no record, so it is recognised by the form of its secret. If it passed for such an identity,
+a client of the cluster's own user would get the owner's rights by reconnecting.
 """
 
 from __future__ import annotations
 
+import re
 from base64 import b64encode
 from hashlib import sha1
 
+from tenfold.client.access import SECRET_BYTES
 from tenfold.cluster.access.credential import Credential
+from tenfold.cluster.access.grants import is_credential_name
 from tenfold.cluster.errors import Unauthenticated
 from tenfold.cluster.protocols import USER, ProtocolSettings
 from tenfold.node.access.table import CredentialTable
@@ -19,6 +25,7 @@ from tenfold.proto.gen.zookeeper_pb2 import ZkCaller
 
 IDENTITIES_MAX = 16
 USER_CHARACTERS_MAX = 256
+ISSUED_SECRET = re.compile(f"[0-9a-f]{{{2 * SECRET_BYTES}}}")
 
 
 class Login:
@@ -28,6 +35,7 @@ class Login:
         self._settings = settings
         self._credentials = credentials
         self.is_admitted = is_own_user or not settings.secret
+        self._is_owner_without_login = is_own_user and bool(settings.secret)
         self.credential: Credential | None = None
 
     async def add(self, scheme: str, auth: str, caller: ZkCaller) -> None:
@@ -49,4 +57,8 @@ class Login:
             except Unauthenticated:
                 raise ZooKeeperError(Error.AUTH_FAILED, "wrong secret") from None
             self.is_admitted = True
+            self._is_owner_without_login = False
+        elif self._is_owner_without_login and is_credential_name(user) and ISSUED_SECRET.fullmatch(secret):
+            advice = f"for an ACL identity, choose a password that is not {len(secret)} hexadecimal digits"
+            raise ZooKeeperError(Error.AUTH_FAILED, f"the credential {user!r} is revoked or unknown; {advice}")
         caller.digests.append(digest)

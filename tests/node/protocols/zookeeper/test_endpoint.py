@@ -104,6 +104,23 @@ def test_a_grant_covers_the_paths_with_its_prefix(cluster, start_kazoo, connect)
     assert {client.receive() for _ in refused} == {(Error.NO_AUTH, b"")}
 
 
+@pytest.mark.parametrize("change", ["revoke", "rotate"])
+def test_a_local_client_gains_no_rights_by_reconnecting_with_an_invalid_credential(cluster, connect, change):
+    client = connect()
+    with SyncClient(cluster.addresses) as owner:
+        login = Op.AUTH, 0, "digest", f"{change}:{owner.access.create(change, 'read:zookeeper').secret}"
+        assert client.call(*login)[0] == 0
+        getattr(owner.access, change)(change)
+    with pytest.raises(ConnectionError):
+        client.receive()
+    for reconnected in (connect(session=client.session, password=client.password), connect()):
+        reconnected.send(login, create(f"/{change}"))
+        assert reconnected.receive()[0] == Error.AUTH_FAILED
+    other = connect()
+    assert other.call(Op.AUTH, 0, "digest", "ada:lovelace")[0] == 0
+    assert other.call(Op.EXISTS, f"/{change}", False)[0] == Error.NO_NODE
+
+
 def test_a_retry_after_a_lost_reply_duplicates_a_sequential_znode_but_not_a_lock(cluster, start_kazoo):
     client = start_kazoo()
     client.ensure_path("/jobs/lock")
