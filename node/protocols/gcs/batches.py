@@ -23,6 +23,7 @@ async def admit(batch: Call, hook: RequestHook) -> None:
     batch.operation = "batch"
     if batch.query:
         raise unsupported(f"the parameters {batch.query} of a whole batch")
+    routes.check_headers(batch)
     for part in mime.split_parts(batch.headers.get("content-type", ""), await batch.read_body(BYTES_MAX), CALLS_MAX):
         content_id = part.headers.get("content-id", "").strip("<>")
         try:
@@ -38,6 +39,8 @@ async def _admit_call(batch: Call, text: bytes, hook: RequestHook) -> Call:
     method, target, *_ = request_line.decode().split()
     url = urlsplit(target)
     headers, body = mime.parse_part(rest)
+    if headers.get("authorization") not in (None, batch.headers.get("authorization")):
+        raise unsupported("a call whose Authorization header differs from that of its batch")
     call = Call(batch.blob, batch.http, method, url.path, url.query, headers, body)
     await routes.admit(call, hook)
     if url.path.startswith("/upload") or call.arguments.get("alt") == "media" or call.operation.endswith(".list"):

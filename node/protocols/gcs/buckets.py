@@ -6,6 +6,7 @@ import re
 
 from tenfold.client.blob.state import from_pairs, s3_error_name
 from tenfold.cluster.errors import TenfoldError
+from tenfold.node.protocols.gcs.access import unreadable_fields
 from tenfold.node.protocols.gcs.call import Call, Json
 from tenfold.node.protocols.gcs.errors import GcsError, unsupported
 from tenfold.node.protocols.gcs.resources import patch_pairs, timestamp
@@ -96,7 +97,7 @@ def _patched_settings(previous: BlobSettings, resource: Json) -> BlobSettings:
 
 async def _read_resource(call: Call, row: BlobBucket) -> Json:
     settings = (await call.blob.run_query(BlobQuery.SETTINGS, row.name)).settings
-    return {
+    resource: Json = {
         "kind": "storage#bucket",
         "id": row.name,
         "name": row.name,
@@ -107,3 +108,6 @@ async def _read_resource(call: Call, row: BlobBucket) -> Json:
         "versioning": {"enabled": settings.versioning == "Enabled"},
         "labels": from_pairs(settings.tags),
     }
+    for name in unreadable_fields(call, row.name, settings.policy):
+        del resource[name]
+    return resource

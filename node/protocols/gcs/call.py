@@ -51,6 +51,7 @@ class Call:
     key: str = ""
     sources: list[tuple[str, str]] = field(default_factory=list)
     """The buckets and keys that a copy, a move or a composition reads."""
+    names_source_generation: bool = False
     batched: list[tuple[str, Call | GcsError]] = field(default_factory=list)
     """The calls of a batch, or their refusals, each after its Content-ID."""
 

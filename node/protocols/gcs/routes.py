@@ -7,10 +7,8 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote
 
-from tenfold.cluster.access.credential import Credential
-from tenfold.cluster.access.grants import Right
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.gcs import buckets, copies, listings, objects, resumable, uploads
+from tenfold.node.protocols.gcs import access, buckets, copies, listings, objects, resumable, uploads
 from tenfold.node.protocols.gcs.call import CONDITION_FIELDS, JSON_BYTES_MAX, Call, checked_name, parse_json
 from tenfold.node.protocols.gcs.errors import GcsError, unsupported
 from tenfold.node.protocols.gcs.responses import Reply, parse_fields
@@ -95,8 +93,7 @@ async def admit(call: Call, hook: RequestHook) -> None:
     if call.operation in ("objects.insert", "uploads.start"):
         call.document = await uploads.read_resource(call)
     _set_names(call, names)
-    if call.http.credential is not None:
-        _authorize(call, call.http.credential, hook)
+    await access.authorize(call, hook)
 
 
 def _match(call: Call) -> tuple[str, dict[str, str]]:
@@ -113,7 +110,6 @@ def _match(call: Call) -> tuple[str, dict[str, str]]:
 
 
 def _check_parameters(call: Call) -> None:
-    is_get = call.operation == "objects.get"
     for name, value in call.arguments.items():
         if name not in FOR_ALL and name not in ROUTES[call.operation].parameters:
             raise unsupported(f"the parameter {name} of {call.operation}")
@@ -121,14 +117,19 @@ def _check_parameters(call: Call) -> None:
             call.arguments[name] = value.lower()
             if value.lower() not in SUPPORTED_VALUES[name]:
                 raise unsupported(f"{name}={value}")
-    if call.arguments.get("alt") == "media" and not is_get:
+    if call.arguments.get("alt") == "media" and call.operation != "objects.get":
         raise unsupported(f"alt=media in {call.operation}")
-    for name in call.headers:
-        if name.startswith(UNSUPPORTED_HEADERS) or (name.startswith("if-") and not is_get):
-            raise unsupported(f"the header {name} in {call.operation}")
+    check_headers(call)
     # These are parsed now, so that a malformed one is refused before anything is stored.
     parse_fields(call.arguments.get("fields", ""))
     call.conditions()
+
+
+def check_headers(call: Call) -> None:
+    """Refuse a header that the handler would ignore."""
+    for name in call.headers:
+        if name.startswith(UNSUPPORTED_HEADERS) or (name.startswith("if-") and call.operation != "objects.get"):
+            raise unsupported(f"the header {name} in {call.operation}")
 
 
 def _set_names(call: Call, names: dict[str, str]) -> None:
@@ -140,16 +141,8 @@ def _set_names(call: Call, names: dict[str, str]) -> None:
     if "source_key" in names:
         source_bucket = buckets.checked_bucket_name(names.get("source_bucket", call.bucket))
         call.sources = [(source_bucket, checked_name(names["source_key"]))]
+        call.names_source_generation = bool(call.number("sourceGeneration"))
     if call.operation == "objects.compose":
         components = copies.parse_composition(call.document).source_objects
         call.sources = [(call.bucket, checked_name(component.name)) for component in components]
-
-
-def _authorize(call: Call, credential: Credential, hook: RequestHook) -> None:
-    if call.operation == "buckets.get":  # Clients send it before anything else, so a right on any key suffices.
-        credential.require_some(Right.READ, "blob", f"{call.bucket}/")
-        return
-    key_or_prefix = call.key or call.arguments.get("prefix", "")
-    hook.authorize(credential, call.operation, [f"{call.bucket}/{key_or_prefix}"] if call.bucket else [])
-    for bucket, key in call.sources:
-        credential.require(Right.WRITE if call.operation == "objects.move" else Right.READ, "blob", f"{bucket}/{key}")
+        call.names_source_generation = any(component.generation for component in components)

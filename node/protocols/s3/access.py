@@ -17,7 +17,6 @@ and every refusal use the current settings.
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -27,11 +26,11 @@ from tenfold.cluster.access.grants import Right, right_for
 from tenfold.cluster.errors import PermissionDenied, TenfoldError
 from tenfold.cluster.protocols import USER
 from tenfold.node.protocols.s3 import acls, actions
-from tenfold.node.protocols.s3.bucket_policy import ROOT_ARN, USER_ARN_PREFIX, AccessRequest, Effect, parse_policy
+from tenfold.node.protocols.s3.bucket_policy import AccessRequest, Effect, global_context, parse_policy
 from tenfold.node.protocols.s3.call import Call
 from tenfold.node.protocols.s3.errors import LONG_QUOTED_VALUE_MAX, S3Error
 from tenfold.node.protocols.s3.policy_conditions import CREATION_KEYS, HEADER_KEYS, OBJECT_TAG, QUERY_KEYS
-from tenfold.node.protocols.s3.responses import ACCOUNT, bucket_arn
+from tenfold.node.protocols.s3.responses import bucket_arn
 from tenfold.proto.gen.blob_pb2 import BlobAcl, BlobObject, BlobSettings
 
 OPEN_TO_USERS_OF_A_BUCKET = frozenset(("HeadBucket", "GetBucketLocation"))
@@ -265,27 +264,15 @@ def _policy_question(call: Call, need: RequiredAction, stored: BlobObject | None
     """
     request = call.request
     user = _sender_name(call)
-    now_s = time.time()
     values = {
-        "aws:currenttime": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s)),
-        "aws:epochtime": str(int(now_s)),
-        "aws:referer": request.headers.get("referer"),
-        "aws:securetransport": "true" if request.scheme == "https" else "false",
-        "aws:sourceip": request.remote,
-        "aws:useragent": request.headers.get("user-agent"),
         "s3:versionid": need.version or None,
         **{key: call.headers.get(header) for key, header in HEADER_KEYS.items()},
     }
     if need.action in actions.LISTING_ACTIONS:
         values |= {key: call.arguments.get(parameter) for key, parameter in QUERY_KEYS.items()}
-    if user:
-        values["aws:principalaccount"] = ACCOUNT
-        values["aws:principalarn"] = ROOT_ARN if user == USER else USER_ARN_PREFIX + user
-        values["aws:principalisawsservice"] = "false"
-        values["aws:username"] = user
     if stored is not None:
         values |= {OBJECT_TAG + tag.name: tag.value for tag in stored.about.tags}
-    context = {key: value for key, value in values.items() if value is not None}
+    context = global_context(request, user) | {key: value for key, value in values.items() if value is not None}
     continues_upload = request.operation in UPLOAD_CONTINUATIONS and need.action == "PutObject"
     return AccessRequest(
         user, need.action, _resource_arn(need), context, CREATION_KEYS if continues_upload else frozenset()

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -17,9 +18,11 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from tenfold.cluster.protocols import USER
+from tenfold.node.protocols.http.server import Request
 from tenfold.node.protocols.s3.actions import POLICY_ACTIONS
 from tenfold.node.protocols.s3.policy_conditions import (
     OBJECT_TAG,
+    QUERY_KEYS,
     Condition,
     malformed,
     matches_wildcard,
@@ -68,6 +71,27 @@ class AccessRequest(NamedTuple):
     settled_keys: frozenset[str] = frozenset()
     """Condition keys that were checked when this request's multipart upload was created, and that later requests of the
     upload do not carry. A condition on one of them never refuses this request."""
+    is_s3: bool = True
+    """A request of another protocol has no `s3:` keys but those of a listing. A condition on any other fails closed."""
+
+
+def global_context(request: Request, user: str) -> dict[str, str]:
+    """Return the values of the `aws:` condition keys that a request has. `user` is "" if it is anonymous."""
+    now_s = time.time()
+    values = {
+        "aws:currenttime": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(now_s)),
+        "aws:epochtime": str(int(now_s)),
+        "aws:referer": request.headers.get("referer"),
+        "aws:securetransport": "true" if request.scheme == "https" else "false",
+        "aws:sourceip": request.remote,
+        "aws:useragent": request.headers.get("user-agent"),
+    }
+    if user:
+        values["aws:principalaccount"] = ACCOUNT
+        values["aws:principalarn"] = ROOT_ARN if user == USER else USER_ARN_PREFIX + user
+        values["aws:principalisawsservice"] = "false"
+        values["aws:username"] = user
+    return {key: value for key, value in values.items() if value is not None}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +118,8 @@ class Statement:
         """Evaluate a condition. One on a key in `settled_keys` holds for an Allow and fails for a Deny."""
         if condition.key in question.settled_keys:
             return self.effect is Effect.ALLOW
+        if not question.is_s3 and condition.key.startswith("s3:") and condition.key not in QUERY_KEYS:
+            return self.effect is Effect.DENY
         return condition.holds(question.context)
 
     def _lists_user(self, user: str) -> bool:

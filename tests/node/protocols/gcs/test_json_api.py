@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import http.client
+import json
 import random
 import secrets
 from base64 import b64encode
@@ -35,6 +36,13 @@ def cluster():
 def client(cluster):
     with closing(storage_client(cluster.env())) as client:
         yield client
+
+
+@pytest.fixture(scope="module")
+def s3(cluster):
+    env = cluster.env()
+    session = boto3.Session(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
+    return session.client("s3", endpoint_url=env["AWS_ENDPOINT_URL"])
 
 
 @pytest.fixture
@@ -250,10 +258,7 @@ def test_the_calls_of_a_batch_fail_separately(cluster, client, bucket):
     assert names(bucket) == ["a", "c"]
 
 
-def test_s3_shares_the_objects_of_an_encrypted_bucket(cluster, client):
-    env = cluster.env()
-    session = boto3.Session(env["AWS_ACCESS_KEY_ID"], env["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
-    s3 = session.client("s3", endpoint_url=env["AWS_ENDPOINT_URL"])
+def test_s3_shares_the_objects_of_an_encrypted_bucket(cluster, client, s3):
     with SyncClient(cluster.addresses) as owner:
         owner.blob.create("shared", encrypted=True)
     bucket = client.bucket("shared")
@@ -289,10 +294,93 @@ def test_rights_cover_sources_listings_and_batches(cluster, bucket):
     assert names(bucket) == ["private"]
 
 
+def test_a_call_with_its_own_token_does_not_get_the_rights_of_its_batch(bucket):
+    put(bucket, "a")
+    body = f"--b\n\nDELETE /storage/v1/b/{bucket.name}/o/a HTTP/1.1\nAuthorization: Bearer reader:secret\n\n\n--b--"
+    reply = send(
+        bucket, "POST", "/batch/storage/v1", data=body, headers={"Content-Type": "multipart/mixed; boundary=b"}
+    )
+    assert ("Authorization" in reply.text, names(bucket)) == (True, ["a"])
+
+
+def deny(s3, bucket, action, suffix="*", **elements):
+    statement = {"Effect": "Deny", "Principal": "*", "Action": f"s3:{action}"}
+    statement["Resource"] = f"arn:aws:s3:::{bucket.name}{suffix}"
+    s3.put_bucket_policy(Bucket=bucket.name, Policy=json.dumps({"Statement": statement | elements}))
+
+
+@pytest.mark.parametrize(
+    ("action", "suffix", "request_line", "document"),
+    [
+        ("GetObject", "/a", "GET /download/{}/o/a?alt=media", None),
+        ("GetObject", "/a", "GET /{}/o/a?generation=1", None),
+        ("GetObject", "/a", "PATCH /{}/o/a", {}),
+        ("GetObject", "/a", "POST /{}/o/a/copyTo/b/other/o/b", None),
+        ("GetObject", "/a", "POST /{}/o/b/compose", {"sourceObjects": [{"name": "a"}]}),
+        ("GetObjectVersion", "/a", "POST /{}/o/b/compose", {"sourceObjects": [{"name": "a", "generation": 1}]}),
+        ("GetObjectVersion", "/a", "POST /{}/o/a/rewriteTo/b/other/o/b?sourceGeneration=1", None),
+        ("PutObject", "/b", "POST /upload/{}/o?name=b", None),
+        ("PutObject", "/b", "POST /upload/{}/o?uploadType=resumable", {"name": "b"}),
+        ("PutObject", "/b", "PUT /upload/{}/o?name=b&upload_id=1", None),
+        ("PutObject", "/b", "POST /{}/o/a/moveTo/o/b", None),
+        ("DeleteObject", "/a", "POST /{}/o/a/moveTo/o/b", None),
+        ("DeleteObject", "/a", "DELETE /{}/o/a", None),
+        ("DeleteObjectVersion", "/a", "DELETE /{}/o/a?generation=1", None),
+        ("ListBucket", "", "GET /{}/o", None),
+        ("ListBucketVersions", "", "GET /{}/o?versions=True", None),
+        ("PutBucketVersioning", "", "PATCH /{}", {"versioning": None}),
+        ("DeleteBucket", "", "DELETE /{}", None),
+    ],
+)
+def test_a_bucket_policy_denies_the_equivalent_call(s3, bucket, action, suffix, request_line, document):
+    put(bucket, "a")
+    deny(s3, bucket, action, suffix)
+    reply = send(bucket, *request_line.split(), json=document)
+    assert (reply.status_code, f"s3:{action} " in reply.text) == (403, True)
+    s3.delete_bucket_policy(Bucket=bucket.name)
+    assert names(bucket) == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("condition", "path", "status"),
+    [
+        ({"Bool": {"aws:SecureTransport": "false"}}, "/{}/o/a", 403),
+        ({"NotIpAddress": {"aws:SourceIp": "127.0.0.0/8"}}, "/{}/o/a", 200),
+        ({"StringNotLike": {"s3:prefix": "a*"}}, "/{}/o?prefix=a", 200),
+        ({"StringNotLike": {"s3:prefix": "a*"}}, "/{}/o", 403),
+        ({"StringEquals": {"s3:ExistingObjectTag/secret": "yes"}}, "/{}/o/a", 403),
+        ({"NumericEquals": {"aws:UserAgent": "1"}}, "/{}/o/a", 403),
+    ],
+)
+def test_a_policy_condition_is_evaluated_or_fails_closed(s3, bucket, condition, path, status):
+    put(bucket, "a")
+    deny(s3, bucket, "*", Condition=condition)
+    assert send(bucket, "GET", path).status_code == status
+
+
+def test_a_policy_denies_only_its_principal_and_its_keys_in_a_batch(cluster, s3, bucket):
+    with SyncClient(cluster.addresses) as owner:
+        login = Login("denied", owner.access.create("denied", "write:gcs").secret)
+    limited = storage_client(cluster.env(login)).bucket(bucket.name)
+    deny(s3, bucket, "*", "/a", Principal={"AWS": "arn:aws:iam::000000000000:user/denied"})
+    put(bucket, "a")
+    put(limited, "b")
+    with pytest.raises(exceptions.Forbidden), limited.client.batch():
+        limited.delete_blobs(["a", "b"])
+    assert names(bucket) == ["a"]
+
+
+def test_a_policy_hides_settings_in_the_list_of_buckets(s3, bucket):
+    deny(s3, bucket, "GetBucketTagging")
+    (resource,) = send(bucket, "GET", f"/storage/v1/b?prefix={bucket.name}").json()["items"]
+    assert resource.keys() & {"labels", "versioning"} == {"versioning"}
+
+
 @pytest.mark.parametrize(
     ("path", "options", "named"),
     [
         ("/{}/notificationConfigs", {}, "notificationConfigs"),
+        ("/batch/storage/v1", {"headers": {"If-Match": "1"}}, "if-match"),
         ("/bucket/key", {}, "XML API"),
         ("/storage/v1/b", {"json": {"name": "abc", "lifecycle": {}}}, "lifecycle"),
         ("/storage/v1/b", {"data": '{"a":' + "[" * 100_000}, "JSON"),
