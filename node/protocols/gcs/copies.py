@@ -82,6 +82,8 @@ async def rewrite(call: Call) -> Json:
 async def move(call: Call) -> Json:
     """Rename an object atomically."""
     ((bucket, key),) = call.sources
+    if call.document:
+        raise unsupported(f"the field {min(call.document)} in objects.move")
     if key == call.key:
         raise GcsError("The source and the destination of a move must have different names.")
     moved = await call.commit(

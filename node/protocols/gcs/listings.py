@@ -75,8 +75,10 @@ def _compile_glob(glob: str) -> Callable[[str], object]:
             pattern += token.replace("[!", "[^", 1)
         else:
             pattern += WILDCARDS.get(token) or re2.escape(token[-1])
+    options = re2.Options()
+    options.log_errors = False
     try:
-        matches: Callable[[str], object] = re2.compile(pattern).fullmatch
+        matches: Callable[[str], object] = re2.compile(pattern, options).fullmatch
     except re2.error:
         raise GcsError("matchGlob is not a valid glob.") from None
     return matches

@@ -6,7 +6,7 @@ import re
 from email.utils import formatdate
 
 from tenfold.client.blob.bodies import chain_blocks, single_block
-from tenfold.client.blob.state import from_pairs, s3_error_name
+from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.http_conditions import evaluate_preconditions, resolve_byte_range
 from tenfold.node.engines.blob.generations import generation_of, metageneration_of
@@ -17,6 +17,7 @@ from tenfold.node.protocols.gcs.responses import Reply
 from tenfold.node.protocols.http.server import Response
 from tenfold.proto.gen.blob_pb2 import BlobObject, BlobOp
 
+CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 RANGE = re.compile(r"bytes=([0-9]{0,19})-([0-9]{0,19})")
 
 
@@ -49,7 +50,9 @@ async def _download(call: Call, stored: BlobObject) -> Response:
 
 
 def _download_headers(stored: BlobObject) -> dict[str, str]:
-    described = resources.DEFAULT_HEADERS | from_pairs(stored.about.headers)
+    described = resources.DEFAULT_HEADERS | {  # Tenfold's Python client can store a value that no header can carry.
+        pair.name: pair.value for pair in stored.about.headers if not CONTROL_CHARACTER.search(pair.value)
+    }
     headers = {name: described[name] for name in resources.HEADER_OF_FIELD.values() if name in described}
     if hashes := resources.hashes_of(stored):
         headers["x-goog-hash"] = ",".join(f"{algorithm}={value}" for algorithm, value in hashes.items())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from base64 import b64encode
 from collections.abc import Iterable
+from datetime import datetime
 from urllib.parse import quote
 
 from tenfold.client.blob.state import from_pairs, to_datetime, to_pairs
@@ -85,6 +86,13 @@ def timestamp(ms: int) -> str:
     return to_datetime(ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
+def _is_timestamp(text: str) -> bool:
+    try:
+        return datetime.fromisoformat(text).tzinfo is not None
+    except ValueError:
+        return False
+
+
 def describe(resource: Json, previous: BlobAbout | None = None) -> BlobAbout:
     """Return the headers and the metadata of `previous`, patched with a resource. A null removes a value."""
     headers = from_pairs(previous.headers) if previous else {}
@@ -98,6 +106,8 @@ def describe(resource: Json, previous: BlobAbout | None = None) -> BlobAbout:
             headers[HEADER_OF_FIELD[name]] = value or ""
         elif name not in OUTPUT_FIELDS and value:
             raise unsupported(f"the object field {name}")
+    if resource.get("customTime") and not _is_timestamp(resource["customTime"]):
+        raise GcsError("customTime must be a time such as 2026-05-01T12:00:00Z.")
     if resource.get("storageClass") not in (None, *STORAGE_CLASSES):
         raise GcsError(f"storageClass must be one of {', '.join(STORAGE_CLASSES)}.")
     return BlobAbout(headers=to_pairs((name, value) for name, value in headers.items() if value), meta=metadata)

@@ -128,7 +128,9 @@ def _check_parameters(call: Call) -> None:
 def check_headers(call: Call) -> None:
     """Refuse a header that the handler would ignore."""
     for name in call.headers:
-        if name.startswith(UNSUPPORTED_HEADERS) or (name.startswith("if-") and call.operation != "objects.get"):
+        is_unchecked_condition = name.startswith("if-") and call.operation != "objects.get"
+        is_unchecked_hash = name == "x-goog-hash" and not call.path.startswith("/upload")
+        if name.startswith(UNSUPPORTED_HEADERS) or is_unchecked_condition or is_unchecked_hash:
             raise unsupported(f"the header {name} in {call.operation}")
 
 

@@ -121,6 +121,19 @@ def test_ranges_and_compressed_objects(bucket):
     assert packed.download_as_bytes() == b"text"
 
 
+def test_a_download_omits_a_stored_value_that_no_header_can_carry(cluster, bucket):
+    with SyncClient(cluster.addresses) as owner:
+        owner.blob.put(bucket.name, "a", b"x", content_type="text/plain\n")
+    assert send(bucket, "GET", "/{}/o/a?alt=media").content == b"x"
+
+
+def test_a_custom_time_is_stored(bucket):
+    blob = put(bucket, "a")
+    blob.custom_time = blob.time_created
+    blob.patch()
+    assert bucket.get_blob("a").custom_time == blob.time_created
+
+
 def test_a_session_skips_repeated_bytes_and_refuses_gaps_and_wrong_checksums(bucket):
     session = bucket.blob("a").create_resumable_upload_session(if_generation_match=0)
     with ThreadPoolExecutor(4) as pool:
@@ -210,6 +223,11 @@ def test_listings(cluster, bucket):
     with cluster.faults.short_page("gcs"):
         assert len(send(bucket, "GET", "/{}/o").json()["items"]) == 2
         assert names(bucket) == keys
+
+
+def test_an_invalid_glob_is_not_copied_to_the_log(cluster, bucket):
+    assert send(bucket, "GET", "/{}/o?matchGlob=[unclosed").status_code == 400
+    assert "unclosed" not in cluster.layout.log_path("n1").read_text()
 
 
 def test_copies_within_and_between_shards(client, bucket):
@@ -381,6 +399,9 @@ def test_a_policy_hides_settings_in_the_list_of_buckets(s3, bucket):
     [
         ("/{}/notificationConfigs", {}, "notificationConfigs"),
         ("/batch/storage/v1", {"headers": {"If-Match": "1"}}, "if-match"),
+        ("/{}/o/a/moveTo/o/b", {"json": {"cacheControl": "private"}}, "cacheControl"),
+        ("/{}/o/a/compose", {"headers": {"X-Goog-Hash": "md5=AAAA"}}, "x-goog-hash"),
+        ("/upload/{}/o?name=a&uploadType=resumable", {"json": {"customTime": "today"}}, "customTime"),
         ("/bucket/key", {}, "XML API"),
         ("/storage/v1/b", {"json": {"name": "abc", "lifecycle": {}}}, "lifecycle"),
         ("/storage/v1/b", {"data": '{"a":' + "[" * 100_000}, "JSON"),
