@@ -56,9 +56,10 @@ class PeerChannel(GrpcChannel):
         finally:
             await lookup.close()  # Even an unused connection keeps waking grpcio's threads.
         host, rpc_port = split_address(self.address)
+        stream = Http2ClientStream(RAFT_STREAM, self.address, self._limits)
         try:
-            _, stream = await asyncio.get_running_loop().create_connection(
-                lambda: Http2ClientStream(RAFT_STREAM, self.address, self._limits),
+            await asyncio.get_running_loop().create_connection(
+                lambda: stream,
                 host,
                 location.port or rpc_port,
                 ssl=self._tls_context,
@@ -66,6 +67,9 @@ class PeerChannel(GrpcChannel):
             )
         except OSError as error:
             raise ChannelBroken(str(error), sent=False) from None
+        except asyncio.CancelledError:
+            stream.connection_lost(None)  # uvloop closes a connection that it has just made without reporting that.
+            raise
         return stream
 
     async def close(self) -> None:

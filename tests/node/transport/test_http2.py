@@ -2,12 +2,14 @@
 
 import asyncio
 import os
+import socket
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import hpack
 import pytest
+import uvloop
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
@@ -18,7 +20,7 @@ from tenfold.node.transport import http2, raft_listener
 from tenfold.node.transport.http2 import CALL, DATA, HEADERS, PREFACE, Http2ClientStream, encode_frame
 from tenfold.node.transport.peer_channel import PeerChannel
 from tenfold.node.transport.server import Server
-from tenfold.proto.gen.peer_pb2 import Frame
+from tenfold.proto.gen.peer_pb2 import Frame, LocateReply
 from tests.refused import refused
 
 HOST = "127.0.0.1"
@@ -207,3 +209,24 @@ async def test_split_headers_unknown_frames_and_the_reserved_bit_are_accepted():
         + STATUS_OK
     )
     assert [await stream.read(), await stream.read()] == [Frame(), None]
+
+
+def test_an_attempt_that_is_cancelled_as_it_connects_stops_its_pings(monkeypatch):
+    monkeypatch.setattr(GrpcChannel, "call", AsyncMock(return_value=LocateReply()))
+    connection_made = Http2ClientStream.connection_made
+
+    async def connect():
+        def connect_and_cancel(stream, transport):
+            connection_made(stream, transport)
+            timers.append(stream._timer)
+            attempt.cancel()
+
+        timers = []
+        monkeypatch.setattr(Http2ClientStream, "connection_made", connect_and_cancel)
+        with socket.create_server((HOST, 0)) as listener:
+            attempt = PeerChannel(f"{HOST}:{listener.getsockname()[1]}", DEFAULT, TCP).stream("Peer", "Frames")
+            with pytest.raises(ChannelBroken):
+                await attempt.read()
+        assert timers[0].cancelled()
+
+    uvloop.run(connect())
