@@ -260,8 +260,8 @@ def idle_text(shard_map: meta_pb2.ShardMap, driver: node_pb2.DriverStatusReply |
 
 
 def zones_text(shard_map: meta_pb2.ShardMap) -> list[str]:
-    """Return a warning for each zone that some shard cannot lose, if the cluster has several zones."""
-    if len(set(zones_of(shard_map).values())) <= 1:
+    """Return a warning for each zone that some shard cannot lose, if there are several zones and enough replicas."""
+    if len(set(zones_of(shard_map).values())) <= 1 or shard_map.replication_factor < REDUNDANT_REPLICAS_MIN:
         return []
     return [
         f"without zone {zone}, {format_count(count, 'shard', 'shards')} would have no majority; "

@@ -197,3 +197,9 @@ def test_a_replica_that_catches_up_is_shown_at_its_own_node_as_its_current_leade
         "phase": "snapshot",
         "slows_writes": True,
     }
+
+
+@pytest.mark.parametrize(("replicas", "warnings"), [(1, 0), (2, 0), (3, 0), (4, 1)])
+def test_zones_are_not_blamed_for_a_factor_without_redundancy(replicas, warnings):
+    members = [(f"n{number}", f"n{number}:1", zone) for number, zone in enumerate("abca", 1)]
+    assert len(view.zones_text(first_map(bytes(16), members, 2, replicas))) == warnings
