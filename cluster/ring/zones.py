@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from fractions import Fraction
 from typing import TYPE_CHECKING
 
 from tenfold.cluster.errors import invalid
@@ -67,3 +68,21 @@ def critical_zones(shard_map: ShardMap) -> Counter[str]:
         counts = Counter(zones[node] for node in voters if node in zones)
         critical.update(zone for zone, count in counts.items() if 2 * count >= len(voters))
     return critical
+
+
+def is_majority(nodes: Collection[str], members: Collection[str], shard_map: ShardMap | None) -> bool:
+    """Return whether `nodes`, a subset of `members`, are a majority of the cluster.
+
+    If the shards can do without a zone that has half of the members or more, that zone counts for less than half.
+    """
+    zones = zones_of(shard_map) if shard_map and len(nodes) < len(members) else {}
+    if not (shard_map and zones):
+        return 2 * len(nodes) > len(members)
+    voters = zone_tolerant_voters(members, zones)
+    critical = critical_zones(shard_map)
+    voters += [node for node in members if node not in voters and zones.get(node) in critical]
+    present, votes, sizes = (
+        Counter(failure_domain(node, zones) for node in group) for group in (nodes, voters, members)
+    )
+    # The nodes of a zone share its votes equally.
+    return 2 * sum(Fraction(present[domain] * votes[domain], size) for domain, size in sizes.items()) > len(voters)

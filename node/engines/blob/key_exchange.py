@@ -20,6 +20,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.key_ring import KEY_BYTES, Ring
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.remote.master_keys import exchange_with
+from tenfold.cluster.ring.zones import is_majority
 from tenfold.node.engines.background import log_and_skip_errors
 from tenfold.proto.gen.cluster_pb2 import KeyRing
 
@@ -99,10 +100,11 @@ class KeyExchange:
         for ring in rings.values():
             own_ring = await self._merge(ring)
         self._up_to_date_peers = set(rings)
-        node_count = 1 + len(host.node.peers.members())
+        rings[host.node.config.node] = own_ring
+        members = [host.node.config.node, *host.node.peers.members()]
         for name in own_ring:
-            holder_count = 1 + sum(name in ring for ring in rings.values())  # This node and its peers.
-            if holder_count > node_count // 2:
+            holders = [node for node in members if name in rings.get(node, ())]
+            if is_majority(holders, members, host.node.map.current):
                 self._on_majority.add(name)
 
     async def _read_ring(self) -> Ring:

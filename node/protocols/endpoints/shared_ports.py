@@ -19,8 +19,10 @@ from collections.abc import Collection
 import structlog
 
 from tenfold.cluster.periodic import wait_until_due
+from tenfold.cluster.ring.zones import is_majority
 from tenfold.node.protocols.endpoints.listeners import Address, SharedPort
 from tenfold.node.protocols.endpoints.siblings import Report, Siblings
+from tenfold.proto.gen.meta_pb2 import ShardMap
 
 CHECK_EVERY_S = 0.25
 REPORT_VALID_S = 1.0
@@ -40,6 +42,7 @@ class SharedPorts:
         self._reports: dict[str, Report] = {}  # the latest of each sibling, by its name
         self._peers: frozenset[str] = frozenset()
         self._silent: frozenset[str] = frozenset()
+        self._shard_map: ShardMap | None = None
         self._exchange_due = False  # an exchange failed and must be repeated
 
     def join(self, key: str, name: str) -> None:
@@ -86,14 +89,15 @@ class SharedPorts:
 
     # -- health -------------------------------------------------------------------------------------------------------
 
-    def set_peers(self, peers: Collection[str], silent: Collection[str]) -> None:
-        """Record the other nodes of the cluster, and which of them are silent.
+    def set_peers(self, peers: Collection[str], silent: Collection[str], shard_map: ShardMap | None = None) -> None:
+        """Record the other nodes of the cluster, and which of them are silent. `shard_map` has their zones.
 
         This repeats the health check, and starts an exchange if the set of silent peers has changed.
         """
         changed = self._silent != frozenset(silent)
         self._peers = frozenset(peers)
         self._silent = frozenset(silent)
+        self._shard_map = shard_map
         self._check_health()
         if changed:
             self.exchange_soon()
@@ -111,9 +115,8 @@ class SharedPorts:
     def _check_health(self) -> None:
         """Decide whether this node is isolated, and which addresses a healthy sibling serves. Inform the ports."""
         cannot_hear_us = {name for name, report in self._reports.items() if self._name in report.silent}
-        node_count = 1 + len(self._peers)  # both counts include this node
-        in_contact_count = 1 + len(self._peers - self._silent - cannot_hear_us)
-        isolated = in_contact_count <= node_count // 2
+        in_contact = self._peers - self._silent - cannot_hear_us
+        isolated = not is_majority([self._name, *in_contact], [self._name, *self._peers], self._shard_map)
         if isolated != self.isolated:
             self.isolated = isolated
             log.info("lost contact with the majority" if isolated else "regained contact with the majority")

@@ -7,7 +7,7 @@ import pytest
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.shard_map import first_map
-from tenfold.cluster.ring.zones import critical_zones, expand_zones
+from tenfold.cluster.ring.zones import critical_zones, expand_zones, is_majority
 from tenfold.node.engines.postgres.election import State, next_voters, non_voters
 from tests.cluster.ring.map_helpers import CLUSTER, apply_moves, loads, new_map
 
@@ -64,3 +64,19 @@ def test_a_zone_stands_for_its_nodes():
     for unknown in "zone:c", "zone:":
         with pytest.raises(InvalidArgument, match="known zones are: a, b"):
             expand_zones([unknown], named(["a", "b", ""]))
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_the_majority_is_on_the_side_of_a_partition_that_has_the_quorums(layout):
+    zones = named(layout)
+    shard_map = first_map(CLUSTER, [(node, f"{node}:1", zone) for node, zone in zones.items()], 2, 3)
+    apply_moves(shard_map, Planner().plan(shard_map).moves)
+    whole_zones = [{node for node in zones if zones[node] == zone} for zone in "abc"]
+    for lost in (*whole_zones, *({node} for node in zones)):
+        assert is_majority(zones.keys() - lost, zones, shard_map) and not is_majority(lost, zones, shard_map)
+
+
+def test_a_zone_that_has_the_quorums_keeps_its_majority():
+    zones = named("bcaaa")
+    shard_map = first_map(CLUSTER, [(node, f"{node}:1", zone) for node, zone in zones.items()], 2, 5)
+    assert is_majority(["n3", "n4", "n5"], zones, shard_map) and not is_majority(["n1", "n2"], zones, shard_map)

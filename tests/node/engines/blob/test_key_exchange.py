@@ -7,29 +7,36 @@ import pytest
 from tenfold.cluster.errors import TenfoldError, Unavailable
 from tenfold.cluster.formats.key_ring import begin_rotation
 from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.cluster.ring.placement import Planner
+from tenfold.cluster.ring.shard_map import first_map
 from tenfold.node.engines.blob.key_exchange import KeyExchange
 from tenfold.proto.gen.cluster_pb2 import KeyRing
+from tests.cluster.ring.map_helpers import apply_moves
 
-NODES = ("n1", "n2", "n3")
 FIRST = {"9f2c01ab": bytes(32)}
 
 
 class Hosts:
-    """Three exchanges whose calls reach each other, except for the nodes in `down`."""
+    """Key exchanges whose calls reach each other, except for the nodes in `down`."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, zones=("", "", "")):
+        members = [(f"n{number}", f"n{number}:1", zone) for number, zone in enumerate(zones, 1)]
+        self.map = SimpleNamespace(current=first_map(bytes(16), members, 1, 3))
+        apply_moves(self.map.current, Planner().plan(self.map.current).moves)
         self.down = set()
-        self.files = {node: MasterKeys(directory / node) for node in NODES}
+        self.files = {node: MasterKeys(directory / node) for node, _, _ in members}
         self.exchanges = {node: KeyExchange(lambda file=file: file) for node, file in self.files.items()}
-        for node in NODES:
+        for node in self.files:
             self.files[node].merge(FIRST)
             self.exchanges[node].connect(self._host(node))
 
     def _host(self, node):
-        others = [other for other in NODES if other != node]
+        others = [other for other in self.files if other != node]
         peers = SimpleNamespace(address_of=str, members=lambda: others)
         return SimpleNamespace(
-            node=SimpleNamespace(peers=peers, ports=SimpleNamespace(dial=self._dial)),
+            node=SimpleNamespace(
+                config=SimpleNamespace(node=node), peers=peers, map=self.map, ports=SimpleNamespace(dial=self._dial)
+            ),
             responsive_peers=lambda: [other for other in others if other not in self.down],
         )
 
@@ -61,3 +68,13 @@ async def test_a_malformed_key_changes_nothing(tmp_path, keys):
     with pytest.raises(TenfoldError, match="keys: each needs"):
         await hosts.exchanges["n1"].exchange(KeyRing(keys=keys), None)
     assert hosts.files["n1"].names == list(FIRST)
+
+
+async def test_a_zone_with_most_nodes_is_neither_enough_nor_needed_for_a_key(tmp_path):
+    hosts = Hosts(tmp_path, "bcaaa")
+    (name,) = FIRST
+    hosts.down = {"n1", "n2"}
+    with pytest.raises(Unavailable, match="majority"):
+        await hosts.exchanges["n3"].require_on_majority(name)
+    hosts.down = {"n3", "n4", "n5"}
+    await hosts.exchanges["n1"].require_on_majority(name)
