@@ -139,6 +139,7 @@ class Endpoints:
         if not self.security.is_local_cluster:
             self._peer_port = PeerPort(bind(PEER_PORT), self._start_on_demand)
         self.is_open = False
+        self._starting: set[str] = set()
         self.shared = SharedPorts()
         self.requests = RequestCounters()
         self.node: Node  # `open` sets this and `faults`
@@ -218,6 +219,7 @@ class Endpoints:
         self.faults = node.faults
         self.is_open = True
         node.protocols_not_ready = self._protocols_not_ready
+        node.protocols_starting = lambda: sorted(self._starting)
         if self._peer_port is not None:
             self.peer_streams = self._peer_port.open(node, self.security, spawn)
         for name, sock in self._sockets.items():
@@ -236,6 +238,7 @@ class Endpoints:
                 await wait_for_connection(sock)
             if self.node.stopping:
                 return
+            self._starting.add(name)
             module_name = f"{PROTOCOLS_PACKAGE}.{PROTOCOLS[name].folder}.endpoint"
             module = await load_module(module_name)
             # `OPEN_WITHIN_S` begins after the import, which is slow on a busy host and can make the node look isolated.
@@ -253,6 +256,7 @@ class Endpoints:
             self._eager.discard(name)
             log.error("protocol not started", door=name, exc_info=error)
         finally:
+            self._starting.discard(name)
             self._start_ended[name].set()  # `start_and_wait` must also learn of a failure
 
     def is_in_use(self, name: str) -> bool:

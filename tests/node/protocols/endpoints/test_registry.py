@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -220,3 +221,24 @@ async def test_a_node_is_behind_until_its_protocols_in_use_have_started_and_caug
     endpoints.lag_checks["redis"] = lambda: True
     assert node.protocols_not_ready() == ["redis"]
     await endpoints.close()
+
+
+async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_restart(host, monkeypatch):
+    """Until Redis has started, the node cannot take over the keys in the memory of the next node to stop."""
+    while_starting = []
+
+    async def open_endpoint(*_):
+        while_starting.extend((node.protocols_starting(), node.protocols_not_ready()))
+        return AsyncMock()
+
+    module = SimpleNamespace(open_endpoint=open_endpoint)
+    monkeypatch.setattr("tenfold.node.protocols.endpoints.registry.load_module", AsyncMock(return_value=module))
+    await host.start("n1", serve=False)
+    endpoints = host.nodes["n1"]
+    monkeypatch.setattr(endpoints, "_on_started", lambda name: None)
+    node = SimpleNamespace(faults=None, stopping=False, protocols_starting=list)
+    endpoints.open(node, lambda work, name: work.close())
+    with socket.create_connection((HOST, endpoints.ports["redis"])):
+        await endpoints._start_protocol("redis", endpoints._sockets["redis"])
+    assert while_starting == [["redis"], []], "the node stays ready for its other clients"
+    assert node.protocols_starting() == []
