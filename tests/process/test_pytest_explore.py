@@ -188,13 +188,12 @@ def test_a_worker_of_xdist_derives_its_own_variables_and_its_finding_replays(pro
     (project.root / "app.py").write_text(APP.replace("REDIS_URL", "CACHE_URL"))
     project.write(
         "import app, pytest\n"
-        "@pytest.mark.xdist_group('cache')\n"
         "@pytest.mark.parametrize('user', ['a@b'])\n"
         "def test_count(user):\n"
         "    app.count()\n"
         "    assert app.cache.get('visits') == b'1'\n"
     )
-    output = project.run(*EXPLORE, "-n", "1", "--dist=loadgroup")
+    output = project.run(*EXPLORE, "-n", "1")
     (test,) = results(output).values()
     assert test["findings"], output
     output = project.run("--tenfold-replay", test["findings"][0]["replay"])
