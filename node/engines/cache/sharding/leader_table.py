@@ -319,7 +319,9 @@ class LeaderTable:
         term = replica.previous_terms.get(state.term, 0)
         try:
             while term:  # It is 0 if there is no earlier leader to ask.
-                fetches = [self._fetch_keys(node, state, shard, term) for node in self.live_nodes()]
+                # A stopping node ends its Raft stream first, and then still answers over its link.
+                sources = dict.fromkeys((*self.live_nodes(), *self.links))
+                fetches = [self._fetch_keys(node, state, shard, term) for node in sources]
                 earlier_term = max(await asyncio.gather(*fetches))
                 await state.adopt_inherited_writes(source_term=term)
                 term = earlier_term
