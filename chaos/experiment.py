@@ -349,20 +349,20 @@ async def run_under_load(
 async def _read_back(workload: BaseWorkload, progress: Progress) -> None:
     """Make a workload's final reads, and report it if they are slow. Raises RecoveryError if they do not end."""
     name = workload.recorder.workload or DEFAULT_WORKLOAD
-    deadline_s = time.monotonic() + READ_BACK_TIMEOUT_S
-    task = start_task(workload.read_back(), "final reads")
-    try:
+
+    async def report_delay() -> None:
         while True:
-            await asyncio.wait([task], timeout=PROGRESS_INTERVAL_S)
-            if task.done():
-                task.result()
-                return
-            if time.monotonic() >= deadline_s:
-                raise RecoveryError(f"the final reads of {name} did not end within {READ_BACK_TIMEOUT_S:.0f} s")
+            await asyncio.sleep(PROGRESS_INTERVAL_S)
             progress(f"still reading back {name}")
+
+    progress_task = start_task(report_delay(), "progress")
+    try:
+        async with asyncio.timeout(READ_BACK_TIMEOUT_S):
+            await workload.read_back()
+    except TimeoutError:
+        raise RecoveryError(f"the final reads of {name} timed out") from None
     finally:
-        task.cancel()
-        await asyncio.wait([task])
+        progress_task.cancel()
 
 
 async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInjector, progress: Progress) -> None:

@@ -1,9 +1,7 @@
 """The register workload on correct and broken stores, from the run to the report."""
 
 import asyncio
-import itertools
 from collections import Counter, defaultdict
-from types import SimpleNamespace
 from typing import NamedTuple
 
 import pytest
@@ -157,12 +155,15 @@ async def test_a_run_heals_however_it_ends(tmp_path):
 
 
 async def test_final_reads_that_hang_are_named_and_end_the_run(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(RegisterWorkload, "read_back", lambda _: asyncio.Event().wait())
-    monkeypatch.setattr(experiment, "PROGRESS_INTERVAL_S", 0.01)
-    monkeypatch.setattr(experiment, "time", SimpleNamespace(monotonic=itertools.count(step=400).__next__))
-    with pytest.raises(RecoveryError, match="the final reads of kv did not end within 600 s"):
+    async def hang(_):
+        monkeypatch.setattr(experiment, "PROGRESS_INTERVAL_S", 0)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(RegisterWorkload, "read_back", hang)
+    monkeypatch.setattr(experiment, "READ_BACK_TIMEOUT_S", 0.01)
+    with pytest.raises(RecoveryError, match="the final reads of kv timed out"):
         await run_with_one_kill(FakeCluster(), CorrectStore(unknown=0), tmp_path / "history")
-    assert capsys.readouterr().out.count("still reading back kv") == 1
+    assert "still reading back kv" in capsys.readouterr().out
 
 
 # -- run directories --------------------------------------------------------------------------------------------------
