@@ -177,7 +177,7 @@ def test_a_short_correct_program_meets_every_kind_of_fault_and_passes(cluster, t
 
 @pytest.mark.extended
 def test_minimize_finds_the_one_request_that_matters(tmp_path):
-    options = ["--nodes", 1, "--shards", 1, "--faults", "lose-reply", "--minimize"]
+    options = ["--nodes", 1, "--shards", 1, "--faults", "lose-reply", "--minimize", "--seed", 1]
     check = shlex.join(["python", "-c", CHECK_COUNT])
     code, result = chaos_test(tmp_path, *options, "--check", check, "--", "python", "-c", INCREMENT)
     assert (code, [request["op"] for request in result["faults"][0]["requests"]]) == (1, ["SET", "INCRBY"])
