@@ -10,10 +10,12 @@ import re
 from collections import Counter, deque
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from tenfold.chaos.gating.call_site import CallSite
 from tenfold.chaos.gating.plan import Action, PlannedFault, Point, Shape
 from tenfold.cluster.faults.rule import Rule
+from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.trace_pb2 import TracedRequest
 
 CALLS_MAX = 5000
@@ -77,7 +79,7 @@ class Request:
 
     def rule_for(self, action: Action) -> Rule:
         """Return the rule of one of the `offered` faults."""
-        return Rule.from_message(self.message.faults[self.offered.index(action)])
+        return _parse_rule(self.message.faults[self.offered.index(action)].SerializeToString())
 
     def conflicts_with(self, other: Request) -> bool:
         """Return whether the order of two requests may matter. Unknown resources or keys overlap with all others."""
@@ -85,6 +87,12 @@ class Request:
         if ours.protocol != theirs.protocol or not (ours.is_write or theirs.is_write):
             return False
         return _may_overlap(ours.resources, theirs.resources) and _may_overlap(ours.keys, theirs.keys)
+
+
+@lru_cache(maxsize=SHAPES_MAX)
+def _parse_rule(encoded: bytes) -> Rule:
+    """Validating a rule is slow, and thousands of requests offer the same ones."""
+    return Rule.from_message(FaultRule.FromString(encoded))
 
 
 def _may_overlap(ours: Collection[str], theirs: Collection[str]) -> bool:
