@@ -43,7 +43,10 @@ def build_sections(results: Results) -> list[Section]:
         for name, sweeps in results.plan.sweeps().items()
     }
     tables |= {"counts": [tabulate_counts(results)], "modes": [tabulate_modes(results)]}
-    return [Section(name, TOPICS[name].question, TOPICS[name].find(results), tables[name]) for name in tables]
+    return [
+        Section(name, TOPICS[name].question, TOPICS[name].find(results.for_topic(name)), tables[name])
+        for name in tables
+    ]
 
 
 def _tabulate(results: Results, sweep: Sweep) -> Table:
