@@ -117,7 +117,7 @@ async def replication(
     The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
     fsync time, read consistency, batch size, value size, arrival rate and transport. It shows the results beside the
     theoretical minimum in replication.html. It also counts what weaker modes lose in a failover. The default run takes
-    about four minutes.
+    about five minutes.
     """
     if seconds is not None and not 0 < seconds <= 60:
         raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
