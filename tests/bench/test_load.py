@@ -201,7 +201,13 @@ def zookeeper_client(clients):
     return client
 
 
-async def test_chains_of_creates_and_deletes_are_measured_like_any_load():
+async def test_chains_of_creates_and_deletes_are_measured_like_any_load(monkeypatch):
+    async def sleep(seconds):
+        """Count a millisecond as one turn of the event loop, in which each chain completes one request."""
+        for _ in range(1 + round(1000 * seconds)):
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr("tenfold.bench.peers.zookeeper.asyncio", SimpleNamespace(sleep=sleep, timeout=asyncio.timeout))
     usage = ProcessUsage([os.getpid()])
     clients = [FakeKazooClient(), FakeKazooClient()]
     async with asyncio.timeout(LIMIT_S):
