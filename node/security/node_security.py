@@ -58,6 +58,7 @@ class NodeSecurity:
     """The security of a node of a local cluster, and the base class of `HostSecurity`.
 
     The node port uses plaintext on loopback. Other operating-system users than the owner need the cluster's secret.
+    With standard ports there is none, and they are refused whatever they present.
 
     `settings.secret` changes in place when the secret is rotated, so read it at every use. `nodes_use_unix_socket`
     lets the streams between nodes bypass gRPC.
@@ -139,8 +140,12 @@ class NodeSecurity:
         """Identify a caller by its token, its node certificate or its operating-system user, in that order.
 
         The token comes first so that the cluster's owner can try out a restricted credential. A local cluster without
-        a secret admits anyone. Otherwise an unidentified caller gets UNAUTHENTICATED.
+        a secret admits anyone, unless it has standard ports. Otherwise an unidentified caller gets UNAUTHENTICATED.
         """
+        if self.settings.has_standard_ports and not caller.is_own_user:  # Without a secret, any token would pass.
+            raise TenfoldError(
+                Code.UNAUTHENTICATED, "this cluster was started with --standard-ports, and serves only its own user"
+            )
         if caller.authorization is not None:
             return await self._verify_token(caller.authorization)
         if caller.certified_node:

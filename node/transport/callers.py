@@ -38,17 +38,18 @@ class Gatekeeper(Protocol):
 def describe_grpc_caller(grpc_context: Any, plaintext_address: tuple[str, int] | None) -> Caller:
     """Collect the evidence about a gRPC call. The result is an empty `Caller` if there is none.
 
-    Only the first kind that applies is collected: an `authorization` header, a certificate, or the operating-system
-    user. `plaintext_address` is the host and port on which the server listens without TLS, or None if it does not.
+    A certificate is ignored if there is an `authorization` header. `plaintext_address` is the host and port on which
+    the server listens without TLS, or None if it does not.
     """
     origin = _origin_of(grpc_context.peer(), plaintext_address)
+    is_own = origin is not None and is_own_user(split_address(origin.client), split_address(origin.server))
     for key, value in grpc_context.invocation_metadata() or ():
         if key == AUTHORIZATION_KEY:
-            return Caller(authorization=value, origin=origin)
+            return Caller(authorization=value, is_own_user=is_own, origin=origin)
     if origin is None:
         names = grpc_context.auth_context().get("x509_common_name")
         return Caller(certified_node=names[0].decode() if names else "")
-    return Caller(is_own_user=is_own_user(split_address(origin.client), split_address(origin.server)), origin=origin)
+    return Caller(is_own_user=is_own, origin=origin)
 
 
 def _origin_of(peer: str, plaintext_address: tuple[str, int] | None) -> Origin | None:

@@ -27,6 +27,7 @@ from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.edge.buckets import S3Endpoint
 from tenfold.node.protocols.edge.endpoint import follow_configuration
 from tenfold.node.protocols.edge.server import EdgeServer, signing_key_of
+from tenfold.node.protocols.endpoints.listeners import OwnSocket
 from tenfold.node.protocols.endpoints.siblings import cluster_key
 
 
@@ -60,6 +61,9 @@ def _create_edge(
 
     `settings` are the cluster's protocol settings, or None if it has none. The other arguments are those of `serve`.
     """
+    if settings is not None and settings.has_standard_ports:  # No secret protects the admin pages then.
+        sock = OwnSocket(fileno=sock.detach())
+        sock.admits_only_own_user = True
     admin_token = settings.secret if settings is not None else ""
     secret = signing_key_of(client, admin_token)
     edge = EdgeServer(client, name="", sockets=[sock], secret=secret, admin_token=admin_token, log_path=log_path)

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from contextlib import suppress
 from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -313,3 +315,17 @@ async def test_a_caller_that_the_kernel_reports_as_another_user_is_refused(open_
     with pytest.raises(error):
         await call(closing(dial(port.address)))
     assert port.callers == []
+
+
+@pytest.mark.parametrize("dial_as", [dial, TokenDial("any-secret"), TokenDial("worker:its-secret")])
+async def test_with_standard_ports_no_token_admits_another_user(open_port, closing, monkeypatch, dial_as):
+    port = await open_port(tls=False, secret="")
+    port.security.settings.standard_ports = True
+    port.security.named_credentials = SimpleNamespace(verify=AsyncMock(return_value=True))
+    for request in (status, call):
+        await request(closing(dial_as(port.address)))
+    monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+    for request in (status, call):
+        with pytest.raises(TenfoldError, match="serves only its own user"):
+            await request(closing(dial_as(port.address)))
+    assert len(port.callers) == 2
