@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 import threading
-import time
 import warnings
 from collections.abc import Callable
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from _pytest.runner import runtestprotocol
 
+from tenfold.chaos.in_process.backoff import shorten_backoff
 from tenfold.chaos.pytest_explore.messages import Ending, Raised
 from tenfold.chaos.pytest_explore.stacks import Stacks
-
-BACKOFF_S_MAX = 0.01
 
 
 class _Hooks:
@@ -56,12 +52,14 @@ class ItemRun:
                 patch.setattr(item, "user_properties", [])
                 patch.setattr(item, "repr_failure", lambda failure: self.stacks.format_failure(failure.value))
                 patch.setattr(threading, "excepthook", self._note_lost_thread)
-            if has_faults:
-                _shorten_backoff(patch)
             hooks_for = item.session.gethookproxy
             patch.setattr(item.session, "gethookproxy", lambda path: _Hooks(hooks_for(path), **replaced))
             self.stacks.watch_sockets(patch)
-            runtestprotocol(item, nextitem=next_item)
+            shorten_backoff(has_faults)
+            try:
+                runtestprotocol(item, nextitem=next_item)
+            finally:
+                shorten_backoff(False)
         output = next((report.longreprtext for report in self.reports if report.failed), "")
         is_skipped = any(report.skipped for report in self.reports if type(report) is pytest.TestReport)
         return Ending(self._raised, is_skipped, frozenset(self._thread_errors), output)
@@ -85,15 +83,3 @@ def forget_run(item: pytest.Function) -> None:
     vars(item).pop("_excinfo", None)
     if vars(item).pop("_instance", None) is not None:
         item._obj = None
-
-
-def _shorten_backoff(patch: pytest.MonkeyPatch) -> None:
-    """Let botocore and redis-py retry at once. botocore would wait for 25 s before it gives up on DynamoDB."""
-
-    def sleep(duration_s: float) -> None:
-        time.sleep(min(duration_s, BACKOFF_S_MAX))
-
-    if endpoint := sys.modules.get("botocore.endpoint"):
-        patch.setattr(endpoint, "time", SimpleNamespace(**vars(time) | {"sleep": sleep}), raising=False)
-    if retry := sys.modules.get("redis.retry"):
-        patch.setattr(retry, "sleep", sleep, raising=False)
