@@ -1,4 +1,4 @@
-"""`tenfold chaos`: inject faults into a cluster and check its guarantees.
+"""`tenfold chaos`: test your program, or Tenfold itself, under faults.
 
 `chaos run` runs an experiment: built-in workloads use a cluster while faults are injected, the cluster is healed (all
 faults are undone), and checkers give a verdict on the history, which is the record of all operations and faults.
@@ -15,6 +15,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterable
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
@@ -27,7 +28,9 @@ from tenfold.client.cli.cluster.lifecycle import Zones, parse_zones
 from tenfold.client.cli.command import Group, command, was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Output, fail, note
+from tenfold.client.cli.overview import CHOOSING_FAULTS
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
@@ -46,6 +49,9 @@ ALL_SERVICES = (
 )
 """The workloads of `chaos run all`, in the order of opening. The last two start working as soon as they are opened."""
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock"
+YOUR_PROGRAM = "Test your program"
+TENFOLD_ITSELF = "Test Tenfold itself"
+"""The headings of `tenfold chaos --help`."""
 DEFAULT_REPLICAS = 3
 DURATION_S_MIN = 1.0
 DURATION_S_MAX = 86_400.0
@@ -62,6 +68,15 @@ class PresetGroup(Group):
             arguments = ["any", *arguments]
         return super().parse_args(context, arguments)
 
+    def advise(self, word: str) -> str:
+        from tenfold.chaos.user_test.experiment_file import SUFFIXES
+
+        if not word.lower().endswith(SUFFIXES):
+            return ""
+        return (
+            f"`tenfold chaos run` tests Tenfold itself; run an experiment file with `tenfold chaos test {quote(word)}`"
+        )
+
     def format_help(self, context: Any, formatter: Any) -> None:
         """List the presets, and then the options of `any`."""
         super().format_help(context, formatter)
@@ -70,20 +85,26 @@ class PresetGroup(Group):
         default.format_help(type(context)(default, parent=context.parent, info_name=context.info_name), formatter)
 
 
-app = typer.Typer(no_args_is_help=True)
+app = typer.Typer(no_args_is_help=True, epilog=CHOOSING_FAULTS)
 nemesis_app = typer.Typer(no_args_is_help=True, cls=Group)
 run_app = typer.Typer(no_args_is_help=True, cls=PresetGroup)
 RUN_HELP = (
-    "Run a chaos experiment on a temporary cluster, or on the one that TENFOLD_ADDRESS or --dir names.\n\n"
-    "An experiment starts a cluster, runs a workload while it injects faults, heals the cluster, and checks the "
-    "recorded history. Name one of the preset experiments, or pass the options of `any` directly.\n\n"
+    "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
+    "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
+    "it injects faults, heals the cluster, and checks the recorded history. "
+    "Name one of the preset experiments, or pass the options of `any` directly.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
 )
-command(app, "explore", interrupted=explore.INTERRUPTED_MESSAGE)(explore.chaos_explore)
-command(app, "test", interrupted=user_test.INTERRUPTED_MESSAGE)(user_test.chaos_test)
-app.add_typer(run_app, name="run", help=RUN_HELP)
-app.add_typer(nemesis_app, name="nemesis", help="Inject faults into a running cluster, without a workload or checks.")
+command(app, "explore", rich_help_panel=YOUR_PROGRAM, interrupted=explore.INTERRUPTED_MESSAGE)(explore.chaos_explore)
+command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=user_test.INTERRUPTED_MESSAGE)(user_test.chaos_test)
+app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
+app.add_typer(
+    nemesis_app,
+    name="nemesis",
+    help="Kill random nodes of a running cluster, without a workload or checks.",
+    rich_help_panel=YOUR_PROGRAM,
+)
 
 Duration = Annotated[
     str, typer.Option(help="Inject faults for this long, such as 60s or 5m. A round that has started is finished.")
@@ -99,7 +120,7 @@ Faults = Annotated[
         "The following run in rounds after the others: members (add and remove nodes), "
         "rolling (rolling restart), damage (corrupt object files), "
         "zone (kill each zone in turn), replicas (change the replication factor), "
-        "disk (lose a disk), standby (lagging Postgres standbys)."
+        "wipe (lose a disk), standby (lagging Postgres standbys)."
     ),
 ]
 Seed = Annotated[
@@ -146,6 +167,9 @@ def _parse_faults(text: str, choices: Iterable[str]) -> tuple[str, ...]:
     """
     standardized = ",".join(standard_fault_name(fault.strip()) for fault in text.split(","))
     stored_names = {standard_fault_name(name): name for name in choices}
+    for name in standardized.split(","):
+        if name not in stored_names and (advice := describe_other_commands(name, RUN)):
+            raise invalid("faults", advice)
     return tuple(stored_names[name] for name in parse_names("faults", standardized, stored_names))
 
 
@@ -403,7 +427,7 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
     return EXIT_CODES[findings.result.verdict]
 
 
-@command(app)
+@command(app, rich_help_panel=TENFOLD_ITSELF)
 def check(
     output: Output, history: Annotated[Path, typer.Argument(help="The history.jsonl file that the experiment wrote.")]
 ) -> int:

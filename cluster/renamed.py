@@ -43,6 +43,7 @@ OPTIONS = (
 FAULTS = (
     Renamed("--faults of tenfold chaos and sim", "cut", "partition"),
     Renamed("--faults of tenfold chaos run", "full", "disk-full"),
+    Renamed("--faults of tenfold chaos run", "disk", "wipe"),
     Renamed("--faults of tenfold sim", "full-disk", "disk-full"),
     Renamed("--faults of tenfold sim", "slow-link", "latency"),
     Renamed("--faults of tenfold sim", "client-cut", "client-partition"),

@@ -124,7 +124,7 @@ def main() -> None:
     gc.disable()
     _exit_unless_linux()
     fork_server = None
-    if sys.argv[1:2] == ["up"] and "--help" not in sys.argv:
+    if sys.argv[1:2] == ["up"] and not {"--help", "-h"} & set(sys.argv):
         from tenfold.cluster.local.node_command import spawn_fork_server_for_up
 
         fork_server = spawn_fork_server_for_up(sys.argv[2:])
@@ -186,10 +186,12 @@ def _create_root_app() -> typer.Typer:
     """Return the `tenfold` command with its --version option and no subcommands."""
     import typer
 
-    from tenfold.client.cli.typer_classes import Group
+    from tenfold.client.cli.overview import CHOOSING_FAULTS
+    from tenfold.client.cli.typer_classes import RootGroup
 
     app = typer.Typer(
-        cls=Group,
+        cls=RootGroup,
+        epilog=CHOOSING_FAULTS,
         name="tenfold",
         help="Run a replicated, sharded cluster on this host, use its services, and test it under faults.",
         no_args_is_help=True,
@@ -218,7 +220,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
 
     app = _create_root_app()
     groups = _find_groups()
-    first_word = next((argument for argument in arguments if not argument.startswith("-")), "")
+    first_word = next((argument for argument in arguments if not argument.startswith("-") and argument != "help"), "")
     if first_word not in groups:
         from tenfold.client.cli.cluster import (
             dashboard,
@@ -233,6 +235,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
         )
         from tenfold.examples import command as example
         from tenfold.node.backup import commands as backup
+        from tenfold.node.doctor import commands as doctor
         from tenfold.node.serve import commands as serve
 
         for module in (
@@ -247,6 +250,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             trace,
             proxy,
             diagnostics,
+            doctor,
             example,
         ):
             app.add_typer(module.app)

@@ -10,9 +10,10 @@ from typing import NamedTuple
 from tenfold.chaos.gating.housekeeping import is_celery_handover
 from tenfold.chaos.gating.plan import CRASHES, GateFault, PlannedFault
 from tenfold.chaos.gating.trace import Request
-from tenfold.chaos.user_test.experiment import KILL, PAUSE, describe_unknown
+from tenfold.chaos.user_test.experiment import KILL, NODE_NAME, PAUSE, NodeChoice, describe_unknown
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, INFRASTRUCTURE_KINDS, Kind
+from tenfold.cluster.faults.commands import EXPLORE, TEST, describe_other_commands
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.targets import PROTOCOL_ALIASES, PROTOCOL_NAMES, operations_for
 
 DEFAULT = "default"
@@ -64,6 +65,18 @@ class Selection:
         return fault.action not in request.offered or request.rule_for(fault.action).is_explored_by_default
 
 
+def _means_a_node(name: str, target: str, targets: Collection[str], crashable: Collection[str]) -> bool:
+    """Return whether `kill` or `pause` must be meant for a node. Otherwise they stand for `crash` and `stall`."""
+    if not target:
+        return name == KILL and not crashable
+    return target not in targets and (target in tuple(NodeChoice) or bool(NODE_NAME.fullmatch(target)))
+
+
+def _describe_alternatives(name: str) -> str:
+    needs = " with --rerun or --invariant" if name == KILL else ""
+    return f"use `{TEST} --faults {name}`, or --faults {NAMES_IN_CHAOS_TEST[name]}{needs} for your own process"
+
+
 def parse_selection(
     text: str | None, processes: Collection[str], crashable: Collection[str], dependencies: Collection[str] = ()
 ) -> Selection:
@@ -72,12 +85,12 @@ def parse_selection(
     choices = []
     for entry in (DEFAULT if text is None else text).split(","):
         name, _, target = (word.strip() for word in entry.partition(":"))
+        if name in NAMES_IN_CHAOS_TEST and _means_a_node(name, target, targets, crashable):
+            raise invalid("faults", f"exploration {name}s no nodes; {_describe_alternatives(name)}")
         name = NAMES_IN_CHAOS_TEST.get(name, name)
         target = target if target in targets else PROTOCOL_ALIASES.get(target, target)
-        if name in INFRASTRUCTURE_KINDS:
-            raise invalid("faults", f"{name} affects a node and not a request; inject it with `tenfold chaos test`")
         if name not in NAMES:
-            raise invalid("faults", describe_unknown(name, "a fault", NAMES))
+            raise invalid("faults", describe_other_commands(name, EXPLORE) or describe_unknown(name, "a fault", NAMES))
         if target and target not in targets:
             raise invalid("faults", describe_unknown(target, "a process or a protocol", targets))
         is_protocol = target and target not in processes and target not in dependencies

@@ -21,6 +21,7 @@ from types import MappingProxyType
 from tenfold.chaos.dependencies.dependency import CATALOGUE, TCP_KINDS, TCP_OPERATION, Dependency
 from tenfold.chaos.gating.plan import Plan
 from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
 from tenfold.cluster.faults.parameters import REQUEST_CHOICE, REQUEST_FILTER, Parameter
@@ -309,7 +310,7 @@ def parse_fault_name(text: str) -> Fault:
     """Parse `NAME` or `NAME:TARGET`. Raises InvalidArgument."""
     kind, _, target = text.strip().partition(":")
     if kind not in FAULT_NAMES:
-        raise invalid("fault", describe_unknown(kind, "a fault", FAULT_NAMES))
+        raise invalid("fault", describe_other_commands(kind, TEST) or describe_unknown(kind, "a fault", FAULT_NAMES))
     return Fault(kind, target.strip())
 
 

@@ -40,6 +40,7 @@ from tenfold.chaos.user_test.experiment import (
 )
 from tenfold.chaos.user_test.plan_file import planned_fault_document, read_exploration
 from tenfold.chaos.user_test.yaml_fields import Value, read_yaml
+from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction
 from tenfold.cluster.faults.parameters import REQUEST_CHOICE, Parameter, ValueType
@@ -243,6 +244,8 @@ def _read_fault(value: Value, is_timed: bool) -> Fault:
     entries = value.entries()
     if "fault" not in entries:
         raise value.error("the entry needs the key `fault`, as in {fault: kill, target: n1}")
+    if advice := describe_other_commands(entries["fault"].text(), TEST):
+        raise entries["fault"].error(advice)
     kind = entries["fault"].choice("a fault", FAULT_NAMES)
     fields = value.fields(f"a {kind} fault", _keys_of_fault(kind, is_timed, entries))
     settings = {

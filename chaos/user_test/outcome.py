@@ -93,6 +93,11 @@ class Outcome:
         return bool(self.failures and self._requested) and not self._effective and self.failed_step != "setup"
 
     @property
+    def may_fail_anyway(self) -> bool:
+        """Whether the program failed and faults hit all its requests, so that it might fail without them too."""
+        return self.verdict is Verdict.VIOLATION and 0 < self.request_count <= self.hit_count
+
+    @property
     def failed_step(self) -> str:
         """The name of the first command that failed, such as "check" or "worker" for "worker.1", or "" if none did."""
         return self.failures[0].run.name.partition(".")[0] if self.failures else ""

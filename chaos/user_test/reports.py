@@ -132,6 +132,8 @@ class Report:
             f"repeat:  {self._repeat_command}",
             f"report:  {self._directory / HTML_REPORT}",
         ]
+        if outcome.may_fail_anyway:
+            lines.insert(-3, "note: faults hit every request; to see whether it fails without them, use --faults none")
         return "\n".join(lines)
 
     def _markdown(self) -> str:

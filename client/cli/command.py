@@ -33,8 +33,10 @@ import inspect
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from copy import copy
+from functools import partial
 from inspect import Parameter
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar, get_args
 
 import typer
@@ -240,7 +242,7 @@ def _visible_parameters(declared: Mapping[str, Parameter]) -> list[Parameter]:
 def _accept_duration_units(parameter: Parameter) -> Parameter:
     """Let a float option, which is taken to be seconds, accept `10m` and `1d` as well.
 
-    Options that have their own parser or a range stay as they are.
+    Options that have their own parser stay as they are.
     """
     annotation_arguments = get_args(parameter.annotation)  # An option's annotation is `Annotated[TYPE, OptionInfo]`.
     if len(annotation_arguments) < 2:  # A plain annotation, such as `int` or `list[str]`.
@@ -249,8 +251,8 @@ def _accept_duration_units(parameter: Parameter) -> Parameter:
     if value_type not in (float, float | None) or not isinstance(typer_info, OptionInfo):
         return parameter
     option = copy(typer_info)  # The annotation may be shared with other commands.
-    if option.parser is None and option.min is None and option.max is None:
-        option.parser = parse_seconds
+    if option.parser is None:
+        option.parser = partial(parse_seconds, low=option.min, high=option.max)
         option.metavar = option.metavar or "DURATION"
     return parameter.replace(annotation=Annotated[value_type, option])
 
@@ -302,6 +304,9 @@ def _errors_naming_options(context: typer.Context) -> Iterator[None]:
         spellings = _command_line_spellings(context)
         if error.code not in USAGE_ERROR_CODES or not separator or field not in spellings:
             raise
+        if field == "dir" and problem.startswith(f"{DEFAULT_DIRECTORY.resolve()} contains no cluster"):
+            # This is many users' first error, and they have usually not typed --dir.
+            fail(Exit.USAGE, problem.replace(f" --dir {quote(str(DEFAULT_DIRECTORY.resolve()))}", ""))
         raise TenfoldError(error.code, f"{spellings[field]}: {problem}", **error.details) from None
 
 

@@ -1,4 +1,4 @@
-"""Subclasses of Typer's command classes that tidy the help and accept the old names of options.
+"""Subclasses of Typer's command classes that arrange the help, give advice and accept old option names.
 
 They also install the fast conversion of values from plain_values.py.
 
@@ -12,15 +12,55 @@ from typing import Any
 
 from typer.core import TyperCommand, TyperGroup
 
+from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS
 from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import renamed
 
+HELP_OPTIONS = ("--help", "-h")
+
 
 class Group(TyperGroup):
-    """A group of commands whose help shows no type after flags."""
+    """A group of commands. Its help shows no type after flags, and `help COMMAND` means `COMMAND --help`."""
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_parameters(super().get_params(ctx))
+
+    def get_help_option_names(self, ctx: Any) -> list[str]:
+        return list(HELP_OPTIONS)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        return super().parse_args(ctx, [*args[1:], "--help"] if args[:1] == ["help"] else args)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> tuple[str | None, Any, list[str]]:
+        """Find the command that `args` name. If there is none, prefer advice to a suggestion by spelling."""
+        if args[0] not in self.commands and not ctx.resilient_parsing and (advice := self.advise(args[0])):
+            ctx.fail(advice)
+        return super().resolve_command(ctx, args)
+
+    def advise(self, word: str) -> str:
+        """Return what to run instead of `word`, which is not a command of this group, or "" if nothing is known."""
+        return ""
+
+
+class RootGroup(Group):
+    """The `tenfold` command, whose help lists the commands in the sections of `overview.SECTIONS`."""
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        in_sections = [name for names in SECTIONS.values() for name in names if name in self.commands]
+        return [*in_sections, *(name for name in self.commands if name not in in_sections)]
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        headings = {name: heading for heading, names in SECTIONS.items() for name in names}
+        for name, command in self.commands.items():
+            if isinstance(command, TyperCommand | TyperGroup):
+                command.rich_help_panel = headings.get(name)
+        super().format_help(ctx, formatter)
+
+    def advise(self, word: str) -> str:
+        from tenfold.cluster.faults.kinds import Kind  # Imported late to keep start-up fast.
+
+        meant = f"fault {word}" if word in tuple(Kind) else EXPECTED_COMMANDS.get(word)
+        return f"there is no command `tenfold {word}`; use `tenfold {meant}`" if meant else ""
 
 
 class Command(TyperCommand):
@@ -28,6 +68,10 @@ class Command(TyperCommand):
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_parameters(super().get_params(ctx))
+
+    def get_help_option_names(self, ctx: Any) -> list[str]:
+        """Leave -h to the other program if the command passes options on, as `tenfold sql` does to psql."""
+        return ["--help"] if ctx.ignore_unknown_options else list(HELP_OPTIONS)
 
     def make_parser(self, ctx: Any) -> Any:
         """Add the old names to the parser only, so that the help does not list them."""

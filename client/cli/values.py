@@ -53,16 +53,21 @@ def parse_duration(argument: str) -> float:
     raise BadParameter(f"{argument!r} {NOT_A_DURATION}")
 
 
-def parse_seconds(argument: str) -> float:
+def parse_seconds(argument: str, low: float | None = None, high: float | None = None) -> float:
     """Return the seconds in a duration such as `90` or `1.5h`, or in any other number, such as `1e3`.
 
-    This parser serves options with different ranges, so it leaves the range to the command. `inf` means "forever" to
-    some options, and a negative deadline has already passed. Refusing `nan` is also left to the command.
+    Raises BadParameter outside the range from `low` to `high`. Without those, the range is left to the command: `inf`
+    means "forever" to some options, and a negative deadline has already passed. So is refusing `nan`.
     """
     try:
-        return float(argument)
+        seconds = float(argument)
     except ValueError:
-        return parse_duration(argument)
+        seconds = parse_duration(argument)
+    if low is not None and not seconds >= low:  # `not` also refuses nan.
+        raise BadParameter(f"{argument!r} must be at least {low:g} s")
+    if high is not None and not seconds <= high:
+        raise BadParameter(f"{argument!r} must be at most {high:g} s")
+    return seconds
 
 
 def parse_age(argument: str) -> float:

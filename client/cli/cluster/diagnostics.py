@@ -1,4 +1,4 @@
-"""Commands for troubleshooting: `logs`, `schema` and `doctor`."""
+"""Commands for troubleshooting: `logs` and `schema`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import typer
 
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
 from tenfold.client.cli.lookup import require_local
-from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.cli.output import Output
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.layout import Layout
@@ -103,20 +103,3 @@ def schema(
     from tenfold.cluster.schema import describe_schema
 
     output.print_value(describe_schema(name), headings={"bound": "limits"})
-
-
-@command(app)
-def doctor(output: Output, directory: Dir = DEFAULT_DIRECTORY) -> None:
-    """Check whether this host can run a cluster.
-
-    The checks cover Python, packages, ports, disk space, fsync latency, the limit on open files and the tools for fault
-    injection. The exit code is 1 if a check fails.
-    """
-    from tenfold.cluster.local.doctor import FAIL, run_checks
-
-    checks = run_checks(directory)
-    failed = [check.name for check in checks if check.state == FAIL]
-    document = {"ok": not failed, "checks": [check._asdict() for check in checks]}
-    output.table(document, ("check", "state", "detail"), checks)
-    if failed:
-        fail(Exit.FAILED, f"these checks failed: {', '.join(failed)}")

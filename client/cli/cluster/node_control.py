@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tenfold.client.cli.cluster.targets import resolve_leader
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.client.cli.values import JsonObject
@@ -23,7 +24,10 @@ if TYPE_CHECKING:
 
 Nodes = Annotated[
     list[str] | None,
-    typer.Argument(metavar="NODE...", help="The names of the nodes, as shown by `tenfold status`, or zone:NAME."),
+    typer.Argument(
+        metavar="NODE...",
+        help="Nodes as `tenfold status` names them, zone:NAME, or leader for the one that leads the most shards.",
+    ),
 ]
 AllNodes = Annotated[bool, typer.Option("--all", help="Apply to all nodes.")]
 
@@ -33,7 +37,7 @@ app = typer.Typer()
 @command(app)
 async def kill(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_nodes: AllNodes = False) -> None:
     """Kill nodes with SIGKILL to simulate a crash."""
-    selected = _select_running_nodes(cluster, nodes, all_nodes)
+    selected = await _select_running_nodes(cluster, nodes, all_nodes)
     await _run_action(cluster.kill, "killed", selected, cluster, output)
 
 
@@ -43,7 +47,7 @@ async def stop(cluster: ClusterHandle, output: Output, nodes: Nodes = None, all_
 
     Each node transfers its leaderships and finishes its requests before it exits.
     """
-    selected = _select_running_nodes(cluster, nodes, all_nodes)
+    selected = await _select_running_nodes(cluster, nodes, all_nodes)
     if all_nodes and not cluster.is_local:  # On other hosts, only a reply shows that a node is running.
         selected = [status.node for status in await cluster.status() if status.reply is not None]
     await _run_action(cluster.stop, "stopped", selected, cluster, output)
@@ -55,14 +59,14 @@ async def pause(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_
 
     A paused node keeps its connections open but does not respond until `tenfold resume`.
     """
-    selected = _select_running_nodes(cluster, nodes, all_nodes)
+    selected = await _select_running_nodes(cluster, nodes, all_nodes)
     await _run_action(cluster.pause, "paused", selected, cluster, output)
 
 
 @command(app)
 async def resume(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_nodes: AllNodes = False) -> None:
     """Resume paused nodes."""
-    selected = _select_running_nodes(cluster, nodes, all_nodes)
+    selected = await _select_running_nodes(cluster, nodes, all_nodes)
     not_paused = await cluster.resume(*selected)
     for node in not_paused:
         note(f"{node} was not paused")
@@ -93,9 +97,9 @@ async def restart(
     if rolling:
         if nodes and all_nodes:
             raise typer.BadParameter("pass either node names or --all", param_hint="NODE")
-        await _restart_one_at_a_time(cluster, nodes or [], output)
+        await _restart_one_at_a_time(cluster, await resolve_leader(cluster, nodes or []), output)
     else:
-        selected = _select_nodes(cluster, nodes, all_nodes)
+        selected = await _select_nodes(cluster, nodes, all_nodes)
         await _run_action(cluster.restart, "restarted", selected, cluster, output)
 
 
@@ -143,24 +147,24 @@ async def heal(cluster: ClusterHandle, output: Output) -> None:
     output.result(document, "\n".join(lines) or "nothing to heal")
 
 
-def _select_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
+async def _select_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
     """Return the nodes that the command line selects, either by name or with --all.
 
     Raises an error if it has both or neither, or names an unknown node.
     """
     if bool(nodes) == all_nodes:
         raise typer.BadParameter("pass either node names or --all", param_hint="NODE")
-    return cluster.nodes if all_nodes else cluster.check_node_names(nodes or [])
+    return cluster.nodes if all_nodes else cluster.check_node_names(await resolve_leader(cluster, nodes or []))
 
 
-def _select_running_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
+async def _select_running_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
     """Return the nodes that are named or that --all selects.
 
     In a local cluster, --all skips the nodes that are down, unless all of them are.
     """
     from tenfold.cluster.local.local_cluster import LocalCluster  # Imported late to keep start-up fast.
 
-    selected = _select_nodes(cluster, nodes, all_nodes)
+    selected = await _select_nodes(cluster, nodes, all_nodes)
     if all_nodes and isinstance(cluster, LocalCluster):
         return list(cluster.launcher.processes(selected)) or selected
     return selected

@@ -46,6 +46,12 @@ def test_verdict(run, verdict, exit_code, reason):
     assert reason in run.reason
 
 
+def test_a_failure_without_any_undisturbed_request_may_not_be_due_to_the_faults():
+    assert outcome([REPLY], {"hits": ["put"]}, (1, 1), FAILED).may_fail_anyway
+    assert not outcome([REPLY], {"hits": ["put"]}, (2, 2), FAILED).may_fail_anyway
+    assert not outcome([REPLY], {"hits": ["put"]}, (1, 1)).may_fail_anyway
+
+
 def test_every_request_is_hit_under_some_seed():
     assert {position for seed in range(300) for position in draw_positions(Random(seed))} >= set(range(1, 100))
 

@@ -11,6 +11,7 @@ starts with a parameter's name, which `@command` then replaces with the option t
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any
@@ -19,8 +20,12 @@ import msgspec
 import typer
 
 from tenfold.client.cli.client_methods import set_signature
-from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Output
+from tenfold.client.cli.cluster.targets import resolve_leader
+from tenfold.client.cli.command import Group, command
+from tenfold.client.cli.output import Output, note
+from tenfold.client.cli.overview import CHOOSING_FAULTS
+from tenfold.client.cli.values import DECIMAL_NUMBER
+from tenfold.cluster.faults.commands import BY_HAND, describe_other_commands
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.parameters import Parameter, ValueType
@@ -31,7 +36,9 @@ if TYPE_CHECKING:
 FAULT_COLUMNS = ("id", "kind", "target", "settings", "hits", "expires in")
 HIT_COLUMNS = ("time", "fault", "kind", "node", "protocol", "operation", "resource", "request")
 
-Nodes = Annotated[list[str], typer.Argument(metavar="NODE...", help="The affected nodes, such as n1 or zone:a.")]
+Nodes = Annotated[
+    list[str], typer.Argument(metavar="NODE...", help="The affected nodes, such as n1, zone:a or leader.")
+]
 ProtocolName = Annotated[
     str,
     typer.Argument(
@@ -49,7 +56,15 @@ OPTION_TYPES: Mapping[ValueType, tuple[object, str | None]] = {
 }
 """The type that Typer parses for each type of parameter, and the value's name in the help."""
 
-app = typer.Typer()
+
+class FaultGroup(Group):
+    """The `fault` group, which names the right command for a fault that it cannot inject."""
+
+    def advise(self, word: str) -> str:
+        return describe_other_commands(word, BY_HAND)
+
+
+app = typer.Typer(cls=FaultGroup, epilog=CHOOSING_FAULTS)
 
 
 def _to_option(parameter: Parameter) -> inspect.Parameter:
@@ -60,6 +75,14 @@ def _to_option(parameter: Parameter) -> inspect.Parameter:
     return parameter.to_keyword().replace(annotation=Annotated[option_type, option])
 
 
+def _warn_about_missing_units(arguments: Mapping[str, object]) -> None:
+    """Warn about a delay that is a bare number. It means seconds, as released, but `--by 80` is usually meant as ms."""
+    for name in ("by", "jitter"):
+        text = str(arguments.get(name, ""))
+        if re.fullmatch(DECIMAL_NUMBER, text) and float(text) > 0:
+            note(f"warning: --{name} {text} lacks a unit, so it means {text} seconds; write {text}ms or {text}s")
+
+
 def _add_command(kind: Kind) -> None:
     """Add the command that injects one kind of fault. With --json, it prints the fault as `fault list` does."""
     target, target_type = ("protocol", ProtocolName) if kind.spec.at_endpoint else ("nodes", Nodes)
@@ -68,6 +91,9 @@ def _add_command(kind: Kind) -> None:
         from tenfold.cluster.faults.handles import ActiveFault  # Imported late to keep start-up fast.
         from tenfold.cluster.faults.rule import Rule
 
+        _warn_about_missing_units(arguments)
+        if not kind.spec.at_endpoint:
+            arguments[target] = await resolve_leader(cluster, arguments[target])
         rule = (await cluster.faults.add(Rule.from_arguments(kind, arguments.pop(target), arguments))).rule
         text = f"added fault {rule.id}: {rule}; it ends in {format_seconds(rule.duration_s)}, or with `tenfold heal`"
         output.result(ActiveFault(rule, hits=0, expires_in_s=rule.duration_s).to_document(), text)
@@ -76,7 +102,12 @@ def _add_command(kind: Kind) -> None:
     argument = inspect.Parameter(target, inspect.Parameter.KEYWORD_ONLY, annotation=target_type)
     set_signature(inject, [*injected, argument, *map(_to_option, kind.spec.all_parameters)])
     inject.__doc__ = kind.spec.summary
-    command(app, kind.value)(inject)
+    panel = (
+        "Faults of single requests"
+        if kind.spec.at_endpoint
+        else "Faults of nodes (see also `tenfold kill` and `pause`)"
+    )
+    command(app, kind.value, rich_help_panel=panel)(inject)
 
 
 for _kind in Kind:

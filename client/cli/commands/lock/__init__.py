@@ -21,7 +21,7 @@ import typer
 
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
-from tenfold.client.cli.values import to_document
+from tenfold.client.cli.values import parse_seconds, to_document
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -35,10 +35,10 @@ app = typer.Typer()
 
 
 def _parse_wait(argument: str | float) -> str | float:
-    """Parse --wait. Return a number as seconds, and a word such as `never` unchanged, for the client to validate."""
+    """Parse --wait. Return a duration as seconds, and a word such as `never` unchanged, for the client to validate."""
     try:
-        return float(argument)
-    except ValueError:
+        return parse_seconds(str(argument))
+    except typer.BadParameter:
         return argument
 
 
@@ -50,8 +50,8 @@ Wait = Annotated[
     Any,  # A number or a word. Typer does not support unions.
     typer.Option(
         "--wait",
-        metavar="SECONDS|never|forever",
-        help="Wait this many seconds if the lock is held. `never` fails at once; `forever` has no limit.",
+        metavar="DURATION|never|forever",
+        help="Wait this long if the lock is held. `never` fails at once; `forever` has no limit.",
         parser=_parse_wait,
     ),
 ]

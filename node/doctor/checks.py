@@ -1,12 +1,12 @@
 """The checks of `tenfold doctor`, which test whether this host can run a cluster by trying each requirement.
 
-The checks named "faults" show which tiers of fault injection are available: T0 needs no privileges, T1 needs user
-namespaces, and T2 needs root.
+A check of something optional never fails. It reports ABSENT, and names the feature that is then unavailable.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import resource
 import shutil
 import signal
@@ -22,25 +22,45 @@ from typing import NamedTuple
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT, FILES_MAX, max_clients_for
-from tenfold.cluster.local.free_ports import free_ports
+from tenfold.cluster.local.free_ports import free_ports, is_free
+from tenfold.cluster.protocols import STANDARD_PORTS
+from tenfold.node.engines.postgres import programs
 
 OK = "ok"
 WARN = "warn"
 FAIL = "fail"
 ABSENT = "absent"  # An optional feature is not available.
 PYTHON_MIN = (3, 11)
-PACKAGES = {  # the module to import for each required package
+PACKAGES = {
     "grpcio": "grpc",
     "protobuf": "google.protobuf",
     "uvloop": "uvloop",
     "rocksdict": "rocksdict",
     "xxhash": "xxhash",
     "msgspec": "msgspec",
-    "structlog": "structlog",
     "psutil": "psutil",
-    "rich": "rich",
-    "typer": "typer",
+    "apsw": "apsw",
+    "zstandard": "zstandard",
+    "lz4": "lz4.block",
+    "aiohttp": "aiohttp",
+    "awscrt": "awscrt.checksums",
+    "cramjam": "cramjam",
+    "crc32c": "crc32c",
+    "cryptography": "cryptography.x509",
+    "google-re2": "re2",
+    "hiredis": "hiredis",
+    "httptools": "httptools",
+    "lupa": "lupa.lua51",
+    "psycopg": "psycopg",
+    "pyeclib": "pyeclib.ec_iface",
+    "pyicu-wheels": "icu",
+    "tantivy": "tantivy",
 }
+"""The module to import for each required package with compiled code. Any other only has to be installed."""
+REQUIREMENT = re.compile(r"(?P<package>[\w.-]+)(?:.*extra == ['\"](?P<extra>\w+))?")
+"""Matches a line of package metadata, such as `boto3>=1.45; extra == 'examples'`."""
+NODE_MEMORY_BYTES = 200 << 20
+"""An allowance for one node. An idle one needs less, and one under sustained load can need more."""
 PORTS_WANTED = 8  # how many free ports the check looks for
 DISK_BYTES_MIN = 256 << 20
 DISK_BYTES_ENOUGH = 2 << 30
@@ -64,20 +84,21 @@ class Check(NamedTuple):
     detail: str
 
 
-def run_checks(directory: Path) -> list[Check]:
-    """Run all checks, in about a second. The disk checks use `directory` or its nearest existing ancestor."""
+def run_checks(directory: Path, nodes: int) -> list[Check]:
+    """Run all checks for a cluster of `nodes` nodes. The disk checks use `directory` or its nearest existing parent."""
     existing_directory = next(path for path in (directory.resolve(), *directory.resolve().parents) if path.is_dir())
     checks: list[tuple[str, Callable[[], Outcome]]] = [
         ("python", _check_python),
         ("packages", _check_packages),
         ("ports", _check_ports),
+        ("memory", lambda: _check_memory(nodes)),
         ("disk space", lambda: _check_disk_space(existing_directory)),
         ("fsync", lambda: _check_fsync(existing_directory)),
         ("open files", _check_open_files),
-        ("faults T0: signals", _check_signals),
-        ("faults T0: strace", lambda: _check_tool("strace", "failing and slow system calls")),
-        ("faults T1: namespaces", _check_namespaces),
-        ("faults T2: root", _check_root),
+        ("processes", _check_processes),
+        ("postgres", lambda: _check_postgres(directory)),
+        ("standard ports", _check_standard_ports),
+        ("example clients", _check_example_clients),
     ]
     return [_run_check(name, check) for name, check in checks]
 
@@ -100,14 +121,26 @@ def _check_python() -> Outcome:
     return OK, version
 
 
+def _required_packages(extra: str | None = None) -> list[str]:
+    """Return the packages that Tenfold requires, or those that an extra adds. A bare source tree declares none."""
+    try:
+        requirements = metadata.requires("tenfold") or []
+    except metadata.PackageNotFoundError:
+        return []
+    return [match["package"] for match in map(REQUIREMENT.match, requirements) if match and match["extra"] == extra]
+
+
+def _is_installed(package: str) -> bool:
+    return any(metadata.distributions(name=package))
+
+
 def _check_packages() -> Outcome:
-    """Import the required packages. Only an import reveals a wheel that was built for another platform."""
-    broken = []
+    """Check the required packages. Only an import reveals a wheel that was built for another platform."""
+    broken = [f"{package} is not installed" for package in _required_packages() if not _is_installed(package)]
     for package, module in PACKAGES.items():
         try:
             import_module(module)
-            metadata.version(package)
-        except (ImportError, metadata.PackageNotFoundError) as error:
+        except ImportError as error:
             broken.append(f"{package}: {error}")
     if broken:
         return FAIL, "; ".join(broken)
@@ -118,6 +151,17 @@ def _check_ports() -> Outcome:
     """Check that there are free ports for nodes. `free_ports` raises if there are too few."""
     ports = free_ports(PORTS_WANTED)
     return OK, f"found {len(ports)} free ports, starting at {min(ports)}"
+
+
+def _check_memory(nodes: int) -> Outcome:
+    """Check that this many nodes fit into the available memory."""
+    import psutil  # Imported late, so that `_check_packages` can report it as broken.
+
+    available = psutil.virtual_memory().available
+    detail = f"{available / (1 << 30):.1f} GiB available; allow {NODE_MEMORY_BYTES >> 20} MiB for each node"
+    if available < nodes * NODE_MEMORY_BYTES:
+        return WARN, f"{detail}, so start fewer than {nodes} with --nodes"
+    return OK, detail
 
 
 def _check_disk_space(existing_directory: Path) -> Outcome:
@@ -162,36 +206,39 @@ def _check_open_files() -> Outcome:
     return OK, capacity
 
 
-def _check_signals() -> Outcome:
-    """Pause, resume and kill a child process."""
-    child = subprocess.Popen(["sleep", "60"], stdin=subprocess.DEVNULL)
+def _check_processes() -> Outcome:
+    """Find a child process in /proc as the launcher finds nodes, and pause, resume and kill it."""
+    child = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     try:
+        Path(f"/proc/{child.pid}/cwd").readlink()
         child.send_signal(signal.SIGSTOP)
         os.waitpid(child.pid, os.WUNTRACED)
         child.send_signal(signal.SIGCONT)
         os.waitpid(child.pid, os.WCONTINUED)
     finally:
         child.kill()
-        child.wait(PROBE_TIMEOUT_S)
-    return OK, "kill, pause and resume work"
+        child.communicate(timeout=PROBE_TIMEOUT_S)
+    return OK, "/proc, kill, pause and resume work"
 
 
-def _check_tool(name: str, purpose: str) -> Outcome:
-    """Check that an optional program for fault injection is installed."""
-    path = shutil.which(name)
-    return (OK, path) if path else (ABSENT, f"{name} is not installed; it is used to inject {purpose}")
+def _check_postgres(directory: Path) -> Outcome:
+    """Look for the Postgres that the nodes of the cluster in `directory` would run."""
+    try:
+        installation = programs.find(directory)
+    except LookupError as error:
+        return ABSENT, f"only SQL needs it: {error}"
+    return OK, f"version {installation.major} in {installation.folder}"
 
 
-def _check_namespaces() -> Outcome:
-    """Check that an unprivileged user can create user, network and mount namespaces."""
-    if shutil.which("unshare") is None:
-        return ABSENT, "unshare is not installed"
-    result = subprocess.run(["unshare", "-Urnm", "true"], capture_output=True, timeout=PROBE_TIMEOUT_S, check=False)
-    if result.returncode != 0:
-        return ABSENT, result.stderr.decode(errors="replace").strip() or "user namespaces are disabled"
-    return OK, "user and network namespaces work"
+def _check_standard_ports() -> Outcome:
+    """Check that the ports of --standard-ports are free."""
+    if taken := [f"{port} ({protocol})" for protocol, port in STANDARD_PORTS.items() if not is_free(port)]:
+        return ABSENT, f"only --standard-ports needs them; in use: {', '.join(taken)}"
+    return OK, "all are free for --standard-ports"
 
 
-def _check_root() -> Outcome:
-    """Check whether the faults that need root are available."""
-    return (OK, "running as root") if os.geteuid() == 0 else (ABSENT, "not running as root")
+def _check_example_clients() -> Outcome:
+    """Check for the third-party clients that the examples import."""
+    if missing := [package for package in _required_packages("examples") if not _is_installed(package)]:
+        return ABSENT, f"only examples need them; install the extra `tenfold[examples]` for {', '.join(missing)}"
+    return OK, "installed"

@@ -1,21 +1,22 @@
 """The checks of `tenfold doctor`, run for real where possible."""
 
 import json
+import socket
 from pathlib import Path
 
 from tenfold import compose
 from tenfold.client.cli.output import run_app
-from tenfold.cluster.local import doctor
+from tenfold.node.doctor import checks as doctor
 
 
 def test_a_host_that_runs_these_tests_can_run_a_cluster(tmp_path):
-    results = {check.name: check for check in doctor.run_checks(tmp_path / "not" / "yet")}
-    for name in ("python", "packages", "ports", "faults T0: signals"):
+    results = {check.name: check for check in doctor.run_checks(tmp_path / "not" / "yet", 1)}
+    for name in ("python", "packages", "ports", "processes"):
         assert results[name].state == doctor.OK, results[name]
     assert {check.state for check in results.values()} <= {doctor.OK, doctor.WARN, doctor.FAIL, doctor.ABSENT}
     assert "median" in results["fsync"].detail and str(tmp_path) in results["disk space"].detail
     assert list(tmp_path.iterdir()) == []
-    read_only = {check.name: check for check in doctor.run_checks(Path("/proc"))}
+    read_only = {check.name: check for check in doctor.run_checks(Path("/proc"), 1)}
     assert read_only["fsync"].state == doctor.FAIL, "a place that cannot be written fails the check, not the doctor"
 
 
@@ -39,3 +40,33 @@ def test_a_low_open_file_limit_is_a_warning(monkeypatch):
         results[hard] = doctor._check_open_files()
     assert results[1024][0] == doctor.WARN and "enough for 240 clients; raise `ulimit -Hn` to 32768" in results[1024][1]
     assert results[doctor.FILES_MAX][0] == doctor.OK
+
+
+def test_a_declared_package_that_is_not_installed_is_named(monkeypatch):
+    declared = ["typer>=0.29", "lost-one[binary]>=3; sys_platform == 'linux'", "lost-client>=1; extra == 'examples'"]
+    monkeypatch.setattr(doctor.metadata, "requires", lambda _: declared)
+    assert doctor._check_packages() == (doctor.FAIL, "lost-one is not installed")
+    state, detail = doctor._check_example_clients()
+    assert state == doctor.ABSENT and detail.endswith("for lost-client")
+
+
+def test_postgres_is_optional_and_is_found_as_a_node_finds_it(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(doctor.programs, "PACKAGE_FOLDERS", ())
+    state, detail = doctor._check_postgres(tmp_path)
+    assert state == doctor.ABSENT and "apt install postgresql" in detail
+    monkeypatch.setattr(doctor.programs, "find", lambda _: doctor.programs.Programs(Path("/opt/pg"), 17))
+    assert doctor._check_postgres(tmp_path) == (doctor.OK, "version 17 in /opt/pg")
+
+
+def test_a_standard_port_in_use_is_named(monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        monkeypatch.setattr(doctor, "STANDARD_PORTS", {"redis": port})
+        state, detail = doctor._check_standard_ports()
+    assert state == doctor.ABSENT and f"{port} (redis)" in detail
+
+
+def test_too_little_memory_is_a_warning():
+    assert doctor._check_memory(0)[0] == doctor.OK
+    assert doctor._check_memory(10**6)[0] == doctor.WARN

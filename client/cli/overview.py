@@ -1,0 +1,41 @@
+"""What a newcomer sees first: the sections of `tenfold --help`, and advice for commands that people expect to exist."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import MappingProxyType
+
+SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {
+        "Start here": ("up", "env", "status", "kill", "down"),
+        "Learn": ("demo", "example", "learn", "explain"),
+        "Test under faults": ("pytest", "chaos", "fault", "pause", "resume", "heal", "sim"),
+        "Observe and measure": ("ui", "trace", "logs", "ring", "bench", "doctor"),
+        "Use a service": (
+            *("kv", "lock", "queue", "stream", "blob", "items", "cache", "sql", "search", "graph", "edge"),
+            "schema",
+        ),
+        "Operate": ("stop", "restart", "node", "rebalance", "replicas", "reset", "backup", "restore", "recover"),
+        "Several hosts and access": ("serve", "token", "proxy", "access"),
+    }
+)
+"""The top-level commands under each heading of the help, in order. Every command belongs to one section."""
+
+CHOOSING_FAULTS = "The table at the top of docs/faults.md says which way to cause faults suits which question."
+
+EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
+    {
+        "start": "up",
+        "init": "up",
+        "create": "up",
+        "shutdown": "down",
+        "destroy": "down --purge",
+        "ps": "status",
+        "info": "status",
+        "dashboard": "ui",
+        "version": "--version",
+        "explore": "chaos explore",
+        "test": "chaos test",
+    }
+)
+"""Top-level commands that other tools have, and what does that job here. Similar spelling would suggest another one."""

@@ -1,0 +1,61 @@
+"""Which commands inject which fault, so that a command that cannot inject one can name those that can.
+
+The commands' own lists are in packages that this one must not import. A test compares them with this table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from types import MappingProxyType
+
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
+from tenfold.cluster.renamed import standard_fault_name
+
+BY_HAND = "tenfold fault"
+EXPLORE = "tenfold chaos explore"
+TEST = "tenfold chaos test"
+RUN = "tenfold chaos run"
+SIMULATE = "tenfold sim run"
+
+TOP_LEVEL_FAULTS = ("kill", "pause")
+"""These are injected by hand with a command of their own, such as `tenfold kill`."""
+
+_OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full")
+FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {
+        BY_HAND: tuple(Kind),
+        EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall"),
+        TEST: (*TOP_LEVEL_FAULTS, *Kind),
+        RUN: (*_OF_NODES, "clock", "holder", "damage", "members", "rolling", "wipe", "zone", "replicas", "standby"),
+        SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas"),
+    }
+)
+"""The standard names that each command accepts. The simulator has many more, which aim at Tenfold's own code."""
+
+NEAREST = MappingProxyType(
+    {
+        (TEST, "crash"): "here, kill:PROCESS kills one of your processes at a random time",
+        (TEST, "stall"): "here, pause:PROCESS freezes one of your processes at a random time",
+        (SIMULATE, "clock"): "here, it has the forms clock-jump and clock-rate",
+    }
+)
+"""What comes closest to a fault in a command that lacks it."""
+
+
+def describe_other_commands(name: str, command: str) -> str:
+    """Return advice for a fault that `command` refused: its standard name, or the commands that inject it.
+
+    The result is empty if no command knows the name.
+    """
+    standard = standard_fault_name(name)
+    if standard in FAULTS_BY_COMMAND[command]:
+        return f"the fault {name} is called {standard}" if standard != name else ""
+    others = [f"tenfold {standard}"] if standard in TOP_LEVEL_FAULTS else []
+    for other, faults in FAULTS_BY_COMMAND.items():
+        if standard in faults:
+            others.append(f"{other} {standard}" if other == BY_HAND else f"{other} --faults {standard}")
+    if not others:
+        return ""
+    advice = f"`{command}` cannot inject {standard}; use {' or '.join(f'`{other}`' for other in others)}"
+    nearest = NEAREST.get((command, standard))
+    return f"{advice}; {nearest}" if nearest else advice

@@ -1,0 +1,1 @@
+"""`tenfold doctor`, which checks whether this host has what a cluster needs."""
