@@ -102,8 +102,6 @@ def check_target(kind: Kind, protocol: str, op: str, resource: str = "", *, writ
         raise invalid("resource", "stale-reads delays the refresh of all indexes together; leave it out")
     if resource and protocol == "postgres" and kind is Kind.STALE_READS:
         raise invalid("resource", "stale-reads delays all tables of a standby together; leave it out")
-    if resource and protocol == "native" and op.lower().startswith("items."):
-        raise invalid("resource", "the native client's requests for items do not name their table; leave it out")
 
 
 def _named_operations(kind: Kind, protocol: str, op: str) -> tuple[str, ...]:

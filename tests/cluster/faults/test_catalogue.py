@@ -118,9 +118,12 @@ def test_the_native_protocol_has_the_operations_that_the_node_names():
         (Kind.STALE_READS, {"protocol": "elasticsearch", "amount_s": 1, "resource": "a"}, "all indexes together"),
         (Kind.LOSE_REPLY, {"protocol": "postgres", "op": "connect"}, "lose-reply does not affect postgres connect"),
         (Kind.ERROR, {"protocol": "redis", "op": "GET", "writes_only": True}, "GET affects only reads"),
-        (Kind.ERROR, {"protocol": "native", "op": "items.put", "resource": "a"}, "do not name their table"),
     ],
 )
 def test_a_rule_that_could_never_hit_is_refused(kind, fields, message):
     with pytest.raises(InvalidArgument, match=re.escape(message)):
         Rule(kind, **fields)
+
+
+def test_a_fault_of_native_item_requests_may_name_their_table():
+    assert Rule(Kind.ERROR, protocol="native", op="items.put", resource="orders").resource == "orders"
