@@ -16,11 +16,13 @@ from pathlib import Path
 
 from tenfold.bench.report import Document
 
-TARGET_COLUMNS = ("measurement", "result", "lowest and highest round", "bound")
+TARGET_COLUMNS = ("measurement", "result", "lowest and highest round")
 TABLE_HEADER_LINES = 2
 """The headings of a Markdown table, and the rule below them."""
 MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "counts", "modes")
 """The sections of the replication report that the manual quotes."""
+TOPICS_WITHOUT_TABLE = ("followers", "transport")
+"""Of these, the conclusion is enough."""
 
 
 def update_page(page: str, report: Document) -> str:
@@ -66,6 +68,8 @@ def _render_replication(report: Document) -> str:
             table = section["tables"][0]
             conclusion = section["findings"][0].replace(". ", ".\n")  # One sentence per line.
             blocks.append(f"**{section['question']}**\n{conclusion}")
+            if section["topic"] in TOPICS_WITHOUT_TABLE:
+                continue
             headings = [table["title"], *table["columns"][1:]]  # The title replaces the first column's heading.
             blocks.append(_render_table(headings, list(map(_render_row, table["rows"]))))
     return "\n\n".join(blocks)
@@ -80,8 +84,7 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
             unit = target["unit"]
             spread = " to ".join(map(_format_number, target.get("spread") or ()))
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
-            bound = f"{target['bound_is']} {target['bound']:,g}"
-            rows[target["name"]] = _render_row([target["name"], result, spread, bound])
+            rows[target["name"]] = _render_row([target["name"], result, spread])
     return _render_table(TARGET_COLUMNS, list(rows.values()))
 
 

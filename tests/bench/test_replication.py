@@ -222,6 +222,6 @@ def test_the_manual_takes_its_figures_from_reports(run):
     ):
         text = manual.update_page(text, {"benchmark": "compare", "findings": measured})
     assert "| put | 3.0 ms (3.0 to 3.0) | 5.0 ms (5.0 to 5.0) | 43.0 ms (43.0 to 43.0) |" in text
-    assert "| x | 9.00 times | 2.00 to 3.00 | at least 1 |\n| y | 2.50 times |" in text
+    assert "| x | 9.00 times | 2.00 to 3.00 |\n| y | 2.50 times |" in text
     with pytest.raises(LookupError, match="no block"):
         manual.update_page(text, {"benchmark": "other"})

@@ -10,6 +10,7 @@ from tests.process.command import LIMIT_S, REPOSITORY
 EXAMPLES = {
     "counter": "1000 of 1000 visits counted, 0 with unknown outcome",
     "inventory": "10 of 25 customers got a lamp, 10 orders, 0 left",
+    "lock_recipes": "5 recipes behaved as described",
     "tail": "5 events, then 20 more from the token; 25 were published",
 }
 
