@@ -28,6 +28,7 @@ from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.rolling import Report, Restarted, RollingRestart
+from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_snapshot, take_snapshot
 from tenfold.cluster.protocols import Login, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.cluster.wire import channel
@@ -147,6 +148,24 @@ class LocalCluster(MemberOperations, ClusterHandle):
             await self.close()
             if self._temporary:
                 shutil.rmtree(self.layout.root, ignore_errors=True)
+
+    async def snapshot(self, folder: Path | None = None) -> Snapshot:
+        """Save the data of every service, and the files in `folder`. Clients must not write meanwhile.
+
+        Raises SnapshotRefused if the cluster has several nodes, or data that cannot be restored, such as a held lock.
+        """
+        return await take_snapshot(self._admin, folder, self.layout.root)
+
+    async def restore(self, snapshot: Snapshot) -> None:
+        """Replace all data, and the snapshot's folder, with what was saved. As in `reset`, connections stay.
+
+        Raises SnapshotRefused, after which the data is undefined until a `reset`.
+        """
+        await restore_snapshot(self._admin, snapshot)
+
+    async def discard_snapshot(self, snapshot: Snapshot) -> None:
+        """Free the memory and the files of a snapshot."""
+        await discard_snapshot(self._admin, snapshot)
 
     @property
     def settings(self) -> ClusterFile:

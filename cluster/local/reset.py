@@ -14,18 +14,20 @@ ATTEMPT_S = 2.5
 """A leader replies within a second even if the reset is unfinished, so one that takes this long is probably paused."""
 
 
-async def reset_cluster(admin: AdminClient, timeout_s: float) -> None:
+async def reset_cluster(admin: AdminClient, timeout_s: float, snapshot: str = "") -> str:
     """Run a reset to its end. Raises DeadlineExceeded, with a message that says whether it may still finish.
 
     Resets are numbered in the field `reset`. The first request, with 0, begins nothing and only fetches the next
     number. The following ones begin the reset with that number or wait for it, so they are safe to retry.
+
+    With the id of a `snapshot`, the reset restores that. The result says why it has not, and is otherwise empty.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + timeout_s
     reply = ResetReply()
     try:
         while not reply.finished:
-            request = ResetRequest(reset=reply.reset)
+            request = ResetRequest(reset=reply.reset, snapshot=snapshot)
             reply = await admin.call("Run", request, deadline - now(), service="Reset", attempt_timeout_s=ATTEMPT_S)
     except TenfoldError as error:
         # A leader that knows of an outdated node names it in its own message. One that is outdated itself lacks the
@@ -41,3 +43,4 @@ async def reset_cluster(admin: AdminClient, timeout_s: float) -> None:
             outcome = "nothing was deleted"
         message = f"the reset did not finish within {timeout_s:g} s: {reason}; {outcome}; run `tenfold heal`"
         raise TenfoldError(Code.DEADLINE_EXCEEDED, message) from None
+    return reply.refusal

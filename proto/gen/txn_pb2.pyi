@@ -87,6 +87,8 @@ class Txn(_message.Message):
         """delete this shard's outbox entries up to the one in `numbers`"""
         WIPE: Txn._Step.ValueType  # 7
         """delete a batch of all rows, for a reset; only the shard's leader may propose this"""
+        RESTORE: Txn._Step.ValueType  # 8
+        """insert rows of a snapshot after a reset; only the shard's leader may propose this"""
 
     class Step(_Step, metaclass=_StepEnumTypeWrapper): ...
     RUN: Txn.Step.ValueType  # 0
@@ -105,6 +107,8 @@ class Txn(_message.Message):
     """delete this shard's outbox entries up to the one in `numbers`"""
     WIPE: Txn.Step.ValueType  # 7
     """delete a batch of all rows, for a reset; only the shard's leader may propose this"""
+    RESTORE: Txn.Step.ValueType  # 8
+    """insert rows of a snapshot after a reset; only the shard's leader may propose this"""
 
     STEP_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
@@ -116,6 +120,7 @@ class Txn(_message.Message):
     NUMBERS_FIELD_NUMBER: _builtins.int
     SAID_FIELD_NUMBER: _builtins.int
     WIPE_FIELD_NUMBER: _builtins.int
+    RESTORED_FIELD_NUMBER: _builtins.int
     step: Global___Txn.Step.ValueType
     id: _builtins.bytes
     home: _builtins.int
@@ -140,6 +145,10 @@ class Txn(_message.Message):
     def wipe(self) -> Global___DatabaseWipe:
         """WIPE"""
 
+    @_builtins.property
+    def restored(self) -> Global___TableRows:
+        """RESTORE; without it, the step tells the stores that all rows are in"""
+
     def __init__(
         self,
         *,
@@ -153,14 +162,42 @@ class Txn(_message.Message):
         numbers: _abc.Iterable[_builtins.int] | None = ...,
         said: _builtins.bytes = ...,
         wipe: Global___DatabaseWipe | None = ...,
+        restored: Global___TableRows | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["wipe", b"wipe"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored", "wipe", b"wipe"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "said", b"said", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "home", b"home", "id", b"id", "numbers", b"numbers", "ops", b"ops", "restored", b"restored", "said", b"said", "shards", b"shards", "step", b"step", "token", b"token", "wipe", b"wipe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Txn: _TypeAlias = Txn  # noqa: Y015
+
+@_typing.final
+class TableRows(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TABLE_FIELD_NUMBER: _builtins.int
+    COLUMNS_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    table: _builtins.str
+    rows: _builtins.bytes
+    """a MessagePack array of arrays"""
+    @_builtins.property
+    def columns(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        table: _builtins.str = ...,
+        columns: _abc.Iterable[_builtins.str] | None = ...,
+        rows: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["columns", b"columns", "rows", b"rows", "table", b"table"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TableRows: _TypeAlias = TableRows  # noqa: Y015
 
 @_typing.final
 class InFlight(_message.Message):

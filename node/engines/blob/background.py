@@ -11,12 +11,14 @@ has chunk files. The leader of a shard applies the lifecycle rules of its bucket
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors, query_local_replica, repeat
 from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.engines.reset.hook import Lifetime, SavedState
 from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
@@ -36,6 +38,18 @@ SWEEP_EVERY_S = 30.0
 SWEEP_EVERY_MAX_S = 300.0
 SCRUB_EVERY_S = 60.0
 IO_THREADS = 8
+
+
+class PinnedFiles(SavedState):
+    """Keeps the chunk files of a snapshot. They never change, so they need no copy."""
+
+    def __init__(self, chunks: ChunkService) -> None:
+        self._chunks = chunks
+        self._names = Counter(chunks.names.keys())
+        chunks.pins += self._names
+
+    def discard(self) -> None:
+        self._chunks.pins -= self._names
 
 
 class BlobTasks(BackgroundTasks):
@@ -79,6 +93,9 @@ class BlobTasks(BackgroundTasks):
 
             for name in await find_garbage(blob, list(self.chunks.names)):
                 await self.chunks.remove(name)
+
+    async def save(self, lifetime: Lifetime) -> SavedState:
+        return PinnedFiles(self.chunks)
 
     async def _maintain_files(self, host: EngineHost) -> None:
         """Wait until the cluster has chunk files, then repair, sweep and scrub this node's files forever."""

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property
@@ -59,6 +60,8 @@ class ChunkService:
         self._files = files
         self._master_keys_path = master_keys_path
         self._run_blocking = run_blocking
+        self.pins: Counter[str] = Counter()
+        """How many snapshots of the cluster's data need each file."""
         self.names = {name: number for number, name in enumerate(sorted(files.names()), 1)}
         """The files that are believed to be intact, in the order of their arrival, each with a sequence number."""
         self._last_number = len(self.names)
@@ -210,7 +213,9 @@ class ChunkService:
                     await asyncio.sleep(max(len(block), SCRUB_COST_BYTES_MIN) / rate)
 
     async def remove(self, name: str) -> None:
-        """Remove a file, and no longer consider it lost."""
+        """Remove a file, and no longer consider it lost. A file that a snapshot needs stays."""
+        if self.pins[name]:
+            return
         self.names.pop(name, None)
         self.lost.discard(name)
         self.busy.add(name)

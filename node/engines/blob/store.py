@@ -83,6 +83,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
     """The schema migrations."""
     kept_tables = ("need", "retired", "floor")
     """The tables that a reset, which deletes all stored data, does not empty. `need` holds the reference counts."""
+    restored_tables = ("need",)
 
     def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
         """During a reset, drop all references to up to `rows_max` bodies, and return the number of those bodies.

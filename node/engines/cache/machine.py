@@ -14,7 +14,7 @@ from tenfold.cluster.ports import ReadView, View
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.replication.state_machine.wipe import WipeBatch
 from tenfold.proto.gen.redis_pb2 import RedisWrites
-from tenfold.proto.gen.reset_pb2 import ShardWipe
+from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 
 FEATURE_REDIS_7 = "redis groups, functions and notifications"
 """A node announces this feature to its peers, so that during a rolling upgrade they know whether it has it.
@@ -64,6 +64,10 @@ class RedisMachine:
         batch = WipeBatch(view, command.batch_bytes)
         batch.delete_range(b"", b"")  # An empty end means no upper bound.
         return not batch.is_full
+
+    def restore(self, rows: RestoredRows, stamp: Stamp, view: View) -> None:
+        """Write records of a snapshot, while the leader keeps its databases closed."""
+        view.put_all(b"", rows.keys[:], rows.values[:])
 
     def check_invariants(self, view: ReadView) -> None:
         """Do nothing, because any set of records is valid."""

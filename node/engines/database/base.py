@@ -93,6 +93,8 @@ class BaseStore(Generic[Op, Query]):
     """The migrations that later releases have appended."""
     kept_tables: tuple[str, ...] = ()
     """The tables that a reset does not empty."""
+    restored_tables: tuple[str, ...] = ()
+    """Those of `kept_tables` that a snapshot holds all the same."""
     _op_type: type[Op]
     _query_type: type[Query]
     _method_names: Mapping[type[Message], Mapping[int, str]]
@@ -155,6 +157,9 @@ class BaseStore(Generic[Op, Query]):
         By default none change. A store overrides this if those tables refer to data that a reset deletes.
         """
         return 0
+
+    def finish_restore(self) -> None:
+        """Adjust the rows that a snapshot has put back. By default they stay exactly as they were."""
 
     def count_available(self, query: TxnOp, now_ms: int, waiter_count: int) -> tuple[int, int]:
         """Return how many of `waiter_count` long polls can be served, and the milliseconds until more may be.

@@ -22,7 +22,7 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node import engines
 from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
-from tenfold.node.engines.database.wipe import delete_rows
+from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
 
 log = structlog.get_logger("sql")
@@ -36,6 +36,7 @@ LISTED_OUTBOX_BYTES = 1 << 20
 """An answer lists no further outbox entries once it exceeds this size, so that they still fit in one request."""
 REASON_CHARS_MAX = 300
 """The length limit of the reason why a store is unusable."""
+OWN_KEPT_TABLES = ("layer", "inbox")
 
 STORE_NAMES = frozenset(engines.engines_with("store"))
 """The engines that have a `store.py`. They are imported only when a database is opened, to keep start-up fast."""
@@ -50,6 +51,11 @@ class StoreProtocol(Protocol):
     """Migrations that later releases have appended. A database runs the ones it lacks, once and in order."""
     kept_tables: tuple[str, ...]
     """The tables that a reset does not empty, but leaves to `wipe_kept_tables`."""
+    restored_tables: tuple[str, ...]
+    """Those of `kept_tables` that a snapshot holds all the same. Its rows replace those with the same key."""
+
+    def finish_restore(self) -> None:
+        """Adjust the rows that a snapshot has put back."""
 
     def wipe_kept_tables(self, rows_max: int, now_ms: int) -> int:
         """Bring up to `rows_max` rows of `kept_tables` in line with an empty service, and return how many changed."""
@@ -200,7 +206,7 @@ class Database:
         its store's attribute of that name, so a new store needs no code for this. The tables `layer` (the stores'
         schema versions) and `inbox` (the last outbox number received from each shard) are always kept.
         """
-        kept = {"layer", "inbox", *kept_tables}
+        kept = {*OWN_KEPT_TABLES, *kept_tables}
         for store in self.stores.values():
             kept.update(store.kept_tables)
         rows_left = rows_max
@@ -214,6 +220,21 @@ class Database:
         if has_changed_rows:
             self._open_stores(self._connection)  # Replacing the stores discards the rows that they have cached.
         return rows_left > 0
+
+    def snapshot_tables(self) -> list[str]:
+        """Return the tables that a snapshot holds, in the order in which they are restored.
+
+        A store's `restored_tables` come last, because they may tell background tasks that the other rows are there.
+        """
+        kept = {*OWN_KEPT_TABLES, *(table for store in self.stores.values() for table in store.kept_tables)}
+        emptied = [table for (table,) in self.sql(SELECT_TABLES) if table not in kept]
+        return [*emptied, *(table for store in self.stores.values() for table in store.restored_tables)]
+
+    def finish_restore(self) -> None:
+        """Let the stores adjust the rows of a snapshot, and discard what they have cached."""
+        for store in self.stores.values():
+            store.finish_restore()
+        self._open_stores(self._connection)
 
     # -- the outbox ----------------------------------------------------------------------------------------------------
 

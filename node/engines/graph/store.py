@@ -150,6 +150,12 @@ class Store(BaseStore[GraphOp, GraphQuery]):
         row = self._sql("SELECT * FROM graph WHERE name=?", (name,)).fetchone()
         return Header() if row is None else Header(*row[1:])
 
+    def finish_restore(self) -> None:
+        """Give each graph a new epoch, because workers may hold a later version of it under the old one."""
+        for (old_epoch,) in self._sql("SELECT epoch FROM graph").fetchall():
+            epoch = self._sql("UPDATE graph SET epoch=random() | 1 WHERE epoch=? RETURNING epoch", (old_epoch,)).get
+            self._sql("UPDATE graph_entity SET epoch=? WHERE epoch=?", (epoch, old_epoch))
+
     def _new_epoch(self) -> int:
         """Return a random epoch for a new graph. Raises TenfoldError if the shard has no room for another graph."""
         # Setting the lowest bit excludes 0, the epoch of a graph that does not exist.

@@ -46,7 +46,7 @@ from tenfold.proto.gen.kv_pb2 import (
     KvScan,
     KvTransaction,
 )
-from tenfold.proto.gen.reset_pb2 import ShardWipe
+from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 
 # Record formats.
 _PLAIN = 1
@@ -100,6 +100,13 @@ def decode(record: bytes) -> Record:
 def scan_records(view: ReadView) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over all keys, each with its encoded record."""
     return ((key[_DATA_PREFIX_BYTES:], record) for key, record in view.scan(_DATA_PREFIX, _DATA_END))
+
+
+def rows_of(key: bytes, record: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the pairs of the view that store a key: its record, and its entry in the expiry index."""
+    yield _DATA_PREFIX + key, record
+    if expires_ms := decode(record)[1]:
+        yield _expiry_key(expires_ms, key), b""
 
 
 def event_message(index: int, key: bytes, event: bytes) -> KvEvent:
@@ -413,6 +420,15 @@ class KvMachine:
         )
         self.load(view)
         return not batch.is_full
+
+    def restore(self, rows: RestoredRows, stamp: Stamp, view: View) -> None:
+        """Write rows of a snapshot. The keys keep their old versions, but watches see puts of this entry."""
+        for row, record in zip(rows.keys, rows.values, strict=True):
+            view.put(row, record)
+            if row.startswith(_DATA_PREFIX):
+                _, expires_ms, value = decode(record)
+                stamp.changes.append((row.removeprefix(_DATA_PREFIX), encode(stamp.index, expires_ms, value)))
+        self.load(view)
 
     # -- invariants ----------------------------------------------------------------------------------------------------
 

@@ -21,8 +21,9 @@ from tenfold.cluster.types import DEFAULTS_DURABLE_REDIS, META_SHARD
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.reset.driver import ResetDriver
-from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
+from tenfold.node.engines.reset.hook import NotRestorable, ResetHook, WipeBlocked
 from tenfold.node.engines.reset.shards import ShardWiper
+from tenfold.node.engines.reset.snapshots import Snapshots
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.state_machine.wipe import RESET_SERVICE
 from tenfold.proto.gen import reset_pb2
@@ -65,6 +66,7 @@ class ResetService:
 
     _host: EngineHost
     _driver: ResetDriver
+    _snapshots: Snapshots
 
     def __init__(self) -> None:
         self._serving = asyncio.Event()  # The RPC server starts before the background tasks.
@@ -76,6 +78,7 @@ class ResetService:
         """Carry out resets as the metadata leader, and catch up with those that this node has missed, forever."""
         self._host = host
         self._driver = ResetDriver(host, self)
+        self._snapshots = Snapshots(host)
         self._caches_dropped_for = host.node.map.current.resets_finished
         self._serving.set()
         await asyncio.gather(self._driver.run(), self._catch_up_forever())
@@ -114,6 +117,11 @@ class ResetService:
             await meta.propose(MetaCommand(begin_reset=0))  # This command changes nothing.
             return reset_pb2.ResetReply(reset=meta.leader_map().resets_begun + 1)
         if meta.leader_map().resets_begun < request.reset:
+            if request.snapshot:
+                try:
+                    self._snapshots.schedule(request.snapshot, request.reset)
+                except NotRestorable as reason:
+                    return reset_pb2.ResetReply(finished=True, refusal=str(reason))
             await meta.propose(MetaCommand(begin_reset=request.reset))
             log.info("reset begun", reset=request.reset)
         with suppress(TimeoutError):
@@ -121,7 +129,33 @@ class ResetService:
                 while meta.leader_map().resets_finished < request.reset:
                     await meta.changed()
         finished = meta.leader_map().resets_finished >= request.reset
-        return reset_pb2.ResetReply(reset=request.reset, finished=finished, obstacle=self._driver.obstacle)
+        reply = reset_pb2.ResetReply(reset=request.reset, finished=finished, obstacle=self._driver.obstacle)
+        if finished and request.snapshot:
+            reply.refusal = self._snapshots.failure_of(request.reset)
+        return reply
+
+    async def restore_snapshot(self, reset: int) -> None:
+        await self._snapshots.restore(reset)
+
+    async def take_snapshot(
+        self, request: reset_pb2.TakeSnapshotRequest, context: object
+    ) -> reset_pb2.TakeSnapshotReply:
+        """Save all data under the request's id, or say why it could not be restored."""
+        await self._serving.wait()
+        while self._starting_protocols():
+            await asyncio.sleep(STARTING_POLL_S)
+        try:
+            await self._snapshots.take(request.snapshot)
+        except NotRestorable as reason:
+            return reset_pb2.TakeSnapshotReply(refusal=str(reason))
+        return reset_pb2.TakeSnapshotReply()
+
+    async def discard_snapshot(
+        self, request: reset_pb2.DiscardSnapshotRequest, context: object
+    ) -> reset_pb2.DiscardSnapshotReply:
+        await self._serving.wait()
+        self._snapshots.discard(request.snapshot)
+        return reset_pb2.DiscardSnapshotReply()
 
     def _require_support(self, shard_map: ShardMap) -> None:
         """Raise UNKNOWN_CAPABILITY unless every member, running or not, is known to understand a reset's entries."""
@@ -172,7 +206,8 @@ class ResetService:
         async def wipe_own_data(name: str, hook: ResetHook) -> None:
             """Delete one service's data, and record in the reply that it is done or why it is still waiting."""
             try:
-                await hook.wipe_own_data(request.mark.reset)
+                if not self._snapshots.restores(name, request.mark.reset):
+                    await hook.wipe_own_data(request.mark.reset)
                 reply.done.append(name)
             except WipeBlocked as reason:
                 reply.waiting[name] = str(reason)

@@ -8,6 +8,8 @@ A *reset* deletes all data of a running cluster, in three steps:
 3. Every data shard is emptied again, because background work may have written to it meanwhile. From then on, the shard
    rejects the operations that were in flight in step 1.
 
+A reset that restores a snapshot then writes its data back (see snapshots.py).
+
 The only stored progress is in the shard map's counters `resets_begun` and `resets_finished`. After a failover, the next
 leader therefore repeats all steps.
 """
@@ -40,6 +42,8 @@ class LocalSteps(Protocol):
     async def wipe_shards(self, request: WipeShardsRequest, context: object) -> WipeShardsReply: ...
 
     async def clear_node(self, request: ClearNodeRequest, context: object) -> ClearNodeReply: ...
+
+    async def restore_snapshot(self, reset: int) -> None: ...
 
 
 class ResetDriver:
@@ -75,6 +79,8 @@ class ResetDriver:
         await self._clear_nodes(ClearNodeRequest(mark=mark))
         mark.final = True
         await self._wipe_shards(WipeShardsRequest(mark=mark, in_flight=in_flight))
+        self.obstacle = "a snapshot is still being restored"
+        await self._local.restore_snapshot(mark.reset)
         await self._host.node.meta.propose(MetaCommand(finish_reset=mark.reset))
 
     async def _wipe_shards(self, request: WipeShardsRequest) -> InFlight:

@@ -5,6 +5,7 @@ A *reset* (`tenfold reset`) deletes all data of a running cluster. The leader of
 
 from __future__ import annotations
 
+import math
 from contextlib import AbstractAsyncContextManager, nullcontext
 
 from tenfold.node.replication.replica import Replica
@@ -12,6 +13,36 @@ from tenfold.node.replication.replica import Replica
 
 class WipeBlocked(Exception):
     """This node cannot delete the data now. The message says what the reset is waiting for."""
+
+
+class NotRestorable(Exception):
+    """A snapshot cannot bring the data back as it was. The message says why."""
+
+
+class Lifetime:
+    """How long a snapshot's data stays as it is, and the `change` that ends that, such as "the key 'a' expires"."""
+
+    def __init__(self) -> None:
+        self.duration_ms = math.inf
+        self.change = ""
+
+    def limit(self, duration_ms: float, change: str) -> None:
+        if duration_ms < self.duration_ms:
+            self.duration_ms = duration_ms
+            self.change = change
+
+
+class SavedState:
+    """What a snapshot holds of one service outside the shards. By default, each step does nothing."""
+
+    async def prepare(self) -> None:
+        """Get ready for the shards' rows to return. The shards are empty now."""
+
+    async def restore(self) -> None:
+        """Put the state back, in place of `wipe_own_data`, once the shards are restored. Raises NotRestorable."""
+
+    def discard(self) -> None:
+        """Release what was kept for the snapshot."""
 
 
 class ResetHook:
@@ -39,3 +70,12 @@ class ResetHook:
         This is called on every node, repeatedly, until it returns normally on one of them. A node that cannot delete
         the data, such as a Postgres standby, raises WipeBlocked.
         """
+
+    async def save(self, lifetime: Lifetime) -> SavedState | None:
+        """Return what a snapshot needs besides the shards' rows, if anything. Raises NotRestorable.
+
+        By default, a service that has data of its own prevents snapshots.
+        """
+        if type(self).wipe_own_data is not ResetHook.wipe_own_data:
+            raise NotRestorable(f"{type(self).__name__} has data that a snapshot cannot hold")
+        return None

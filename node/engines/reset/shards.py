@@ -99,7 +99,7 @@ class ShardWiper:
         commit = await _delete_all_rows(replica, term, wipe)
         self._empty_databases.pop(replica.shard, None)
         # The database is known to be empty only if nothing was committed after the last batch.
-        if _machine(replica).last_commit(replica.state.view(DATABASE_SERVICE)) <= commit:
+        if database_machine(replica).last_commit(replica.state.view(DATABASE_SERVICE)) <= commit:
             in_flight = self._read_in_flight(replica)
             all_skipped = previous.skipped_entries | entries_to_skip
             self._empty_databases[replica.shard] = EmptyDatabase(_database_header(replica), all_skipped, in_flight)
@@ -112,11 +112,13 @@ class ShardWiper:
             return previous.in_flight
         if header is None:
             return InFlight()
-        in_flight: InFlight = _machine(replica).reader(replica.state.view(DATABASE_SERVICE)).in_flight(replica.shard)
+        in_flight: InFlight = (
+            database_machine(replica).reader(replica.state.view(DATABASE_SERVICE)).in_flight(replica.shard)
+        )
         return in_flight
 
 
-def _machine(replica: Replica) -> SqlMachine:
+def database_machine(replica: Replica) -> SqlMachine:
     """Return the state machine that holds the shard database."""
     return cast(SqlMachine, replica.applier.machines[DATABASE_SERVICE])
 
@@ -133,7 +135,7 @@ async def _delete_all_rows(replica: Replica, term: int, wipe: DatabaseWipe) -> i
     """
     while True:
         command = TxnCommand(ops=[Txn(step=Txn.WIPE, wipe=wipe)])
-        (result,) = TxnResults.FromString(await _commit(replica, term, DATABASE_SERVICE, command)).ops
+        (result,) = TxnResults.FromString(await commit_as_leader(replica, term, DATABASE_SERVICE, command)).ops
         if result.code and wipe.rows_max == 1:
             raise TenfoldError(Code(result.code), result.message)
         if result.code:
@@ -146,12 +148,12 @@ async def _wipe_state_machines(replica: Replica, term: int, request: WipeShardsR
     """Empty the deterministic state machines in batches, and store the mark."""
     wipe = ShardWipe(batch_bytes=BATCH_BYTES, kept_prefixes=KEPT_KEY_PREFIXES, mark=request.mark)
     while True:
-        result = ShardWipeResult.FromString(await _commit(replica, term, RESET_SERVICE, wipe))
+        result = ShardWipeResult.FromString(await commit_as_leader(replica, term, RESET_SERVICE, wipe))
         if result.complete:
             return
 
 
-async def _commit(replica: Replica, term: int, service: str, command: Message) -> bytes:
+async def commit_as_leader(replica: Replica, term: int, service: str, command: Message) -> bytes:
     """Propose a command as the leader of `term`, and return its result. Raises TenfoldError."""
     _require_leadership(replica, term)
     return await commit_locally(replica, service, command)

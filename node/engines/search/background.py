@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.periodic import until_due
 from tenfold.node.engines import background
+from tenfold.node.engines.reset.hook import Lifetime, SavedState
 from tenfold.node.engines.search.node_indexers import NodeIndexers
 from tenfold.node.late_imports import load_module
 from tenfold.node.replication.replica import Replica
@@ -51,6 +52,16 @@ def _read_attachments(replicas: Iterable[Replica]) -> set[Attachment]:
     return attachments
 
 
+class RebuiltIndexes(SavedState):
+    """Has a restore rebuild the indexes from the rows. Their files may hold documents from after the snapshot."""
+
+    def __init__(self, indexers: NodeIndexers) -> None:
+        self._indexers = indexers
+
+    async def prepare(self) -> None:
+        await self._indexers.wait_until_stopped()
+
+
 class SearchTasks(background.BackgroundTasks):
     """Starts the indexers, and keeps one sync task running for each attachment in the shards that this node leads."""
 
@@ -78,6 +89,9 @@ class SearchTasks(background.BackgroundTasks):
                 node.request_hook("elasticsearch"),
             )
             await background.repeat(lambda: self._reconcile_tasks(host), POLL_S)
+
+    async def save(self, lifetime: Lifetime) -> SavedState | None:
+        return None if self._indexers is None else RebuiltIndexes(self._indexers)
 
     async def drop_caches(self) -> None:
         """Stop the sync tasks during a cluster reset, so that they do not refill the emptied indexes.

@@ -182,6 +182,11 @@ class Indexer:
         if self._task is None:
             self._start_if_needed()
 
+    async def wait_until_stopped(self) -> None:
+        """Wait until the task has deleted the files of the last index. The shard must have none left."""
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
     def close(self) -> None:
         """Stop indexing and delete the files, because the replica has left this node."""
         if self._task is not None:

@@ -70,6 +70,11 @@ class NodeIndexers:
         replica = self._shards.replicas.get(shard)
         return self._services[replica].try_search_inline(request) if replica in self._services else None
 
+    async def wait_until_stopped(self) -> None:
+        """Wait until all indexers have noticed that a reset has dropped their indexes."""
+        for service in list(self._services.values()):
+            await service.indexer.wait_until_stopped()
+
     def _on_replica_opened(self, replica: Replica) -> None:
         """Attach an indexer and a search service to a replica, if it has a shard database."""
         machine = cast("SqlMachine | None", replica.applier.machines.get("txn"))  # "txn" is the shard database

@@ -70,6 +70,7 @@ class Store(BaseStore[SearchOps, SearchQuery]):
     )
 
     kept_tables = ("known",)  # a reset, which deletes all data, calls `wipe_kept_tables` instead of emptying these
+    restored_tables = ("known",)
 
     def __init__(self, database: apsw.Connection) -> None:
         super().__init__(database)

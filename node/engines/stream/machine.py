@@ -23,7 +23,7 @@ from tenfold.node.engines.stream.partition_log import PartitionLog
 from tenfold.node.replication.state_machine.deadlines import Deadlines
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.node.replication.state_machine.wipe import WipeBatch
-from tenfold.proto.gen.reset_pb2 import ShardWipe
+from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 from tenfold.proto.gen.stream_pb2 import (
     StreamAnswer,
     StreamCommand,
@@ -53,7 +53,7 @@ _DROP_ORDER = (
     keys.BATCH,
 )
 """The order in which a DROP deletes rows. Batches come last, so that no index ever refers to a deleted batch."""
-_KEPT_BY_WIPE = frozenset((keys.PRODUCER_COUNTER, *keys.BATCH_SENTINELS))
+KEPT_BY_WIPE = frozenset((keys.PRODUCER_COUNTER, *keys.BATCH_SENTINELS))
 """The rows that a reset keeps. With the counter, no new producer gets the id of one that is still connected."""
 
 _SHARD_OPERATIONS: Mapping[int, Callable[[StreamOp, Stamp, View], StreamOpResult | None]] = MappingProxyType(
@@ -107,9 +107,14 @@ class StreamMachine:
         """
         batch = WipeBatch(view, command.batch_bytes)
         batch.delete_range(*prefix_range(keys.PARTITION))
-        batch.delete_range(b"", b"", keep=_KEPT_BY_WIPE.__contains__)  # Empty bounds select all rows.
+        batch.delete_range(b"", b"", keep=KEPT_BY_WIPE.__contains__)  # Empty bounds select all rows.
         self.load(view)
         return not batch.is_full
+
+    def restore(self, rows: RestoredRows, stamp: Stamp, view: View) -> None:
+        """Write rows of a snapshot."""
+        view.put_all(b"", rows.keys[:], rows.values[:])
+        self.load(view)
 
     def partition(self, name: bytes, view: ReadView) -> Partition | None:
         """Return a partition, loading it into memory if necessary, or None if it does not exist."""

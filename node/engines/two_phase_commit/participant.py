@@ -25,6 +25,7 @@ import apsw
 
 from tenfold.cluster.errors import Code, invalid
 from tenfold.node.engines.database.database import LISTED_ROWS_MAX, STORE_NAMES, Database
+from tenfold.node.engines.database.saved_tables import insert_rows
 from tenfold.proto.gen.txn_pb2 import InFlight, Intent, Txn, TxnAnswer, TxnOp, TxnQuery, TxnResult
 
 # A prepared transaction can no longer be rejected, so it must be small enough to be sure to fit in a log entry.
@@ -45,6 +46,7 @@ STEP_METHODS: dict[int, str] = {
     Txn.SEND: "_receive_delivery",
     Txn.SENT: "_acknowledge_delivery",
     Txn.WIPE: "_wipe",
+    Txn.RESTORE: "_restore",
 }
 """The method of `Participant` that runs each step.
 
@@ -105,6 +107,14 @@ WITHOUT ROWID;
         for intent in wipe.stale.intents:
             self._abort_if_undecided(Txn(id=intent.id), now_ms)
         return TxnResult(wiped_in_commit=self.commit)
+
+    def _restore(self, txn: Txn, now_ms: int) -> TxnResult:
+        """Insert a batch of a snapshot's rows or, without one, finish the restore."""
+        if txn.HasField("restored"):
+            insert_rows(self._connection, txn.restored)
+        else:
+            self.finish_restore()
+        return TxnResult()
 
     def in_flight(self, shard: int) -> InFlight:
         """Return all prepared transactions, and the outbox's last entry number under this shard's number, `shard`."""

@@ -29,6 +29,7 @@ class Store(BaseStore[ZkBatch, ZkBatch]):
             number INTEGER PRIMARY KEY, zxid INTEGER, type INTEGER, path TEXT, acl BLOB, parent_acl BLOB)"""
     kept_tables = ("zk_node", "zk_session", "zk_event")
     """A reset deletes the znodes as a client would, so that sessions stay open and their watches fire."""
+    restored_tables = ("zk_node",)
 
     def do(self, batch: ZkBatch, call: CallContext) -> ZkResults:
         from tenfold.node.engines.zookeeper.requests import run_writes

@@ -22,7 +22,7 @@ from tenfold.client.kv.watch import Change, WatchEvent
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.edge.buckets import S3Endpoint
 from tenfold.node.engines.edge.table import ABSENT, StoredValues
-from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState
 from tenfold.node.protocols.edge.server import EdgeServer, signing_key_of
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import HTTP_REFUSAL
@@ -71,7 +71,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     return edge.stop
 
 
-class ConfigurationFollower(ResetHook):
+class ConfigurationFollower(ResetHook, SavedState):
     """Runs `follow_configuration` in a task, from the moment at which it is created.
 
     A *reset* deletes the cluster's data. It restarts the task, so that no old route is left when the reset returns.
@@ -91,12 +91,25 @@ class ConfigurationFollower(ResetHook):
         bans = self._edge.policies.bans
         bans.drop_pending_offences()
         is_configured = len(bans) > 0 or any(not key.startswith(NODE_PREFIX) for key in self._edge.stored_values)
-        if is_configured and self._edge.listeners:  # Without listeners, the edge is starting or stopping.
+        if is_configured:
+            await self._reload()
+        self._edge.cache.purge_all()
+
+    async def save(self, lifetime: Lifetime) -> SavedState:
+        """The configuration is in the keys, so a restore only has to load it."""
+        if self._edge.cache.store.variants:
+            raise NotRestorable("the edge has cached responses")
+        return self
+
+    async def restore(self) -> None:
+        await self._reload()
+
+    async def _reload(self) -> None:
+        if self._edge.listeners:  # Without listeners, the edge is starting or stopping.
             self._task.cancel()
             loaded = asyncio.Event()
             self._task = self._edge.spawn(follow_configuration(self._edge, loaded.set))
             await loaded.wait()
-        self._edge.cache.purge_all()
 
 
 async def keep_registered(edge: EdgeServer) -> None:

@@ -9,9 +9,10 @@ import asyncio
 
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.saved_server import SavedServer
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.wipe import ServerWiper
-from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
+from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState, WipeBlocked
 from tenfold.node.protocols.postgres.proxy import Proxy
 
 
@@ -21,6 +22,7 @@ class PostgresReset(ResetHook):
     def __init__(self, proxy: Proxy, settings: ProtocolSettings, server: Server) -> None:
         self._proxy = proxy
         self._settings = settings
+        self._server = server
         self._wiper = ServerWiper(server, settings.secret)
         self._lock = asyncio.Lock()
         self._last_reset = 0  # the sequence number of the last reset that this node has carried out
@@ -42,3 +44,11 @@ class PostgresReset(ResetHook):
             except ServerError as error:
                 raise WipeBlocked(str(error)) from None
             self._last_reset = reset
+
+    async def save(self, lifetime: Lifetime) -> SavedState:
+        if not self._proxy.has_local_primary:
+            raise NotRestorable("Postgres has no primary; see `tenfold sql status`")
+        self._wiper.secret = self._settings.secret
+        saved = SavedServer(self._server, self._settings, self._wiper)
+        await saved.save()
+        return saved

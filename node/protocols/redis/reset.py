@@ -6,16 +6,41 @@ Clients stay connected.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 from tenfold.client.cache import DATABASES, default_settings
 from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.values import pack
+from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
-from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.engines.cache.sharding.shard_state import ExportedKey
+from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState
 from tenfold.node.replication.replica import Replica
+
+
+class SavedMemory(SavedState):
+    """The scripts, and by shard the keys of Redis and Memcached that exist only in memory."""
+
+    def __init__(self, engine: CacheEngine, scripts: ScriptCache, settings: SettingsWatch) -> None:
+        self.keys: dict[int, list[ExportedKey]] = {}
+        self._sources = scripts.sources()
+        self._engine = engine
+        self._scripts = scripts
+        self._settings = settings
+
+    async def restore(self) -> None:
+        await self._settings.load()  # A later change of a database's persistence would discard its keys.
+        for source in self._sources:
+            self._scripts.add(source)
+        for shard, keys in self.keys.items():
+            state = await self._engine.wait_for_lease(shard)
+            for db, key, expiry_ms, packed_value, tags in keys:
+                state.space(db).import_key(key, expiry_ms, packed_value, list(tags))
 
 
 class RedisReset(ResetHook):
@@ -56,3 +81,29 @@ class RedisReset(ResetHook):
         if has_custom_settings or has_functions_or_notifications or self._engine.memcached.flush_at_ms:
             # `SettingsWatch` also notices the change by itself, but perhaps only after the reset has ended.
             await self._settings.load()
+
+    async def save(self, lifetime: Lifetime) -> SavedState:
+        """Copy what is only in memory. The keys of durable and persisted databases are among the shards' rows."""
+        engine = self._engine
+        saved = SavedMemory(engine, self._scripts, self._settings)
+        if engine.memcached.flush_at_ms > engine.clock():
+            lifetime.limit(engine.memcached.flush_at_ms - engine.clock(), "Memcached flushes its items")
+        for state in filter(None, engine.shard_states):
+            keys = saved.keys[state.replica.shard] = []
+            for db, space in state.spaces.items():
+                if not isinstance(space, PersistedKeyspace):
+                    keys += _export_keys(space, lifetime, engine.clock())
+                elif space.uncommitted_keys():
+                    raise NotRestorable(f"the Redis database {db} has writes that are not committed yet")
+        return saved
+
+
+def _export_keys(space: Keyspace, lifetime: Lifetime, now_ms: int) -> Iterator[ExportedKey]:
+    for key in space.keys():  # noqa: SIM118  # It is not a dict.
+        if (value := space.find(key)) is None:
+            continue
+        expiry_ms = space.expiry_ms(key)
+        field_expiries_ms = value.expiries.values() if isinstance(value, ExpiringHash) else ()
+        for due_ms in filter(None, (expiry_ms, *field_expiries_ms)):
+            lifetime.limit(due_ms - now_ms, f"the Redis or Memcached key {key!r} expires")
+        yield ExportedKey(space.db, key, expiry_ms, pack(value), space.tags.get(key, ()))

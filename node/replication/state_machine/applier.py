@@ -29,6 +29,7 @@ from tenfold.node.replication.state_machine.interface import (
     Command,
     LeaderExecutedMachine,
     Query,
+    RestorableMachine,
     Stamp,
     StateMachine,
 )
@@ -227,8 +228,13 @@ class Applier:
         Sessions and fences stay, so that no request from before the reset is applied again or with an old token.
 
         The mark records which pass of which reset the shard has completed. The outcome says whether all state machines
-        are empty.
+        are empty. A command with `restored` instead writes those rows.
         """
+        if command.HasField("restored"):
+            name = command.restored.machine
+            stamp.changes = changes[name] = []
+            cast("RestorableMachine", self.machines[name]).restore(command.restored, stamp, self._views[name])
+            return Outcome(_OK, "", b"", stamp.index)
         is_complete = True
         for name, machine in self.machines.items():
             stamp.changes = changes[name] = []  # A wipe has its entry to itself, so there are no earlier changes.

@@ -17,7 +17,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.ports import ReadView, View
 from tenfold.proto.gen.entry_pb2 import Ran
-from tenfold.proto.gen.reset_pb2 import ShardWipe
+from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
 
 # Each service has its own types for these, and the replication layer passes them through without looking inside.
 Command: TypeAlias = Any
@@ -78,6 +78,13 @@ class StateMachine(Protocol):
 
     def check_invariants(self, view: ReadView) -> None:
         """Raise AssertionError if an invariant is broken. This reads everything and is meant for tests."""
+
+
+class RestorableMachine(StateMachine, Protocol):
+    """A state machine whose rows a snapshot of the cluster's data holds (see docs/internals/snapshots.md)."""
+
+    def restore(self, rows: RestoredRows, stamp: Stamp, view: View) -> None:
+        """Write a batch of the snapshot's rows, after a wipe."""
 
 
 class LeaderExecutedMachine(StateMachine, Protocol):

@@ -9,7 +9,8 @@ A *view* is one service's part of a shard's stored keys, and a *row* is one key 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
 
 from tenfold.cluster.ports import ReadView, View
 from tenfold.proto.gen.reset_pb2 import WipeMark
@@ -18,7 +19,11 @@ RESET_SERVICE = "reset"
 """The service name in a wipe's log entries. It also names the view that stores the mark, and the cluster feature."""
 ROW_COST_BYTES = 1024
 """The bytes that each deleted row is charged to a batch besides its size, which limits the number of small rows."""
+RESTORE_BATCH_BYTES = 1 << 20
+"""How much of a snapshot one log entry restores."""
 _MARK_KEY = b"mark"
+
+Row = TypeVar("Row", bound=Sequence[object])
 
 
 class WipeBatch:
@@ -51,6 +56,21 @@ class WipeBatch:
             if keep is None or not keep(key):
                 self._bytes_left -= ROW_COST_BYTES + len(key) + len(value)
                 yield key
+
+
+def in_batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """Split a snapshot's rows into batches of at most `RESTORE_BATCH_BYTES`. A larger row is a batch by itself."""
+    batch: list[Row] = []
+    batch_bytes = 0
+    for row in rows:
+        row_bytes = ROW_COST_BYTES + sum(len(column) for column in row if isinstance(column, bytes | str))
+        if batch and batch_bytes + row_bytes > RESTORE_BATCH_BYTES:
+            yield batch
+            batch, batch_bytes = [], 0
+        batch.append(row)
+        batch_bytes += row_bytes
+    if batch:
+        yield batch
 
 
 def store_mark(mark: WipeMark, view: View) -> None:

@@ -37,6 +37,10 @@ class ScriptCache:
             del self._sources[next(iter(self._sources))]
         return digest
 
+    def sources(self) -> list[bytes]:
+        """Return all scripts, the least recently used first."""
+        return list(self._sources.values())
+
     async def find(self, digest: bytes) -> bytes | None:
         """Return a script's source, or None if no node that responds has it. One from another node is cached here."""
         digest = digest.lower()
