@@ -211,6 +211,11 @@ class History(msgspec.Struct):
     watch: list[Event] = []
     """The events of `WATCH`."""
 
+    @property
+    def has_only_rolling_restarts(self) -> bool:
+        """Whether rolling restarts were the only kind of fault requested, so that clients must notice nothing."""
+        return list(self.header.options.get("faults", ())) == ["rolling"]
+
     def for_workload(self, workload: str) -> History:
         """Return the operations and events of one workload, together with all faults and the observer's lag."""
         operations = [operation for operation in self.operations if operation.workload == workload]

@@ -19,6 +19,7 @@ from itertools import accumulate, pairwise
 from pathlib import Path
 from typing import NamedTuple
 
+from tenfold.chaos.checkers.excuses import blame_machine
 from tenfold.chaos.checkers.leaders import was_starved
 from tenfold.chaos.checkers.result import SERVICE_ERRORS, CheckResult, Witness, build_result
 from tenfold.chaos.history import NEVER_NS, History, HistoryError, Operation, line_of_event
@@ -101,7 +102,7 @@ def check_bank(history: History, path: Path, *, is_optimistic: bool = False) -> 
     undecided = []
     for delay in (*find_long_waits(final_transfers), *_find_outage_after_healing(final_transfers)):
         if all(was_starved(history, transfer.invoked_ns, transfer.done_ns) for transfer in delay.operations):
-            undecided.append(f"{delay.text}, but this machine was too busy to determine why")
+            undecided.append(blame_machine(delay.text))
         else:
             violations.append(delay)
     if final_transfers and not any(map(_was_answered, final_transfers)):

@@ -18,19 +18,25 @@ heard  the change feed of `shard`, its stream of lock events, now comes from `no
 From these events and the faults, a shard counts as leaderless:
 
 * from the last sight of a leader until its successor has applied an entry of its term and serves the change feed;
-* while its leader is killed, paused, partitioned or stalled, whether or not another one is elected;
+* while its leader is killed, paused, partitioned or out of disk space, whether or not another one is elected;
 * while so many replicas are down that the rest are no majority, because nothing can be committed then.
+
+A node with a slow disk or with latency still commits. `ShardOutages` allows a multiple of the injected delay for it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from tenfold.chaos.faults.schedule import DELAY_S, JITTER_SHARE
 from tenfold.chaos.history import WATCH, History, LockFacts, Recorder
+from tenfold.chaos.report.fault_periods import find_fault_periods
+from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.proto.gen import node_pb2
 
@@ -44,8 +50,13 @@ ISOLATING_FAULTS = ("kill", "pause", "pause-both", "cut-in", "cut-out", "cut-off
 `pause-both` pauses a leader together with a lock holder. `cut-in`, `cut-out` and `cut-off` are network partitions:
 inbound, outbound and both. The partition `cut-pair` is not listed, because it separates a node from only one peer.
 """
-STALLING_FAULTS = ("full", "slow-disk", "latency")
-"""The faults during which a node commits nothing, or takes several times their delay for each commit."""
+STOPPING_FAULTS = (*ISOLATING_FAULTS, "full")
+"""The faults during which a node commits nothing."""
+DELAYING_FAULTS = ("slow-disk", "latency")
+"""The faults that delay each fsync or each message of a node."""
+DELAYS_ALLOWED = 6
+"""How many injected delays may add up before a client learns of a change. The change waits for the commit in flight,
+and may need two commits of its own, such as an expiry and a grant. A commit takes two fsyncs, or two messages."""
 HEALING_STEPS = ("restart", "resume", "join", "make-room", "speed-up", "repair")
 """The steps that end these faults, and the one that replaces a destroyed node."""
 FEED_DELAY_MS_MAX = 10_000
@@ -181,10 +192,39 @@ def was_starved(history: History, start_ns: int, end_ns: int) -> bool:
     return covered_ms(clip_intervals(lag_intervals(history), start_ns, end_ns)) > (end_ns - start_ns) / 1e6 / 2
 
 
-def leaderless_intervals(history: History) -> dict[int, list[Interval]]:
-    """Return, by shard, the intervals in which it had no leader that could serve. They may overlap."""
+class ShardOutages:
+    """Says how much of a delay the faults of a shard's nodes explain."""
+
+    def __init__(self, history: History) -> None:
+        self._leaderless = leaderless_intervals(history)
+        self._impaired = leaderless_intervals(history, (*STOPPING_FAULTS, *DELAYING_FAULTS))
+        self._delays = [
+            (Interval(period.start_ns, period.end_ns), _longest_delay_ms(period.note))
+            for period in find_fault_periods(history)
+            if period.kind in DELAYING_FAULTS
+        ]
+
+    def explained_ms(self, shard: int, start_ns: int, end_ns: int, lags: Sequence[Interval] = ()) -> float:
+        """Return the time within the interval that outages, injected delays and `lags` explain. None counts twice."""
+        stopped_ms = covered_ms(clip_intervals([*self._leaderless[shard], *lags], start_ns, end_ns))
+        impaired_ms = covered_ms(clip_intervals([*self._impaired[shard], *lags], start_ns, end_ns))
+        delays_ms = (delay_ms for period, delay_ms in self._delays if clip_intervals([period], start_ns, end_ns))
+        return min(impaired_ms, stopped_ms + DELAYS_ALLOWED * max(delays_ms, default=0))
+
+
+def _longest_delay_ms(note: str) -> float:
+    """Return the delay plus the jitter in a fault's note, such as `by 80ms, jitter 40ms`, or else the most possible."""
+    durations_s = [to_seconds("note", text) for text in re.findall(r"(?:by|jitter) ([0-9]+(?:\.[0-9]+)?m?s)\b", note)]
+    return 1000 * (sum(durations_s) or max(DELAY_S) * (1 + JITTER_SHARE))
+
+
+def leaderless_intervals(history: History, faults: Collection[str] = STOPPING_FAULTS) -> dict[int, list[Interval]]:
+    """Return, by shard, the intervals in which it had no leader that could serve. They may overlap.
+
+    A node counts as down during the `faults`.
+    """
     leaderless: dict[int, list[Interval]] = defaultdict(list)
-    downtimes = _downtimes_by_node(history)
+    downtimes = _downtimes_by_node(history, faults)
     for shard, changes in _read_leader_changes(history).items():
         ends_ns = [*(change.time_ns for change in changes[1:]), history.end_ns]
         for change, end_ns in zip(changes, ends_ns, strict=True):
@@ -244,13 +284,13 @@ def _end_of_failover_ns(history: History, shard: int, change: _LeaderChange, sta
     return due_ns
 
 
-def _downtimes_by_node(history: History) -> dict[str, list[Interval]]:
-    """Return the intervals in which each node was killed, paused, partitioned or stalled."""
+def _downtimes_by_node(history: History, faults: Collection[str]) -> dict[str, list[Interval]]:
+    """Return the intervals in which each node had one of the `faults`."""
     downtimes: dict[str, list[Interval]] = defaultdict(list)
     down_since_ns: dict[str, int] = {}
     for event in history.faults:
         node = event.node or ""
-        if event.f in (*ISOLATING_FAULTS, *STALLING_FAULTS) and event.type == "invoke":
+        if event.f in faults and event.type == "invoke":
             down_since_ns.setdefault(node, event.time)
         elif event.f in HEALING_STEPS and event.type == "ok" and node in down_since_ns:
             downtimes[node].append(Interval(down_since_ns.pop(node), event.time))

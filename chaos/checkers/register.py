@@ -17,7 +17,7 @@ from itertools import chain
 from pathlib import Path
 
 from tenfold.chaos.checkers import register_model as model
-from tenfold.chaos.checkers.excuses import DISRUPTIONS, Excuses
+from tenfold.chaos.checkers.excuses import DISRUPTIONS, Excuses, blame_machine
 from tenfold.chaos.checkers.linearizability import Verdict
 from tenfold.chaos.checkers.result import CheckResult, Witness, build_result, markdown_table, markdown_text, one_line
 from tenfold.chaos.history import History, HistoryError, line_of_event
@@ -50,13 +50,14 @@ def check_registers(
     durability = model.check_durability(by_key)
     unread = [key for key in durability.unread if key not in (missing_keys or ())]
     excuses = Excuses(history)
-    refusals = [
-        Witness(f"key {key}: refused although its version was current: {model.describe(cas)}", [cas])
-        for key, operations in by_key.items()
-        if key not in (missing_keys or ())
-        for cas in model.find_wrong_refusals(operations)
-        if not (faults_abort_cas and excuses.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns))
-    ]
+    refusals = []
+    present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
+    for cas in chain.from_iterable(map(model.find_wrong_refusals, present)):
+        text = f"key {cas.key}: refused although its version was current: {model.describe(cas)}"
+        if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns)):
+            refusals.append(Witness(text, [cas]))
+        elif not excuses.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns):
+            undecided.append(blame_machine(text))
     linearizable: bool | None
     if violations or refusals:
         linearizable = False

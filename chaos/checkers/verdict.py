@@ -39,7 +39,7 @@ _INTENDED_FAILURES = frozenset(
 )
 """The errors that workloads provoke on a healthy cluster: they give up, contend, and let leases expire.
 
-The lock checker decides whether a lease ended too early."""
+The lock checker decides whether a lease ended too early, or although its holder tried to renew it."""
 _BACKGROUND_REQUESTS = frozenset({"renew", "resend"})
 """Single attempts that the lock client makes and repeats by itself. No caller sees them fail."""
 
@@ -94,7 +94,7 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
 
     A failed operation is a violation, and an unknown outcome leaves the run undecided. Other runs have no findings.
     """
-    if list(history.header.options.get("faults", ())) != ["rolling"]:
+    if not history.has_only_rolling_restarts:
         return _Problems([], [])
     violations = []
     undecided = []

@@ -33,7 +33,14 @@ from itertools import permutations
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from tenfold.chaos.faults.clocks import JUMP_S_MAX, ClockFaults
-from tenfold.chaos.faults.schedule import PlannedFault, ReplicaSets, choose_victim, faults_of_same_kind
+from tenfold.chaos.faults.schedule import (
+    DELAY_S,
+    JITTER_SHARE,
+    PlannedFault,
+    ReplicaSets,
+    choose_victim,
+    faults_of_same_kind,
+)
 from tenfold.chaos.faults.steps import RecoveryError, StepRunner
 from tenfold.chaos.history import Recorder
 from tenfold.cluster.faults.handles import Handle
@@ -60,8 +67,6 @@ This overtime starts once all nodes are back.
 """
 FAULT_DURATION_S = 2.5
 """The minimum duration of every fault except a kill. It is longer than an election and most leases."""
-DELAY_S = (0.02, 0.3)
-"""The range of the delay of `latency` and `slow-disk`."""
 PARTITION_DIRECTIONS = {"cut-in": Direction.IN, "cut-out": Direction.OUT, "cut-off": Direction.BOTH}
 UNDO_STEPS = {Kind.PARTITION: "join", Kind.DISK_FULL: "make-room", Kind.LATENCY: "speed-up", Kind.SLOW_DISK: "speed-up"}
 """The names under which the history records the end of a rule."""
@@ -257,7 +262,7 @@ class FaultInjector:
             return Rule(Kind.PARTITION, (node,), direction=PARTITION_DIRECTIONS[fault])
         shortest_s, longest_s = DELAY_S
         delay_s = round(shortest_s + draw * (longest_s - shortest_s), 3)
-        return Rule(Kind(fault), (node,), amount_s=delay_s, jitter_s=round(delay_s / 2, 3))
+        return Rule(Kind(fault), (node,), amount_s=delay_s, jitter_s=round(delay_s * JITTER_SHARE, 3))
 
     def _describe_partition(self, rule: Rule) -> str:
         """List the traffic that a partition blocks, as in `n1 > n2, n1 > n3`."""

@@ -28,6 +28,10 @@ FAULTS_BY_KIND: Mapping[str, tuple[str, ...]] = {
 FIRST_FAULT_S = 1.0
 INTERVAL_S = (1.5, 2.1)
 """The range of the time between two faults."""
+DELAY_S = (0.02, 0.3)
+"""The range of the delay of `latency` and `slow-disk`."""
+JITTER_SHARE = 0.5
+"""Their jitter, as a share of the delay."""
 DOWN_S = (0.1, 0.4)
 """The range of `PlannedFault.down_s`."""
 LEADER_SHARE = 0.6

@@ -27,7 +27,15 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from tenfold.chaos.checkers.excuses import CLEAN_STOPS, CRASHES, DISRUPTIONS, PARTITIONS, SECOND_NS, Excuses
+from tenfold.chaos.checkers.excuses import (
+    CLEAN_STOPS,
+    CRASHES,
+    DISRUPTIONS,
+    PARTITIONS,
+    SECOND_NS,
+    Excuses,
+    blame_machine,
+)
 from tenfold.chaos.checkers.leaders import was_starved
 from tenfold.chaos.checkers.result import CheckResult, Witness, build_result
 from tenfold.chaos.history import NEVER_NS, History, Operation
@@ -62,8 +70,9 @@ def check_history(history: History, path: Path) -> CheckResult:
         text = _describe_failure(operation, by_kind["route"])
         start_ns = operation.unanswered_ns or operation.invoked_ns
         may_have_timed_out = operation.done_ns - start_ns > ANSWER_NS
-        if may_have_timed_out and was_starved(history, start_ns, operation.done_ns):
-            undecided.append(f"{text}, but this machine was too busy to determine why")
+        timed_out_in_lag = may_have_timed_out and was_starved(history, start_ns, operation.done_ns)
+        if timed_out_in_lag or _is_acceptable(operation, faults.with_all_lag):
+            undecided.append(blame_machine(text))
         else:
             violations.append(Witness(text, [operation]))
     # An unknown outcome that a fault explains says nothing about the edge, so it must not lower the confidence.
@@ -74,7 +83,12 @@ def check_history(history: History, path: Path) -> CheckResult:
     lost = [post for post in acknowledged if post.key not in served]
     violations += [Witness(f"POST {post.key} succeeded, but no service received it", [post]) for post in lost]
     violations += _find_repeated_posts(by_kind["post"], by_kind["serve"])
-    violations += _find_stale_routing(by_kind["get"], by_kind["route"], faults)
+    for get, witness in _find_stale_routing(by_kind["get"], by_kind["route"]):
+        span_ns = (get.invoked_ns - PROPAGATION_NS, get.done_ns)
+        if not faults.with_all_lag.has_node_fault(DISRUPTIONS, *span_ns):
+            violations.append(witness)
+        elif not faults.has_node_fault(DISRUPTIONS, *span_ns):
+            undecided.append(blame_machine(witness.text))
 
     if by_kind["socket"] and not any(socket.value for socket in by_kind["socket"]):
         undecided.append("no WebSocket received a message")
@@ -180,11 +194,11 @@ def _find_repeated_posts(posts: list[Operation], serves: list[Operation]) -> Ite
             yield Witness(f"POST {key} was served {len(repeated)} times", evidence)
 
 
-def _find_stale_routing(gets: list[Operation], route_changes: list[Operation], faults: Excuses) -> Iterator[Witness]:
-    """Report each GET that was answered by a service which no recent version of the route lists.
+def _find_stale_routing(gets: list[Operation], route_changes: list[Operation]) -> Iterator[tuple[Operation, Witness]]:
+    """Yield each GET that was answered by a service which no recent version of the route lists.
 
     A version is recent if it may have been current at any time from PROPAGATION_NS before the GET until its end. Only
-    a change that succeeded replaces the earlier ones. A fault on any node in that time excuses the GET.
+    a change that succeeded replaces the earlier ones.
     """
     changes = [change for change in route_changes if change.type != "fail"]
     success_positions = [position for position, change in enumerate(changes) if change.type == "ok"]
@@ -205,9 +219,7 @@ def _find_stale_routing(gets: list[Operation], route_changes: list[Operation], f
         candidates = changes_not_replaced_at(propagated_ns)
         recent = [change for change in candidates if change.invoked_ns < get.done_ns]
         listed_services = {service for change in recent for service in str(change.value).split()}
-        if get.value not in listed_services and not faults.has_node_fault(DISRUPTIONS, propagated_ns, get.done_ns):
+        if get.value not in listed_services:
             oldest_candidate = candidates[:1]  # empty if there was no change
-            yield Witness(
-                f"{get.done_ns / 1e9:.2f} s: get {get.key} was answered by {get.value}, which had left the route",
-                [*oldest_candidate, get],
-            )
+            text = f"{get.done_ns / 1e9:.2f} s: get {get.key} was answered by {get.value}, which had left the route"
+            yield get, Witness(text, [*oldest_candidate, get])

@@ -16,6 +16,7 @@ The invariants are:
 - Waiters are served in order or get an error. A reported deadlock is a real cycle of waiters.
 - A free lock is not refused, and a waiter learns of its grant soon.
 - A lease never expires before its TTL has passed. The lease of a killed holder expires soon after that.
+- A rolling restart does not cost a holder that renews its lease the lock.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.checkers.excuses import blame_machine
 from tenfold.chaos.checkers.register import check_registers
 from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, Witness, summary_figures, verdict_for
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
@@ -38,6 +40,7 @@ from tenfold.chaos.workloads.lock.holds import INVARIANTS, RESEND, Invariant, Vi
 from tenfold.chaos.workloads.lock.killed_holders import OrphanedLock, check_killed_holders, holder_process_of
 from tenfold.chaos.workloads.lock.notifications import check_notifications
 from tenfold.chaos.workloads.lock.report import DelayQuantiles, expiry_section
+from tenfold.chaos.workloads.lock.restarts import check_renewing_holders
 from tenfold.cluster.renamed import standard_fault_name
 
 GUARANTEE = "mutual exclusion held for every lock, and no stale write was accepted"
@@ -114,6 +117,8 @@ def check_invariants(history: History) -> Findings:
     invariants.check_deadlocks(evidence)
     invariants.check_refusals(evidence)
     check_notifications(evidence, history)
+    if history.has_only_rolling_restarts:
+        check_renewing_holders(evidence, history)
     stale_writes = invariants.check_hold_bounds(evidence) + invariants.check_remote_fences(evidence)
     waiters_checked = invariants.check_waiters(evidence)
     has_skewed_clocks = options.get("lying_clocks")  # whether the run had clock faults
@@ -167,14 +172,14 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
 
 def _undecided_reasons(findings: Findings, has_feed: bool) -> list[str]:
     """Return the reasons why the lock invariants could be neither confirmed nor refuted."""
-    reasons = []
+    reasons = list(findings.evidence.undecided)
     if (has_feed and not findings.evidence.feed) or not findings.acquisitions:
         reasons.append("no lock acquisition was observed")
     for orphan in findings.orphaned_locks:
         if orphan.is_inconclusive:
             subject = f"{orphan.name} of killed holder {orphan.holder}"
             problem = f"{subject} was still held {orphan.release_delay_ms:g} ms after its TTL"
-            reasons.append(f"{problem}, but this machine was too busy to determine why")
+            reasons.append(blame_machine(problem))
     return reasons
 
 

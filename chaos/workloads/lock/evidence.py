@@ -28,6 +28,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, pairwise
 
+from tenfold.chaos.checkers.excuses import blame_machine
 from tenfold.chaos.history import NEVER_NS, Event, History, Operation
 from tenfold.chaos.workloads.lock.holds import (
     CONFIRM,
@@ -57,6 +58,7 @@ class Evidence:
     def __init__(self, history: History, drift: float) -> None:
         self.drift = drift
         self.violations: list[Violation] = []
+        self.undecided: list[str] = []
         self.operations = history.operations
         self.acquires: dict[str, dict[AttemptId, list[Operation]]] = defaultdict(lambda: defaultdict(list))
         """By lock name and attempt."""
@@ -94,6 +96,10 @@ class Evidence:
     def report(self, invariant: Invariant, name: str, text: str, *operations: Operation) -> None:
         """Record a violation for the lock `name`. `text` describes it, and `operations` are its proof."""
         self.violations.append(Violation(invariant, name, text, operations))
+
+    def report_undecided(self, text: str) -> None:
+        """Record what would be a violation if the test machine had not lagged."""
+        self.undecided.append(blame_machine(text))
 
     def shortest_real_ns(self, shard_ms: int) -> int:
         """Return the least real time that passes while a shard counts `shard_ms` milliseconds."""

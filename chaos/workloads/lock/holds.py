@@ -57,6 +57,7 @@ class Invariant(StrEnum):
     LOG = "log"
     QUEUE = "queue"
     DEADLOCK = "deadlock"
+    RESTART = "restart"
 
 
 INVARIANTS = {
@@ -69,6 +70,7 @@ INVARIANTS = {
     Invariant.LOG: "Replies and the change feed disagree about what was committed",
     Invariant.QUEUE: "A request was overtaken, was denied a free lock, or timed out early",
     Invariant.DEADLOCK: "A reported deadlock did not exist",
+    Invariant.RESTART: "A holder that renewed its lease lost its lock during rolling restarts",
 }
 """What it means that each invariant is broken."""
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import msgspec
 
-from tenfold.chaos.checkers.leaders import clip_intervals, covered_ms, lag_intervals, leaderless_intervals
+from tenfold.chaos.checkers.leaders import ShardOutages, clip_intervals, covered_ms, lag_intervals
 from tenfold.chaos.history import NEVER_NS, History, Operation
 from tenfold.chaos.workloads.generic.clients import PROCESSES_PER_WORKER
 from tenfold.chaos.workloads.lock.evidence import Evidence
@@ -43,7 +43,7 @@ class OrphanedLock(msgspec.Struct, frozen=True):
     had_stable_leader: bool = msgspec.field(name="served")
     """Whether the shard had the same leader all the time, with no fault injected on it."""
     leaderless_ms: float = msgspec.field(name="away_ms")
-    """The time for which the shard had no leader that could serve."""
+    """The time for which the shard had no leader that could serve, and the allowance for injected delays."""
     lag_ms: float
     """The time for which the observer's process lagged."""
     renewal_latency_ms: float = msgspec.field(name="under_way_ms")
@@ -92,7 +92,7 @@ class _KilledHolderCheck:
         self._drift_ratio = drift_ratio
         kills = [fault for fault in history.faults if fault.f == "kill-holder" and fault.type == "ok"]
         self._killed_at_ns = {kill.node or "": kill.time for kill in kills}
-        self._leaderless_intervals = leaderless_intervals(history)
+        self._outages = ShardOutages(history)
         self._lag_intervals = lag_intervals(history)
         self._last_feed_event_ns = {event.shard or 0: event.time for event in history.feed}
 
@@ -151,20 +151,21 @@ class _KilledHolderCheck:
         `renewal` is the request that determines when the lease expires. `end_ns` is when the hold was known to be over
         or, if it never was, when it was last known to exist.
         """
-        leaderless = clip_intervals(self._leaderless_intervals[hold.shard], renewal.call.invoked_ns, end_ns)
+        leaderless_ms = self._outages.explained_ms(hold.shard, renewal.call.invoked_ns, end_ns)
         lagging = clip_intervals(self._lag_intervals, renewal.expires_ns, end_ns)
         delay_ms = (end_ns - renewal.expires_ns) / 1e6
         ttl_ms = renewal.call.lock_request.ttl_ms
         drift_ms = ttl_ms * self._drift_ratio
         renewal_latency_ms = (renewal.call.done_ns - renewal.call.invoked_ns) / 1e6
-        allowed_ms = FREED_WITHIN_MS + covered_ms([*leaderless, *lagging]) + renewal_latency_ms + drift_ms
+        explained_ms = self._outages.explained_ms(hold.shard, renewal.call.invoked_ns, end_ns, lagging)
+        allowed_ms = FREED_WITHIN_MS + explained_ms + renewal_latency_ms + drift_ms
         orphan = OrphanedLock(
             holder=holder_process_of(hold.call),
             name=hold.name,
             ttl_ms=ttl_ms,
             release_delay_ms=round(delay_ms, 1),
-            had_stable_leader=not leaderless,
-            leaderless_ms=round(covered_ms(leaderless), 1),
+            had_stable_leader=not leaderless_ms,
+            leaderless_ms=round(leaderless_ms, 1),
             lag_ms=round(covered_ms(lagging), 1),
             renewal_latency_ms=round(renewal_latency_ms, 1),
             allowed_ms=round(allowed_ms, 1),

@@ -11,13 +11,7 @@ from collections.abc import Iterator
 from functools import cache, partial
 
 from tenfold.chaos.checkers.excuses import SECOND_NS, Excuses
-from tenfold.chaos.checkers.leaders import (
-    FEED_DELAY_MS_MAX,
-    clip_intervals,
-    covered_ms,
-    lag_intervals,
-    leaderless_intervals,
-)
+from tenfold.chaos.checkers.leaders import FEED_DELAY_MS_MAX, ShardOutages, lag_intervals
 from tenfold.chaos.history import History, Operation
 from tenfold.chaos.workloads.lock.evidence import Evidence
 from tenfold.chaos.workloads.lock.holds import Invariant
@@ -32,27 +26,29 @@ def check_notifications(evidence: Evidence, history: History) -> None:
     """Report grants and feed events that reached a healthy client late."""
     if not any(event.f == "leads" for event in history.watch):
         return
-    leaderless = leaderless_intervals(history)
-    lags = lag_intervals(history)
-    lags_by_holder = cache(partial(lag_intervals, history))
+    outages = ShardOutages(history)
+    lags_of = cache(partial(lag_intervals, history))
     excuses = Excuses(history, RECONNECT_NS)
 
-    def is_late(shard: int, committed_ns: int, received_ns: int, limit_ms: float) -> bool:
+    def is_late(shard: int, committed_ns: int, received_ns: int, limit_ms: float, holder: str | None = None) -> bool:
         excess_ms = (received_ns - committed_ns) / 1e6 - limit_ms
         if excess_ms <= 0:
             return False
-        return excess_ms > covered_ms(clip_intervals([*leaderless[shard], *lags], committed_ns, received_ns))
+        return excess_ms > outages.explained_ms(shard, committed_ns, received_ns, [*lags_of(None), *lags_of(holder)])
 
     for call, granted_ns in _find_grants(evidence):
         # The call for a group returns only with its last grant.
         if call.completed is None or evidence.is_part_of_group(call):
             continue
-        own_lag_ms = covered_ms(clip_intervals(lags_by_holder(holder_process_of(call)), granted_ns, call.done_ns))
-        was_late = is_late(call.shard or 0, granted_ns, call.done_ns, GRANT_DELAY_MS_MAX + own_lag_ms)
-        if was_late and not excuses.has_worker_fault(holder_process_of(call), granted_ns, call.done_ns):
-            delay_ms = (call.done_ns - granted_ns) / 1e6
-            text = f"lease {call.lock_request.lease:x} kept waiting for {delay_ms:.0f} ms after it was granted the lock"
+        holder = holder_process_of(call)
+        if not is_late(call.shard or 0, granted_ns, call.done_ns, GRANT_DELAY_MS_MAX, holder):
+            continue
+        delay_ms = (call.done_ns - granted_ns) / 1e6
+        text = f"lease {call.lock_request.lease:x} kept waiting for {delay_ms:.0f} ms after it was granted the lock"
+        if not excuses.with_all_lag.has_worker_fault(holder, granted_ns, call.done_ns):
             evidence.report(Invariant.LATE, call.key, text, call)
+        elif not excuses.has_worker_fault(holder, granted_ns, call.done_ns):
+            evidence.report_undecided(f"{call.key}: {text}")
 
     for event in history.feed:
         if event.f == "gap" or event.lock is None:

@@ -38,6 +38,7 @@ def test_only_redis_may_abort_a_compare_and_set_because_of_a_fault():
     story = "0-1 put a 1 | 10-11 cas b 1 fail | 20-21 get a 1 final"
     verdicts = [check(name, story, faults).verdict for name, faults in [("redis", KILL), ("redis", ""), ("s3", KILL)]]
     assert verdicts == ["ok", "violation", "violation"]
+    assert check("redis", story, "1-1 kill n1; 2-2 restart n1; 2-12 stall").verdict == "unknown"
 
 
 @pytest.mark.parametrize(

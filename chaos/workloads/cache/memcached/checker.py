@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from tenfold.chaos.checkers.excuses import CRASHES, PARTITIONS, Excuses
+from tenfold.chaos.checkers.excuses import CRASHES, PARTITIONS, Excuses, blame_machine
 from tenfold.chaos.checkers.leaders import clip_intervals, lag_intervals
 from tenfold.chaos.checkers.register import check_registers
 from tenfold.chaos.checkers.register_model import group_by_key
@@ -37,8 +37,9 @@ def check_history(history: History, path: Path) -> CheckResult:
         if excuses.has_node_fault(CRASHES | PARTITIONS, last_seen.invoked_ns, miss.done_ns):
             continue
         text = f"item {miss.key} was lost between {last_seen.invoked_ns / 1e9:.2f} s and {miss.done_ns / 1e9:.2f} s"
-        if clip_intervals(stalls, last_seen.invoked_ns, miss.done_ns):
-            undecided.append(f"{text}, but this machine was too busy to determine why")
+        span_ns = (last_seen.invoked_ns, miss.done_ns)
+        if clip_intervals(stalls, *span_ns) or excuses.with_all_lag.has_node_fault(CRASHES | PARTITIONS, *span_ns):
+            undecided.append(blame_machine(text))
         else:
             losses.append(Witness(f"{text}, although no node was killed, paused or partitioned", [last_seen, miss]))
     return check.with_findings(losses, undecided, lost=len(losses))

@@ -131,3 +131,12 @@ def test_every_fault_of_a_node_can_fail_a_route_change(fault):
 )
 def test_a_timeout_is_undecided_if_the_test_process_stood_still_for_most_of_it(end_s, stall, verdict):
     assert check([POST, SERVED, ("route", "/shop", 10, end_s, "fail", {})], stall).result.verdict == verdict
+
+
+@pytest.mark.parametrize(("at_s", "verdict"), [(11, "ok"), (25, "unknown"), (58, "violation")])
+@pytest.mark.parametrize("kind", ["failure", "stale route"])
+def test_lag_extends_a_grace_time_only_by_a_few_seconds(kind, at_s, verdict):
+    stalls = ";".join(f"{6.02 + step / 2:.2f}-{6.5 + step / 2:.2f} stall" for step in range(100))
+    problem = route_change(at_s, "fail", "") if kind == "failure" else successful_get(at_s, at_s + 0.1, 1, 1)
+    faults = f"5-5.1 kill n2; 6 restart n2; 6 recovered n2; {stalls}"
+    assert check([POST, SERVED, problem], faults).result.verdict == verdict

@@ -122,8 +122,8 @@ class Script:
         """Record that the feed may lack events up to `index`."""
         self.record(FEED, "info", "gap", version=index)
 
-    def fault(self, type: str, f: str, node: str) -> None:
-        self.record(NEMESIS, type, f, node=node)
+    def fault(self, type: str, f: str, node: str, note: str | None = None) -> None:
+        self.record(NEMESIS, type, f, node=node, note=note)
 
     def injected(self, f: str, node: str) -> None:
         self.fault("invoke", f, node)

@@ -170,6 +170,11 @@ REFUSED = "c:ask C wait_ms=0; done c fail error=LOCK_HELD;"
         (f"{WAITING} 6000 lag 4500 holder-8; 6100 {HANDED_OVER}", ""),
         (f"{WAITING} 6000 lag 4500 holder-9; 6100 {HANDED_OVER}", "late"),
         (f"{WAITING} 6000 lag 4500; 6100 {HANDED_OVER}", ""),
+        (f"{WAITING} 5200 lag 4000; lag 4000 holder-8; 10600 {HANDED_OVER}", "late"),
+        (f"{WAITING} 5200 lag 4000; 9200 lag 4000 holder-8; 10600 {HANDED_OVER}", ""),
+        (f"{WAITING} fault invoke pause n1; 5200 fault ok resume n1; lag 4000 holder-8; 10600 {HANDED_OVER}", "late"),
+        (f"{WAITING} fault invoke latency n1; 5300 {HANDED_OVER}", ""),
+        (f"{WAITING} fault invoke latency n1; 5500 {HANDED_OVER}", "late"),
         (f"{WAITING} fault invoke pause-holder holder-8; 6100 {HANDED_OVER}", ""),
         (f"{WAITING} fault invoke pause-holder holder-9; 6100 {HANDED_OVER}", "late"),
         (f"{WAITING} fault invoke pause n1; 6100 {HANDED_OVER}", ""),
@@ -207,3 +212,14 @@ def test_a_lock_that_needs_an_allowance_is_counted_as_excused() -> None:
 def test_a_stalled_leader_delays_an_expiry_only_while_the_fault_lasts(fault, undo, node, freed_ms, violated) -> None:
     story = f"{KILLED} 1100 injected {fault} {node}; 2000 injected {undo} {node}; {freed_ms} free 9"
     assert Script(("n1", "n2", "n3")).play(story).violated_invariants() == violated
+
+
+@pytest.mark.parametrize("fault", ["slow-disk", "latency"])
+@pytest.mark.parametrize("nodes", [["n1"], ["n2", "n3"]])
+@pytest.mark.parametrize(("note", "allowed_ms"), [("by 100ms, jitter 50ms", 1400), (None, 3200)])
+def test_a_slow_leader_or_majority_is_allowed_a_multiple_of_its_delay(fault, nodes, note, allowed_ms) -> None:
+    script = Script(("n1", "n2", "n3")).play(KILLED)
+    for node in nodes:
+        script.fault("invoke", fault, node, note)
+    (orphan,) = script.play("9400 free 9").check().orphaned_locks
+    assert (orphan.allowed_ms, script.violated_invariants()) == (allowed_ms, "late")
