@@ -56,6 +56,7 @@ NAME_BYTES_MAX = 255
 NAME_RULE = f'has at most {NAME_BYTES_MAX} bytes, none of \\/*?"<>|,#: or spaces, and no _, - or + at its start'
 PRIMARY_TERM = 1
 """The `_primary_term` of every document. Sequence numbers survive a change of leader, so no other term is needed."""
+INDEX_SHARDS_MAX = 1024  # as in Elasticsearch
 NAME_CACHE_EXPIRY_S = LEASE_S * CLOCK_DRIFT
 """After this long, no node still has a cached meaning of a name."""
 
@@ -75,7 +76,7 @@ class Index:
         self.definition = definition
         self.number: int = definition["number"]
         self.version: int = definition["version"]
-        self.shard_count: int = definition["shards"]
+        self.shard_count: int = min(definition["shards"], search.shards)
         self.home_shard = search.home_shard(name)
         # Shards are numbered from 1, and the list wraps around after the last one.
         self.shards = [1 + (self.home_shard - 1 + offset) % search.shards for offset in range(self.shard_count)]
@@ -123,7 +124,7 @@ class Index:
         default_interval = f"{round(refresh_s * 1000)}ms" if refresh_s >= 0 else "-1"
         optional = {key: self.definition[key] for key in ("analysis", "max_ngram_diff") if key in self.definition}
         return dict(display_settings(optional | optional_settings(self.definition))) | {
-            "number_of_shards": str(self.shard_count),
+            "number_of_shards": str(self.definition["shards"]),
             "number_of_replicas": str(self.definition.get("replicas", 1)),
             "refresh_interval": self.definition.get("refresh_interval", default_interval),
             "provided_name": self.name,
@@ -331,11 +332,11 @@ class IndexCatalog:
 
     async def check_definition(self, definition: JsonObject) -> None:
         """Raise ElasticsearchError unless this cluster can have an index with these settings and mappings."""
-        if definition["shards"] > self._search.shards:
-            raise request_error(
-                f"number_of_shards is {definition['shards']}, must be 1 to {self._search.shards}, "
-                "the shards of this cluster"
-            )
+        # A cluster of one shard, as in an exploration, keeps all shards of an index in that one.
+        shards_max = self._search.shards if self._search.shards > 1 else INDEX_SHARDS_MAX
+        if definition["shards"] > shards_max:
+            reason = ", the shards of this cluster" if self._search.shards > 1 else ""
+            raise request_error(f"number_of_shards is {definition['shards']}, must be 1 to {shards_max}{reason}")
         if definition.keys() & {"analysis", "dynamic_templates"}:
             self.require_upgraded("an index with [analysis] or [dynamic_templates]")
             await asyncio.to_thread(check_analysis, definition)

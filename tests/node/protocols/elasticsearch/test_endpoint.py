@@ -481,3 +481,14 @@ async def test_a_field_with_conflicting_types_cannot_be_sorted_or_aggregated(wor
     for body in ({"sort": ["n"]}, {"aggs": {"a": {"terms": {"field": "n"}}}}):
         status, response = await world("POST", "/lines,words/_search", body)
         assert status == 400 and "different types" in response["error"]["reason"]
+
+
+async def test_a_cluster_of_one_shard_keeps_all_shards_of_an_index(tmp_path, monkeypatch):
+    monkeypatch.setattr(ElasticWorld, "shards", 1)
+    world = ElasticWorld(tmp_path)
+    assert (await world("PUT", "/books", {"settings": {"number_of_shards": 1025}}))[0] == 400
+    assert (await world("PUT", "/books", {"settings": {"number_of_shards": 3}}))[0] == 200
+    for number in range(6):
+        await world("PUT", f"/books/_doc/{number}", {"n": number}, refresh="true")
+    assert (await world("GET", "/books/_count"))[1]["count"] == 6
+    assert (await world("GET", "/books/_settings"))[1]["books"]["settings"]["index"]["number_of_shards"] == "3"
