@@ -152,6 +152,14 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     standard_ports: bool | msgspec.UnsetType = msgspec.UNSET
     """Stored only if it is True, for the same reason."""
 
+    own_user_only: bool | msgspec.UnsetType = msgspec.UNSET
+    """Stored only if it is True, which it is in the temporary cluster of a pytest suite's exploration."""
+
+    @property
+    def admits_only_own_user(self) -> bool:
+        """Whether the other users of the host are refused, because there is no password."""
+        return self.has_standard_ports or self.own_user_only is True
+
     @property
     def has_standard_ports(self) -> bool:
         """Whether the protocols use `STANDARD_PORTS`, and admit only the cluster's own user, without a password."""

@@ -142,9 +142,10 @@ class NodeSecurity:
         The token comes first so that the cluster's owner can try out a restricted credential. A local cluster without
         a secret admits anyone, unless it has standard ports. Otherwise an unidentified caller gets UNAUTHENTICATED.
         """
-        if self.settings.has_standard_ports and not caller.is_own_user:  # Without a secret, any token would pass.
+        if self.settings.admits_only_own_user and not caller.is_own_user:  # Without a secret, any token would pass.
             raise TenfoldError(
-                Code.UNAUTHENTICATED, "this cluster was started with --standard-ports, and serves only its own user"
+                Code.UNAUTHENTICATED,
+                "this cluster has no secret, as with --standard-ports, and serves only its own user",
             )
         if caller.authorization is not None:
             return await self._verify_token(caller.authorization)

@@ -61,7 +61,7 @@ def _create_edge(
 
     `settings` are the cluster's protocol settings, or None if it has none. The other arguments are those of `serve`.
     """
-    if settings is not None and settings.has_standard_ports:  # No secret protects the admin pages then.
+    if settings is not None and settings.admits_only_own_user:  # No secret protects the admin pages then.
         sock = OwnSocket(fileno=sock.detach())
         sock.admits_only_own_user = True
     admin_token = settings.secret if settings is not None else ""

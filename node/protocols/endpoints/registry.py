@@ -164,7 +164,7 @@ class Endpoints:
         context = self.security.server_context()
         for name, sock in self._sockets.items():
             sock.host_names = self.host_names
-            sock.admits_only_own_user = self.settings.has_standard_ports
+            sock.admits_only_own_user = self.settings.admits_only_own_user
             if context is not None:
                 sock.tls = EndpointTls(name, lambda: context, is_required=not self.security.is_local_cluster)
             # `delay_closes` holds back a client's FIN until its user has been identified. The detection of TLS waits
