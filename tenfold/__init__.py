@@ -123,6 +123,9 @@ def main() -> None:
     """
     gc.disable()
     _exit_unless_linux()
+    from tenfold.cluster.wire.core_settings import add_core_settings
+
+    add_core_settings(os.environ)
     fork_server = None
     if sys.argv[1:2] == ["up"] and not {"--help", "-h"} & set(sys.argv):
         from tenfold.cluster.local.node_command import spawn_fork_server_for_up

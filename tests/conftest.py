@@ -9,6 +9,10 @@ import pytest
 from hypothesis import is_hypothesis_test, settings
 from xdist.scheduler import LoadScopeScheduling
 
+from tenfold.cluster.wire.core_settings import add_core_settings
+
+add_core_settings(os.environ)  # Some tests run a node's server in this process.
+
 settings.register_profile("tenfold", derandomize=True, deadline=None)
 settings.load_profile("tenfold")
 

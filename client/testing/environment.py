@@ -12,10 +12,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import unquote, urlsplit
 
-from tenfold.cluster.protocols import PROTOCOLS, TESTED_PROGRAM_APP_ID
+from tenfold.cluster.protocols import PROTOCOLS, TESTED_PROGRAM_APP_ID, USER
 from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
+from tenfold.cluster.wire.core_settings import without_core_settings
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -126,8 +128,26 @@ def program_environment(cluster: ClusterHandle) -> dict[str, str]:
     """
     endpoints, _ = cluster.endpoints()
     addresses = {*endpoints.values(), *cluster.addresses.values()}
-    inherited = {name: value for name, value in os.environ.items() if not _leads_elsewhere(name, value, addresses)}
-    return inherited | FIXED_VALUES | _proxy_exceptions(addresses) | _native_variables(cluster) | cluster.env()
+    own = without_core_settings(os.environ)
+    inherited = {name: value for name, value in own.items() if not _leads_elsewhere(name, value, addresses)}
+    variables = cluster.env()
+    variables |= _libpq_variables(variables.get("DATABASE_URL"))
+    return inherited | FIXED_VALUES | _proxy_exceptions(addresses) | _native_variables(cluster) | variables
+
+
+def _libpq_variables(database_url: str | None) -> dict[str, str]:
+    """Return the defaults of a Postgres client. Without them, it would use the socket of the host's own server."""
+    if database_url is None:
+        return {"PGHOST": "postgres-is-not-served.tenfold.invalid"}
+    url = urlsplit(database_url)
+    parts = {
+        "PGHOST": url.hostname,
+        "PGPORT": url.port,
+        "PGUSER": url.username or USER,
+        "PGPASSWORD": url.password,
+        "PGDATABASE": url.path.removeprefix("/"),
+    }
+    return {name: unquote(str(value)) for name, value in parts.items() if value}
 
 
 def _leads_elsewhere(name: str, value: str, addresses: set[str]) -> bool:

@@ -12,6 +12,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from tenfold.cluster.wire.core_settings import add_core_settings
+
 # The directory that contains the `tenfold` package. Not resolved, because the subpackages may be symbolic links.
 SOURCE = Path(__file__).absolute().parents[3]
 DIE_WITH_PARENT = "--die-with-parent"
@@ -31,11 +33,12 @@ def command_bytes(arguments: Sequence[str]) -> bytes:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment for a node: that of this process, without TENFOLD_TOKEN.
+    """Return the environment for a node: that of this process, with gRPC's settings and without TENFOLD_TOKEN.
 
     The source tree goes first on PYTHONPATH, so that nodes run the same code, unless it is in site-packages.
     """
     variables = dict(os.environ)
+    add_core_settings(variables)
     variables.pop("TENFOLD_TOKEN", None)  # A node needs none, and must not pass it on to the programs that it runs.
     if str(SOURCE) not in site.getsitepackages():
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(SOURCE), variables.get("PYTHONPATH", "")]))

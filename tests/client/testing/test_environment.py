@@ -13,6 +13,7 @@ from psycopg.pq import Conninfo
 from tenfold.client.testing.environment import ClientEnvironment, program_environment
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.remote.target import target_in_environment
+from tenfold.cluster.wire.core_settings import add_core_settings, without_core_settings
 
 ENDPOINT = "127.0.0.1:2"
 
@@ -61,6 +62,34 @@ def test_clients_resolve_to_the_cluster_and_the_settings_come_back():
         assert (libpq[b"hostaddr"], libpq[b"sslmode"]) == (None, b"prefer")
         assert target_in_environment()[:2] == (["127.0.0.1:1"], "")
     assert os.environ == before
+
+
+@pytest.mark.parametrize(
+    ("protocol", "expected"),
+    [
+        ("postgres", [b"127.0.0.1", b"2", b"tenfold", b"secret", b"tenfold"]),
+        ("redis", [b"postgres-is-not-served.tenfold.invalid"]),
+    ],
+)
+def test_libpq_never_falls_back_to_the_hosts_own_server(protocol, expected):
+    with ClientEnvironment(cluster_with(protocol)).applied():
+        libpq = {option.keyword: option.val for option in Conninfo.get_defaults()}
+    assert [libpq[name] for name in (b"host", b"port", b"user", b"password", b"dbname")][: len(expected)] == expected
+
+
+def test_a_program_gets_the_users_grpc_settings_and_none_of_ours(monkeypatch):
+    environment = {"GRPC_VERBOSITY": "DEBUG"}
+    add_core_settings(environment)
+    assert environment["GRPC_EXPERIMENTS"]
+    monkeypatch.setattr(os, "environ", environment)
+    assert {name: value for name, value in program_environment(cluster_with("redis")).items() if "GRPC" in name} == {
+        "GRPC_VERBOSITY": "DEBUG"
+    }
+
+
+def test_importing_the_client_sets_no_variable():
+    code = "import os; before = dict(os.environ); from tenfold import Client, LocalCluster; assert os.environ == before"
+    subprocess.run([sys.executable, "-c", code], env=without_core_settings(os.environ), check=True)
 
 
 def test_without_the_aws_services_an_sdk_has_neither_an_endpoint_nor_credentials():

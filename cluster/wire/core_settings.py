@@ -1,0 +1,37 @@
+"""The settings of gRPC's C core in Tenfold's own processes. A program that imports the client keeps its own.
+
+The core reads them from the environment when `grpc` is first imported. Values that are already set take precedence.
+
+Logging is turned off. The core otherwise writes a line to stderr for every fork (gRPC is never used after one), every
+GOAWAY and every port in use. All of these also reach Python as exceptions.
+
+The event engine is turned off. It hands each read and write to its own threads, which compete for the GIL. The older
+poller costs a third less CPU per message, and a single caller in `bench lock` is a quarter faster. gRPC ignores
+experiments that it no longer knows. The requirements pin the version on which this was measured.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, MutableMapping
+
+SETTINGS = {
+    "GRPC_ENABLE_FORK_SUPPORT": "0",
+    "GRPC_VERBOSITY": "NONE",
+    "GRPC_EXPERIMENTS": (
+        "-event_engine_client,-event_engine_listener,-event_engine_for_all_other_endpoints,-event_engine_callback_cq"
+    ),
+}
+ADDED_VARIABLE = "TENFOLD_GRPC_SETTINGS"
+"""Lists the settings that came from Tenfold and not from the user."""
+
+
+def add_core_settings(environment: MutableMapping[str, str]) -> None:
+    if missing := [name for name in SETTINGS if name not in environment]:
+        environment.update({name: SETTINGS[name] for name in missing})
+        environment[ADDED_VARIABLE] = " ".join(missing)
+
+
+def without_core_settings(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment as it was before `add_core_settings`, for a user's program."""
+    added = {ADDED_VARIABLE, *environment.get(ADDED_VARIABLE, "").split()}
+    return {name: value for name, value in environment.items() if name not in added}
