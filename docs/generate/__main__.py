@@ -24,8 +24,7 @@ def pages() -> dict[str, str]:
         f"reference/{name}": "\n\n".join([NOTICE, *filter(None, module.blocks())]) + "\n"
         for name, module in modules.items()
     }
-    compatibility = (DOCS / "compatibility.md").read_text(encoding="utf-8")
-    texts["README.md"] = index.update((DOCS / "README.md").read_text(encoding="utf-8"), compatibility)
+    texts["README.md"] = index.update((DOCS / "README.md").read_text(encoding="utf-8"))
     return texts
 
 

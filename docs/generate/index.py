@@ -1,4 +1,4 @@
-"""The table of protocols in docs/README.md, from their declarations and the scores in docs/compatibility.md."""
+"""The table of protocols in docs/README.md, from their declarations."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from docs.generate.markdown import code_list, table
 from tenfold.cluster.protocols import PROTOCOLS
 
 BLOCK = re.compile(r"(<!-- protocols:[^\n]*-->\n).*?(<!-- end -->)", re.DOTALL)
-SCORE_ROW = re.compile(r"^\| \[(\w+)\]\((#[\w-]+)\) \|[^|]+\| ([^|]+) \|$", re.MULTILINE)
 TITLES_AND_PAGES = {
     "sqs": ("SQS", "queues"),
     "sns": ("SNS", "topics"),
@@ -25,19 +24,14 @@ TITLES_AND_PAGES = {
 """The services whose title or page does not follow from their name."""
 
 
-def update(index: str, compatibility: str) -> str:
-    """Return `index` with the current table. Raises LookupError if a score belongs to no service."""
-    scores = {
-        title: f"[{score}](compatibility.md{anchor})" for title, anchor, score in SCORE_ROW.findall(compatibility)
-    }
+def update(index: str) -> str:
+    """Return `index` with the current table."""
     rows = []
     for protocol in PROTOCOLS.values():
         variables = code_list(protocol.variables)
         for service in protocol.serves:
             title, page = TITLES_AND_PAGES.get(service, (service.capitalize(), service))
-            rows.append((f"[{title}]({page}.md)", f"`{service}`", variables, str(protocol.port), scores.pop(title, "")))
+            rows.append((f"[{title}]({page}.md)", f"`{service}`", variables, str(protocol.port)))
             variables = "the same"
-    if scores:
-        raise LookupError(f"docs/compatibility.md has scores of unknown services: {', '.join(scores)}")
-    text = table(("protocol", "in `--protocols`", "variables", "standard port", "tests passed"), rows)
+    text = table(("protocol", "in `--protocols`", "variables", "standard port"), rows)
     return BLOCK.sub(lambda block: f"{block[1]}{text}\n{block[2]}", index)
