@@ -21,21 +21,29 @@ TOP_LEVEL_FAULTS = ("kill", "pause")
 """These are injected by hand with a command of their own, such as `tenfold kill`."""
 
 _OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full")
+_ONLY_SIMULATED = """
+    kill-leader power power-all stop pause-leader isolate deafen split client-partition reset linger clog stall-disk
+    stall-state failed-sync unreadable clock-jump clock-rate move at-election at-vote at-commit at-flush at-sync
+    at-roll at-snapshot hunt seesaw strand old-leader slow-answers rival old-word client-away laggard lost-answers
+    move-all flip stale-block flip-sealed join drain bury at-change
+"""
 FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         BY_HAND: tuple(Kind),
         EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall"),
         TEST: (*TOP_LEVEL_FAULTS, *Kind),
         RUN: (*_OF_NODES, "clock", "holder", "damage", "members", "rolling", "wipe", "zone", "replicas", "standby"),
-        SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas"),
+        SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas", *_ONLY_SIMULATED.split()),
     }
 )
-"""The standard names that each command accepts. The simulator has many more, which aim at Tenfold's own code."""
+"""The standard names that each command accepts."""
 
 NEAREST = MappingProxyType(
     {
         (TEST, "crash"): "here, kill:PROCESS kills one of your processes at a random time",
         (TEST, "stall"): "here, pause:PROCESS freezes one of your processes at a random time",
+        (BY_HAND, "stop"): "`tenfold stop` stops a node, and `tenfold heal` ends all faults",
+        (BY_HAND, "reset"): "`tenfold heal` ends all faults",
         (SIMULATE, "clock"): "here, it has the forms clock-jump and clock-rate",
     }
 )

@@ -63,6 +63,7 @@ def test_a_command_that_runs_another_program_passes_the_short_help_option_on():
         ("partition n1", "use `tenfold fault partition`"),
         ("chaos run jobs.yaml", "`tenfold chaos test jobs.yaml`"),
         ("fault kill n1", "cannot inject kill; use `tenfold kill` or"),
+        ("chaos run --faults power", "use `tenfold sim run --faults power`"),
         ("fault cut n1", "the fault cut is called partition"),
         (
             "chaos run --faults lose-reply",
@@ -100,9 +101,8 @@ def test_the_table_of_faults_agrees_with_what_each_command_accepts():
         fault_commands.EXPLORE: {*selection.NAMES} - {selection.DEFAULT},
         fault_commands.TEST: {*FAULT_NAMES},
         fault_commands.RUN: {*map(standard_fault_name, experiment.FAULTS)},
+        fault_commands.SIMULATE: {*map(standard_fault_name, schedule.ALL_KINDS), "damage", "members"},
     }
-    shared = set().union(*accepted.values())
-    accepted[fault_commands.SIMULATE] = shared & {*map(standard_fault_name, schedule.ALL_KINDS), *schedule.GROUPS}
     assert {command: set(faults) for command, faults in fault_commands.FAULTS_BY_COMMAND.items()} == accepted
 
 
