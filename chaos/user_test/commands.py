@@ -24,7 +24,8 @@ import psutil
 
 from tenfold.chaos.report.user_test import ProcessRun
 from tenfold.chaos.user_test.experiment import Command
-from tenfold.chaos.user_test.preloading import ForkedKeeper, Preloader, script_words
+from tenfold.chaos.user_test.preloading import ForkedKeeper, Preloader, Shortcuts, with_shortcuts
+from tenfold.chaos.user_test.python_command import parse_python_command
 from tenfold.chaos.user_test.threads import Thread, threads_below
 from tenfold.cluster.local.process import descendants, send
 
@@ -192,12 +193,16 @@ class Commands:
         arguments: Sequence[str],
         logs: Path,
         preloader: Preloader | None = None,
+        shortcuts: Shortcuts | None = None,
     ) -> None:
         self.started: list[RunningCommand] = []
         self._directory = directory
         self._arguments = arguments
         self._logs = logs
         self._preloader = preloader
+        self._shortcuts = shortcuts or Shortcuts()
+        if preloader is not None:
+            preloader.start_run()
         # Without buffering, the log of a killed Python process is complete.
         self._variables = {"PYTHONUNBUFFERED": "1", **variables}
 
@@ -215,13 +220,31 @@ class Commands:
         return running
 
     def _start_keeper(self, name: str, command: Command, variables: Mapping[str, str], output: IO[bytes]) -> Keeper:
-        if self._preloader is not None and (script := script_words(command, self._arguments)):
-            return self._preloader.fork(script, variables, output)
-        if isinstance(command, str):
-            options = "-ec" if "\n" in command else "-c"  # Otherwise only the last line could fail a script.
-            words = [SHELL, options, command, name, *self._arguments]
-        else:
-            words = list(command)
+        preloader = self._preloader
+        short_backoff = self._shortcuts.short_backoff
+        python = parse_python_command(command, self._arguments, self._directory, variables.get("PATH", os.defpath))
+        if python is None or (preloader is None and not short_backoff):
+            return self._spawn_keeper(
+                self._words(name, command), with_shortcuts(variables, short_backoff, None), output
+            )
+        # No shell runs, because a PYTHONPATH that the command sets must not replace the one for the shortcuts.
+        variables = {**variables, "PWD": str(self._directory.absolute()), **python.variables}
+        if (
+            preloader
+            and self._shortcuts.preload
+            and (keeper := preloader.fork(python, variables, short_backoff, output))
+        ):
+            return keeper
+        import_log = preloader.log_to_write(python) if preloader else None
+        return self._spawn_keeper(python.words, with_shortcuts(variables, short_backoff, import_log), output)
+
+    def _words(self, name: str, command: Command) -> Sequence[str]:
+        if not isinstance(command, str):
+            return command
+        options = "-ec" if "\n" in command else "-c"  # Otherwise only the last line could fail a script.
+        return [SHELL, options, command, name, *self._arguments]
+
+    def _spawn_keeper(self, words: Sequence[str], variables: Mapping[str, str], output: IO[bytes]) -> Keeper:
         return subprocess.Popen(
             [sys.executable, "-I", "-S", str(KEEPER), *words],
             stdin=subprocess.PIPE,

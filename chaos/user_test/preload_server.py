@@ -1,6 +1,6 @@
-"""A script that imports modules once, and then forks a keeper with a Python script for each request.
+"""A script that imports modules once, and then forks a keeper with a Python program for each request.
 
-Usage: preload_server.py MODULE...
+Usage: preload_server.py IMPORT_LOG MODULE...
 
 Standard input is a socket to the runner; see `preloading.py`. A request is one message with JSON and the keeper's three
 standard descriptors, and the reply is the keeper's pid. This runs in the user's interpreter, so it may use only the
@@ -9,6 +9,7 @@ standard library.
 
 from __future__ import annotations
 
+import builtins
 import gc
 import importlib
 import json
@@ -17,10 +18,15 @@ import runpy
 import signal
 import socket
 import sys
+from contextlib import suppress
+from importlib.machinery import SourceFileLoader
 from typing import Any
 
 REQUEST_BYTES_MAX = 1 << 20
-KEEPER = runpy.run_path(os.path.join(os.path.dirname(__file__), "keeper.py"))
+FOLDER = os.path.dirname(__file__)
+KEEPER = runpy.run_path(os.path.join(FOLDER, "keeper.py"))
+SHORTCUTS = runpy.run_path(os.path.join(FOLDER, "../in_process/startup/sitecustomize.py"))["import_shortcuts"]()
+ADDS_PROGRAM_TO_PATH = not (sys.flags.isolated or getattr(sys.flags, "safe_path", False))
 
 
 class ScriptStart(BaseException):
@@ -59,32 +65,65 @@ def _serve() -> dict[str, Any]:
             runner.send(b"%d" % pid)
 
 
+def _preload(import_log: str, modules: list[str]) -> None:
+    """Import the modules that the user has named, which may be the program's own, and then the logged libraries."""
+    with open(import_log, errors="surrogateescape") as log:
+        libraries = importlib.import_module(f"{SHORTCUTS.__package__}.preload.libraries").Libraries(log)
+    if hidden := libraries.own & sys.modules.keys():
+        sys.exit(f"the preload server's modules would hide the program's own {', '.join(sorted(hidden))}")
+    sys.path.insert(0, os.getcwd())
+    try:
+        for module in modules:
+            importlib.import_module(module)
+    except Exception as error:
+        reason = f"{type(error).__name__}: {error}".replace("\n", " ")
+        sys.exit(f"cannot import {', '.join(modules)}: {reason}")
+    sys.path.remove(os.getcwd())
+    libraries.preload()
+    importlib.import_module(f"{SHORTCUTS.__package__}.backoff")
+
+
+def _run_program(argv: list[str], is_module: bool) -> None:
+    """Run a script or a module as the interpreter would. Its globals stay alive for its threads and exit handlers."""
+    program = sys.modules["__main__"] = type(sys)("__main__")
+    if "__mp_main__" in sys.modules:  # an alias that multiprocessing adds when it is imported
+        sys.modules["__mp_main__"] = program
+    vars(program).update(__builtins__=builtins, __annotations__={})
+    if ADDS_PROGRAM_TO_PATH:
+        sys.path.insert(0, os.getcwd() if is_module else os.path.dirname(os.path.realpath(argv[0])))
+    sys.argv[:] = ["-m", *argv[1:]] if is_module else argv
+    SHORTCUTS.apply_shortcuts()
+    try:
+        if is_module:
+            runpy._run_module_as_main(argv[0])  # type: ignore[attr-defined]  # what `python -m` calls
+        else:
+            path = os.path.abspath(argv[0])
+            vars(program).update(__file__=path, __cached__=None, __loader__=SourceFileLoader("__main__", path))
+            with open(path, "rb") as source:
+                code = compile(source.read(), path, "exec", dont_inherit=True)
+            exec(code, vars(program))
+    except Exception as error:  # The traceback begins in the program, as it would without preloading.
+        frames = error.__traceback__.tb_next if error.__traceback__ else None
+        with suppress(Exception):  # The program may have closed or replaced it.
+            sys.stdout.flush()
+        sys.excepthook(type(error), error.with_traceback(frames), frames)
+        sys.exit(1)
+
+
 def main() -> None:
-    sys.path[0] = os.getcwd()
-    for module in sys.argv[1:]:
-        importlib.import_module(module)
+    if ADDS_PROGRAM_TO_PATH:
+        del sys.path[0]
+    _preload(sys.argv[1], sys.argv[2:])
     gc.freeze()  # A collection in a child would copy every page.
     request = _serve()
     os.setsid()
-    os.environ.clear()
-    os.environ.update(request["variables"])
+    os.environ.update(request["variables"])  # those that differ from this server's
     try:
         KEEPER["keep"](request["words"], _fork_script)
         os._exit(0)
     except ScriptStart:
-        sys.argv = request["words"][1:]
-    sys.path[0] = os.path.dirname(os.path.realpath(sys.argv[0]))
-    # Unlike `runpy`, this keeps the script's globals alive for its threads and exit handlers.
-    script = sys.modules["__main__"] = type(sys)("__main__")
-    script.__file__ = os.path.abspath(sys.argv[0])
-    with open(sys.argv[0], "rb") as source:
-        code = compile(source.read(), script.__file__, "exec", dont_inherit=True)
-    try:
-        exec(code, vars(script))
-    except Exception as error:  # The traceback begins in the script, as it would without preloading.
-        frames = error.__traceback__.tb_next if error.__traceback__ else None
-        sys.excepthook(type(error), error.with_traceback(frames), frames)
-        sys.exit(1)
+        sys.orig_argv = request["words"]
+    _run_program(request["argv"], request["is_module"])
 
 
 if __name__ == "__main__":

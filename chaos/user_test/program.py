@@ -16,7 +16,7 @@ from tenfold.chaos.dependencies.ports import DependencyPorts
 from tenfold.chaos.user_test.commands import Commands, RunningCommand, search_path
 from tenfold.chaos.user_test.experiment import Command, Experiment, Process
 from tenfold.chaos.user_test.outcome import Failure, describe_ending
-from tenfold.chaos.user_test.preloading import Preloader
+from tenfold.chaos.user_test.preloading import Preloader, Shortcuts
 from tenfold.chaos.user_test.processes import Replica, wait_until_started
 from tenfold.client.cli.output import format_count
 from tenfold.client.testing.environment import program_environment
@@ -35,6 +35,7 @@ def prepare_commands(
     out: Path,
     ports: DependencyPorts,
     preloader: Preloader | None = None,
+    shortcuts: Shortcuts | None = None,
 ) -> Commands:
     """Create the directories and the environment that the user's commands get."""
     logs = out / "logs"
@@ -49,7 +50,7 @@ def prepare_commands(
         **experiment.env,
         **ports.variables,
     }
-    return Commands(experiment.directory, variables, experiment.arguments, logs, preloader)
+    return Commands(experiment.directory, variables, experiment.arguments, logs, preloader, shortcuts)
 
 
 class Program:

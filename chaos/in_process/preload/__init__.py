@@ -1,0 +1,1 @@
+"""Learn which libraries a command imports, and import them ahead of its later runs."""
