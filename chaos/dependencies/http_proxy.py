@@ -7,7 +7,7 @@ import json
 import socket
 from abc import abstractmethod
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from http import HTTPStatus
 
 from aiohttp import web
@@ -34,14 +34,17 @@ class HttpProxy(Proxy):
         application.router.add_route("*", "/{path:(?s:.*)}", self._handle)
         runner = web.AppRunner(application, access_log=None, auto_decompress=False)
         await runner.setup()
+        assert runner.server is not None
         try:
-            await web.SockSite(runner, listener).start()
-            yield
+            with closing(await self._listen(listener, runner.server)):
+                yield
         finally:
             await self._cancel_handlers()
             await runner.cleanup()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
+        if self._is_foreign(request.headers.get):
+            raise web.HTTPForbidden(text=f"the dependency {self.name} refuses a Host or an Origin outside loopback")
         if request.headers.get("Upgrade", "").lower() == "websocket":
             raise web.HTTPNotImplemented(text=f"a WebSocket needs a ws:// upstream for the dependency {self.name}")
         if (transport := request.transport) is not None:

@@ -11,12 +11,15 @@ from tenfold.chaos.dependencies.dependency import Dependency
 from tenfold.chaos.dependencies.proxy import Proxy
 from tenfold.chaos.dependencies.tcp_proxy import TcpProxy
 from tenfold.cluster.local.cluster_file import HOST
+from tenfold.cluster.security.closed_clients import delay_closes
 
 
 class DependencyPorts:
     def __init__(self, dependencies: Mapping[str, Dependency]) -> None:
         self._dependencies = dependencies
         self._listeners = {name: socket.create_server((HOST, 0)) for name in dependencies}
+        for listener in self._listeners.values():
+            delay_closes(listener)  # A client may send and close before its user has been identified.
         self.variables = {
             dependency.variable: dependency.value_for(f"{HOST}:{self._listeners[name].getsockname()[1]}")
             for name, dependency in dependencies.items()

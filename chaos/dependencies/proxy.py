@@ -6,9 +6,10 @@ import asyncio
 import secrets
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 import structlog
@@ -18,9 +19,11 @@ from tenfold.chaos.gating.scheduler import Scheduler
 from tenfold.client.dump import Record
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.formats.http_origin import is_foreign
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.table import FaultTable
 from tenfold.node.faults.ticket import Origin, Ticket
+from tenfold.node.protocols.endpoints.own_user import OwnUserOnly
 from tenfold.proto.gen.trace_pb2 import GateDecision, TraceEvent
 
 
@@ -41,6 +44,14 @@ class Proxy(ABC):
     @abstractmethod
     def serving(self, listener: socket.socket) -> AbstractAsyncContextManager[None]:
         """Serve the socket during the block. Then close it, and end all requests."""
+
+    async def _listen(self, listener: socket.socket, factory: Callable[[], asyncio.Protocol]) -> asyncio.Server:
+        """Accept the connections of this process's user, and close those of the host's other users."""
+        return await asyncio.get_running_loop().create_server(partial(OwnUserOnly, factory), sock=listener)
+
+    def _is_foreign(self, header: Callable[[str], str | None]) -> bool:
+        """Return whether an HTTP request names another host than loopback or the upstream, or comes from its page."""
+        return is_foreign(header, [self.dependency.url.hostname])
 
     @contextmanager
     def _handling(self) -> Iterator[None]:

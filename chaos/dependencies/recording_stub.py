@@ -44,7 +44,7 @@ class RecordingStub(HttpProxy):
     def _record(self, call: Call, key: str) -> None:
         self._used_keys.add((call.method, call.path, key))
         self._latest_writes[call.path] = (call.method, call.query, call.body)
-        self.records.append(Record(self.name, f"{call.method} {call.path}", "", call.shown_arguments()))
+        self.records.append(Record(self.name, f"{call.method} {call.path}", "", call.compared_arguments()))
         line = {"method": call.method, "path": call.path, **call.arguments(), "idempotency_key": key or None}
         with self._path.open("a", encoding="utf-8") as file:
             file.write(json.dumps(line) + "\n")

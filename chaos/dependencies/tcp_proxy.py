@@ -21,12 +21,21 @@ REPLY_WAIT_S = 2.0
 """A request that has no answer after this long is taken to need none."""
 COMMAND_WORD = re.compile(rb"[A-Z]{2,12}(?=\s)")
 """Only this much of a request is shown, since the rest may be a credential."""
+BROWSER_REQUEST = re.compile(rb"(?:GET|HEAD|POST|OPTIONS) /")
+"""A page can send other methods only after an OPTIONS request has been answered."""
+HTTP_VERSION = re.compile(rb"\A[^\n]* HTTP/1\.[01]\r?\n")
+HEADERS_END = re.compile(rb"\r?\n\r?\n")
+HEADER = re.compile(r"\n([\w-]+):(.*)")
+HEADERS_BYTES_MAX = 4 * READ_BYTES
 
 
 class TcpProxy(Proxy):
     @asynccontextmanager
     async def serving(self, listener: socket.socket) -> AsyncIterator[None]:
-        with closing(await asyncio.start_server(self._handle, sock=listener)):
+        def create_protocol() -> asyncio.Protocol:
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._handle)
+
+        with closing(await self._listen(listener, create_protocol)):
             try:
                 yield
             finally:
@@ -39,7 +48,25 @@ class TcpProxy(Proxy):
             from_server, to_server = await asyncio.open_connection(url.hostname, url.port)
             with closing(to_server):
                 relay = _Relay(to_client, to_server, partial(self._ticket, TCP_METHOD, (), to_client.transport))
-                await relay.run(from_client, from_server)
+                await relay.run(self._read_client(from_client), from_server)
+
+    async def _read_client(self, from_client: asyncio.StreamReader) -> AsyncIterator[bytes]:
+        """Yield what a client sends. Raises Dropped if it starts with an HTTP request that a web page may have sent."""
+        data = await from_client.read(READ_BYTES)
+        if BROWSER_REQUEST.match(data) and (HTTP_VERSION.search(data) or b"\n" not in data):
+            while not HEADERS_END.search(data):
+                more = await from_client.read(READ_BYTES)
+                data += more
+                if not more or len(data) > HEADERS_BYTES_MAX:
+                    raise Dropped
+                if b"\n" in data and not HTTP_VERSION.search(data):  # Another protocol has a command of that name.
+                    break
+            head = HEADERS_END.split(data, maxsplit=1)[0].decode("latin-1")
+            if self._is_foreign({name.lower(): value.strip() for name, value in HEADER.findall(head)}.get):
+                raise Dropped
+        while data:
+            yield data
+            data = await from_client.read(READ_BYTES)
 
 
 class _Relay:
@@ -54,7 +81,7 @@ class _Relay:
         self._unanswered: Ticket | None = None
         self._reply_timeout: asyncio.Timeout | None = None
 
-    async def run(self, from_client: asyncio.StreamReader, from_server: asyncio.StreamReader) -> None:
+    async def run(self, from_client: AsyncIterator[bytes], from_server: asyncio.StreamReader) -> None:
         directions = [
             asyncio.create_task(self._copy_requests(from_client)),
             asyncio.create_task(self._copy_replies(from_server)),
@@ -68,8 +95,8 @@ class _Relay:
             if self._unanswered is not None:
                 self._unanswered.end()
 
-    async def _copy_requests(self, from_client: asyncio.StreamReader) -> None:
-        while data := await from_client.read(READ_BYTES):
+    async def _copy_requests(self, from_client: AsyncIterator[bytes]) -> None:
+        async for data in from_client:
             if self._unanswered is None:
                 await self._begin_request(data)
             self._to_server.write(data)

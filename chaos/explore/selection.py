@@ -56,6 +56,8 @@ class Selection:
         """Return whether a fault is to be tried at this request."""
         if fault.action.kind in CRASHES and fault.point.shape.process not in self.crashable:
             return False
+        if fault.action in request.offered and request.rule_for(fault.action).is_illegal:
+            return False
         if any(choice.names(fault) for choice in self.choices):
             return True
         if is_celery_handover(request.message):

@@ -33,6 +33,8 @@ class Behaviour(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The HTTP status or the number of the error."""
     needs: str = ""
     """The precondition: a *trait*, such as `conditional`, that the protocol has to find in the request."""
+    legal_if: str = ""
+    """A further trait without which `chaos explore` never tries it. Stored plans of release 0.4.0 may still have it."""
     explore: Literal["default", "on request", "never"] = "default"
     """When `chaos explore` tries it. `never` is for what only the user can know to be possible, and for near copies."""
     is_lasting: bool = False
@@ -56,6 +58,8 @@ class FaultsFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The operations that cannot have a universal kind."""
     unexplored: tuple[Kind, ...] = ()
     """The universal kinds that `chaos explore` tries only in their declared forms, which have preconditions."""
+    on_request: tuple[Kind, ...] = ()
+    """The universal kinds that `chaos explore` tries only if `--faults` names them."""
     errors: dict[str, tuple[int, tuple[str, ...]]] = {}
     """The status and the operations of each further code that `error --code` accepts."""
     errors_source: str = ""

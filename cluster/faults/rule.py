@@ -80,6 +80,8 @@ class Rule:
     """Whether the request takes effect before it fails."""
     mode: str = ""
     """Which form of the fault to inject, if it has several. Empty means the first that the operation has."""
+    is_illegal: bool = False
+    """Marks a fault that a gate offers only for stored plans, because the real service could not do it there."""
 
     @classmethod
     def from_arguments(cls, kind: Kind, target: Nodes, arguments: Mapping[str, object]) -> Rule:
@@ -114,7 +116,7 @@ class Rule:
         """Raise InvalidArgument if a field that this kind of fault does not use differs from its default."""
         used = ["kind", "id", "nodes", *(parameter.field for parameter in self.kind.spec.all_parameters)]
         if self.kind in ENDPOINT_KINDS:
-            used += ["protocol", "positions"]
+            used += ["protocol", "positions", "is_illegal"]
         for field in fields(self):
             if field.name not in used and getattr(self, field.name) != field.default:
                 raise invalid(field.name, f"does not apply to a {self.kind} fault")
@@ -206,7 +208,7 @@ class Rule:
     @property
     def is_explored_by_default(self) -> bool:
         """Whether `chaos explore` tries this endpoint fault although `--faults` does not name it."""
-        return self.kind.spec.explored_by_default and self.behaviour.explore == "default"
+        return self.kind.spec.explored_by_default and self.behaviour.explore == "default" and not self.is_illegal
 
     def delay_s(self) -> float:
         """Draw one delay: the amount, plus or minus the jitter."""

@@ -45,7 +45,8 @@ def behaviours_of(protocol: str) -> tuple[Behaviour, ...]:
     for kind in UNIVERSAL_KINDS:
         exempt = expand(file.exempt.get(kind, ()))
         names = tuple(name for name in catalogue if name not in exempt)
-        behaviours.append(Behaviour(kind, names, explore="never" if kind in file.unexplored else "default"))
+        behaviour = Behaviour(kind, names, explore="on request" if kind in file.on_request else "default")
+        behaviours.append(replace(behaviour, explore="never") if kind in file.unexplored else behaviour)
     behaviours += [replace(behaviour, operations=expand(behaviour.operations)) for behaviour in file.behaviour]
     for code, (status, names) in file.errors.items():
         behaviours.append(Behaviour(Kind.ERROR, expand(names), code=code, status=status, explore="never"))

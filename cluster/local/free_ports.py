@@ -11,6 +11,7 @@ import errno
 import random
 import socket
 from collections.abc import Collection, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -114,6 +115,28 @@ def _is_taken_on_ipv6(port: int) -> bool:
     except OSError as error:
         return error.errno == errno.EADDRINUSE
     return False
+
+
+def reserve_on_ipv6(port: int) -> socket.socket | None:
+    """Keep other users from listening on ::1 at `port` while the returned socket is open. It refuses connections.
+
+    Returns None on a host without ::1. Raises Unavailable if another server has the port.
+    """
+    with ExitStack() as stack:
+        try:
+            reservation = stack.enter_context(socket.socket(socket.AF_INET6))
+            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # It admits only the same user's nodes.
+            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # Connections in TIME_WAIT do not count.
+            reservation.bind(("::1", port))
+        except OSError as error:
+            if error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+                return None
+            problem = f"standard_ports: port {port} cannot be reserved on ::1 ({error.strerror})"
+            raise TenfoldError(Code.UNAVAILABLE, f"{problem}; stop the server that listens there") from None
+        # While this option is set, any user's socket that has it too could bind the port and listen.
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        stack.pop_all()
+        return reservation
 
 
 def assign_node_ports(

@@ -32,6 +32,8 @@ def blocks() -> Iterator[str]:
             yield f"## {protocol}"
         columns = ("Fault", "Operations", "Precondition", "Effect", "Explored", "Source")
         yield table(columns, map(_behaviour_row, file.behaviour))
+        if file.on_request:
+            yield paragraph(f"{code_list(file.on_request)} is explored only on request.")
         if file.errors:
             yield paragraph(f"`error --code` also takes these, which are not explored. Source: {file.errors_source}.")
             rows = ((f"`{code}`", _operations(names)) for code, (_, names) in file.errors.items())
@@ -54,7 +56,8 @@ def _behaviour_row(behaviour: Behaviour) -> Sequence[str]:
     if behaviour.applied:
         words.append("--applied")
     operations = _operations(behaviour.operations)
-    return f"`{' '.join(words)}`", operations, behaviour.needs, behaviour.effect, behaviour.explore, behaviour.source
+    needs = ", ".join(filter(None, (behaviour.needs, behaviour.legal_if)))
+    return f"`{' '.join(words)}`", operations, needs, behaviour.effect, behaviour.explore, behaviour.source
 
 
 def _operations(names: Sequence[str]) -> str:

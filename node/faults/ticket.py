@@ -358,6 +358,7 @@ def _declared_faults(protocol: str, operation: str, traits: frozenset[str]) -> t
             mode=behaviour.mode,
             code=behaviour.code,
             applied=behaviour.applied,
+            is_illegal=bool(behaviour.legal_if) and behaviour.legal_if not in traits,
         ).to_message()
         for behaviour in behaviours_of(protocol)
         if behaviour.explore != "never" and behaviour.allows(operation, traits)

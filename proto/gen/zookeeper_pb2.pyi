@@ -75,6 +75,7 @@ class ZkRequest(_message.Message):
     SEEN_ZXID_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    DEFERS_RENEWAL_FIELD_NUMBER: _builtins.int
     opcode: _builtins.int
     path: _builtins.str
     data: _builtins.bytes
@@ -89,6 +90,8 @@ class ZkRequest(_message.Message):
     """the handshake"""
     timeout_ms: _builtins.int
     """the handshake"""
+    defers_renewal: _builtins.bool
+    """resume the session without renewing it, because its client has yet to log in"""
     @_builtins.property
     def caller(self) -> Global___ZkCaller: ...
     @_builtins.property
@@ -112,10 +115,11 @@ class ZkRequest(_message.Message):
         seen_zxid: _builtins.int = ...,
         password: _builtins.bytes = ...,
         timeout_ms: _builtins.int = ...,
+        defers_renewal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "acl", b"acl", "caller", b"caller", "data", b"data"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "acl", b"acl", "caller", b"caller", "data", b"data", "mode", b"mode", "opcode", b"opcode", "parts", b"parts", "password", b"password", "path", b"path", "seen_zxid", b"seen_zxid", "timeout_ms", b"timeout_ms", "version", b"version", "watch", b"watch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_data", b"_data", "acl", b"acl", "caller", b"caller", "data", b"data", "defers_renewal", b"defers_renewal", "mode", b"mode", "opcode", b"opcode", "parts", b"parts", "password", b"password", "path", b"path", "seen_zxid", b"seen_zxid", "timeout_ms", b"timeout_ms", "version", b"version", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__data: _TypeAlias = _typing.Literal["data"]  # noqa: Y015
     _WhichOneofArgType__data: _TypeAlias = _typing.Literal["_data", b"_data"]  # noqa: Y015

@@ -9,6 +9,7 @@ from contextlib import closing, suppress
 import boto3
 import confluent_kafka
 import elasticsearch
+import psycopg
 import pymongo
 import pytest
 import redis
@@ -18,6 +19,7 @@ from botocore.exceptions import BotoCoreError, ClientError, ReadTimeoutError
 from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.cluster.faults.rule import Rule
 from tenfold.node.faults import late_writes
+from tests.node.protocols.postgres.test_transaction_modes import SESSIONS
 from tests.process.endpoint_faults import HOUR, aws_error, eventually
 from tests.process.gates import open_gate
 from tests.process.protocol_drivers import DRIVERS
@@ -535,6 +537,35 @@ async def test_a_serialization_failure_is_explored_only_above_read_committed(clu
         if request.operation == "SELECT"
     ]
     assert is_offered == [False, False, False, True, False, True, False]
+
+
+def legal_conflicts(gate):
+    """Return for each `SELECT 42` whether exploration may answer it with 40001."""
+    reads = [request for request in gate.requests if request.summary == "SELECT 42"]
+    return [any(fault.code == "40001" and not fault.is_illegal for fault in request.faults) for request in reads]
+
+
+async def test_a_serialization_failure_is_legal_in_the_modes_that_the_server_reports(cluster):
+    if "DATABASE_URL" not in cluster.env():
+        pytest.skip("Postgres is not installed")
+    sessions = [("", text) for text, _ in SESSIONS]
+    sessions += [
+        ("-c default_transaction_isolation=serializable -c default_transaction_read_only=on", "BEGIN DEFERRABLE"),
+        ("-c default_transaction_isolation=serializable", "BEGIN DEFERRABLE"),
+        (r"-c default_transaction_isolation=repeatable\ read", "BEGIN READ ONLY"),
+    ]
+
+    def can_fail(options, text):
+        with psycopg.connect(cluster.env()["DATABASE_URL"], autocommit=True, options=options) as connection:
+            for statement in (*text.split(";"), "SELECT 42"):
+                connection.execute(statement)
+            names = ("isolation", "read_only", "deferrable")
+            level, *flags = (connection.execute(f"SHOW transaction_{name}").fetchone()[0] for name in names)
+        return level == "serializable" and flags != ["on", "on"]
+
+    async with open_gate(cluster.addresses["n1"]) as gate:
+        expected = await asyncio.to_thread(lambda: [can_fail(*session) for session in sessions])
+    assert legal_conflicts(gate) == expected
 
 
 # -- late writes -------------------------------------------------------------------------------------------------------

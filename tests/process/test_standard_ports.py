@@ -29,6 +29,8 @@ async def test_a_client_needs_only_the_port(ports):
         assert ports.items() <= cluster.settings.protocols.ports.items()
         with redis.Redis("127.0.0.1", ports["redis"], socket_timeout=60) as store:
             assert store.incr("visits") == 1
+        with pytest.raises(OSError, match=r"in use|Cannot assign|not supported"):  # The host may lack IPv6.
+            socket.create_server(("::1", ports["redis"]), family=socket.AF_INET6).close()
 
 
 async def test_a_taken_port_is_an_error_before_the_command_starts(ports, tmp_path):

@@ -97,6 +97,8 @@ def test_postgres_shows_what_a_commit_wrote_and_never_a_password(cluster):
         connection.execute("SELECT count(*) FROM things LIMIT %s", [5])
         connection.execute("CREATE ROLE app PASSWORD 'hunter'")
         connection.execute("ALTER ROLE app PASSWORD $$hunter$$")
+        with suppress(psycopg.errors.SyntaxError):
+            connection.execute('ALTER ROLE app PASSWORD "hunter"')
         with suppress(psycopg.errors.DivisionByZero):
             connection.cursor().executemany("SELECT 1 / %s", [[0]], returning=True)
         connection.execute("SELECT 2 + 2")
@@ -109,6 +111,7 @@ def test_postgres_shows_what_a_commit_wrote_and_never_a_password(cluster):
         "SELECT count(*) FROM things LIMIT 5 -> SELECT 1 (2)",
         "CREATE ROLE app PASSWORD ? -> CREATE ROLE",
         "ALTER ROLE app PASSWORD -> ALTER ROLE",
+        "ALTER ROLE app PASSWORD -> 42601",
         "SELECT 1 / 0 -> 22012",
         "SELECT 2 + 2 -> SELECT 1 (4)",
     ]

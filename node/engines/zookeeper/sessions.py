@@ -39,7 +39,8 @@ def resume(tree: Tree, request: ZkRequest, caller: ZkCaller, result: ZkResult) -
         raise ZooKeeperError(Error.SESSION_EXPIRED)
     statement = "UPDATE zk_session SET connection=connection+1, timeout_ms=? WHERE id=? RETURNING connection"
     result.number = tree.sql(statement, (request.timeout_ms, caller.session)).get
-    renew(tree, request, caller, result)
+    if not request.defers_renewal:
+        renew(tree, request, caller, result)
 
 
 def renew(tree: Tree, request: ZkRequest, caller: ZkCaller, result: ZkResult) -> None:

@@ -30,6 +30,7 @@ from tenfold.node.faults.details import (
     without_literals,
 )
 from tenfold.node.faults.hook import INJECTED, RequestHook
+from tenfold.node.faults.passwords import ROLE_STATEMENT, safe_shape
 from tenfold.node.faults.pipeline import Failure, Pipeline
 from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.protocols.bolt import codec
@@ -140,6 +141,8 @@ class StatementRunner(Pipeline[GraphCall, Result]):
         if call.statement is None:
             return Details()
         query = call.statement.query
+        if ROLE_STATEMENT.search(query.text):
+            return Details(safe_shape(query.text), safe_shape(query.text), arguments=query)
         parameters = msgspec.msgpack.decode(query.parameters) if len(query.parameters) <= TRACED_BYTES_MAX else {}
         return Details(
             summary=render(query.text, f"with {render_fields(parameters)}" if parameters else ""),

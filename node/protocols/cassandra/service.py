@@ -31,10 +31,10 @@ from tenfold.node.faults.details import (
     counted,
     render,
     render_fields,
-    without_literals,
 )
 from tenfold.node.faults.effects import shortened_size
 from tenfold.node.faults.hook import INJECTED, RequestHook
+from tenfold.node.faults.passwords import may_have_password, safe_shape
 from tenfold.node.faults.pipeline import Failure, Pipeline
 from tenfold.node.faults.table import Request as FaultRequest
 from tenfold.node.faults.ticket import Dropped, Origin, choose_fault, current_ticket
@@ -108,6 +108,10 @@ class _Call:
     def encode_rows(self, rows: wire.Rows) -> bytes:
         self.rows = rows if current_ticket() else None
         return wire.rows_body(rows)
+
+    @property
+    def may_have_password(self) -> bool:
+        return any(may_have_password(statement.text) for statement in self.statements)
 
     @property
     def targets(self) -> list[TableName]:
@@ -202,8 +206,14 @@ class CassandraService(Pipeline[_Call, bytes]):
         return call.operation
 
     async def admit(self, call: _Call) -> None:
-        if call.session.credential is not None and (targets := call.targets):
-            self.hook.authorize(call.session.credential, call.operation, list(map(str, targets)))
+        credential = call.session.credential
+        if credential is None:
+            return
+        tree = call.statements[0].tree if call.request.batch_kind is None else None
+        if isinstance(tree, syntax.DropIndex):
+            _authorize_index_drop(credential, await self.catalog.refresh(), tree.target)
+        elif targets := call.targets:
+            self.hook.authorize(credential, call.operation, list(map(str, targets)))
 
     def failure_for(self, call: _Call, error: Exception) -> Failure:
         """Return the error to report. An unexpected exception escapes from a read, and is a write's WriteTimeout."""
@@ -215,7 +225,8 @@ class CassandraService(Pipeline[_Call, bytes]):
                 return Failure(error, ErrorCode.SERVER_ERROR.name, type(error).__name__, is_server_failure=True)
             log.error("request failed", exc_info=error)  # A ServerError would make the driver repeat the write.
             error = failures.timeout(consistency, call.write_type, "an internal error occurred; see node.log")
-        return Failure(error, error.code.name, error.message, error.code in SERVER_FAILURES)
+        message = "" if call.may_have_password else error.message  # It may quote a value.
+        return Failure(error, error.code.name, message, error.code in SERVER_FAILURES)
 
     async def traits(self, call: _Call) -> Mapping[str, bool]:
         return {"ONE or LOCAL_ONE": call.request.consistency in STALE_LEVELS, "paged": call.request.page_size > 1}
@@ -233,7 +244,7 @@ class CassandraService(Pipeline[_Call, bytes]):
         schema = await self.catalog.current()
         return Details(
             summary="; ".join(map(partial(_render_statement, schema), statements, request.invocations)),
-            shape="; ".join(dict.fromkeys(without_literals(statement.text) for statement in statements)),
+            shape="; ".join(dict.fromkeys(safe_shape(statement.text) for statement in statements)),
             arguments=(request.invocations, request.paging_state),
         )
 
@@ -242,7 +253,7 @@ class CassandraService(Pipeline[_Call, bytes]):
             return Outcome()
         columns, rows, paging_state = call.rows
         size = counted(len(rows), "row") + (", more follow" if paging_state else "")
-        if not rows:
+        if not rows or call.may_have_password:
             return Outcome(size)
         first_row = wire.BodyReader(rows[0])
         return Outcome(render(size, _render_values(columns, [first_row.value() for _ in columns])))
@@ -261,7 +272,7 @@ class CassandraService(Pipeline[_Call, bytes]):
             schema = visible_schema(await self.catalog.refresh(), call.session.credential)
             return wire.rows_body(describe(tree, schema))
         if isinstance(tree, syntax.SchemaStatement):
-            return await self._change_schema(tree)
+            return await self._change_schema(tree, call.session.credential)
         if isinstance(tree, syntax.Select):
             return await self._select(call)
         if call.request.consistency in SERIAL_LEVELS:
@@ -277,7 +288,7 @@ class CassandraService(Pipeline[_Call, bytes]):
         session.keyspace = keyspace
         return wire.result_body(ResultKind.SET_KEYSPACE, wire.string(keyspace))
 
-    async def _change_schema(self, statement: syntax.SchemaStatement) -> bytes:
+    async def _change_schema(self, statement: syntax.SchemaStatement, credential: Credential | None) -> bytes:
         """Run CREATE, ALTER, DROP or TRUNCATE. The result reports the first change, or is void if none."""
 
         def edit(schema: Schema) -> None:
@@ -286,6 +297,8 @@ class CassandraService(Pipeline[_Call, bytes]):
             has_types = any(keyspace.user_types for keyspace in schema.keyspaces.values())
             if isinstance(statement, syntax.CreateType) and not has_types:
                 self._require_upgraded(FEATURE_USER_TYPES, "user-defined type")
+            if isinstance(statement, syntax.DropIndex) and credential is not None:
+                _authorize_index_drop(credential, schema, statement.target)  # Another table may have that name by now.
             apply_statement(schema, statement)
 
         changes = await self.catalog.change(edit, Storage(self._transactions, TIMEOUT_S))
@@ -384,7 +397,17 @@ class CassandraService(Pipeline[_Call, bytes]):
         return Commit(writes, timestamp, now_us, is_batch=call.operation == "BATCH")
 
 
+def _authorize_index_drop(credential: Credential, schema: Schema, index: TableName) -> None:
+    """Raise PermissionDenied unless it administers the index's table or, for a missing one, any in the keyspace."""
+    if (table := schema.find_indexed_table(index)) is None:
+        credential.require_some(Right.ADMIN, SERVICE, below=f"{index.keyspace}.")
+    else:
+        credential.require(Right.ADMIN, SERVICE, str(TableName(index.keyspace, table.name)))
+
+
 def _render_statement(schema: Schema, statement: Statement, invocation: wire.Invocation) -> str:
+    if may_have_password(statement.text):
+        return safe_shape(statement.text)
     if not invocation.values or invocation.names:
         return render(statement.text)
     return render(statement.text, "with", _render_values(statement.plan(schema).variables, invocation.values))

@@ -113,7 +113,7 @@ class BulkHandler:
         for position in await failed_positions(len(group.writes)):
             group.writes[position].outcome = faults.rejected_execution()
         await self._documents.write(group.writes, options)
-        responses = [write.response() for write in group.writes]
+        responses = [write.response(call) for write in group.writes]
         items = [
             {kind: response | {"status": status}}
             for kind, (status, response) in zip(group.kinds, responses, strict=True)

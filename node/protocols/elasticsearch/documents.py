@@ -76,8 +76,8 @@ class Write:
     op: SearchOp
     outcome: SearchOutcome | ElasticsearchError | TenfoldError | None = None
 
-    def response(self) -> tuple[int, JsonObject]:
-        """Return the HTTP status and the body that report the outcome."""
+    def response(self, call: Call | None = None) -> tuple[int, JsonObject]:
+        """Return the HTTP status and the body that report the outcome. `call` is the request that gets them."""
         outcome = self.outcome
         assert outcome is not None
         body: JsonObject = {"_index": self.index_name, "_id": self.op.id}
@@ -102,6 +102,8 @@ class Write:
                 "_seq_no": outcome.seq,
                 "_primary_term": PRIMARY_TERM,
             }
+            if call is not None and call.params.get("refresh") == "true" and outcome.kind != SearchOutcome.NOOP:
+                body["forced_refresh"] = True
             return status, body | {"_shards": {"total": 1, "successful": 1, "failed": 0}}
         return error.status, body | error_response(error)
 
@@ -275,7 +277,7 @@ class DocumentHandlers:
         """Handle a request that writes one document. `kind` is the name of the equivalent bulk action."""
         write = self._parse_write(kind, call, call.raw)
         await self.write([write], WriteOptions.of(call))
-        return write.response()
+        return write.response(call)
 
     async def _update(self, call: Call) -> Json:
         """Update one document. With `_source`, the response has the result in `get`."""
@@ -288,7 +290,7 @@ class DocumentHandlers:
             self._indexes.require_upgraded("[_source] in an update", FEATURE_LOG_SEARCH)
             write.op.returns_source = True
         await self.write([write], WriteOptions.of(call))
-        status, response = write.response()
+        status, response = write.response(call)
         if write.op.returns_source and isinstance(write.outcome, SearchOutcome) and "error" not in response:
             source = source_filter.source_member(msgspec.json.decode(write.outcome.source))
             response["get"] = {"_seq_no": write.outcome.seq, "_primary_term": PRIMARY_TERM, "found": True} | source

@@ -38,9 +38,10 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.free_ports import reserve_on_ipv6
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Channel, Spawn
-from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, ProtocolSettings
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, STANDARD_PORTS, ProtocolSettings
 from tenfold.cluster.security.addresses import canonical_host, join_address, split_address
 from tenfold.cluster.security.closed_clients import delay_closes
 from tenfold.cluster.security.listening import bind_and_listen, resolve_family
@@ -141,6 +142,7 @@ class Endpoints:
         self.is_open = False
         self._starting: set[str] = set()
         self.shared = SharedPorts()
+        self._reservations: list[socket.socket] = []
         self.requests = RequestCounters()
         self.node: Node  # `open` sets this and `faults`
         self.faults: NodeFaults
@@ -195,6 +197,11 @@ class Endpoints:
         this node's name. A port stays unbound for now if its protocol starts at once and a process that passed no
         socket already listens there.
         """
+        if self.settings.has_standard_ports:  # A client of `localhost` may try ::1 first.
+            reservations = (
+                reserve_on_ipv6(port) for name, port in self.settings.ports.items() if name in STANDARD_PORTS
+            )
+            self._reservations += filter(None, reservations)
         self.shared.join(cluster_key, node)
         for name, sock in self._sockets.items():
             if port := self.settings.ports.get(name):
@@ -381,6 +388,8 @@ class Endpoints:
     async def close(self) -> None:
         """Stop all protocols before the node stops. New clients then reach the other nodes of the host."""
         self.shared.close()
+        for reservation in self._reservations:
+            reservation.close()
         for name, sock in self._sockets.items():
             if name not in self._stops and not _is_closed(sock):
                 asyncio.get_running_loop().remove_reader(sock)

@@ -42,7 +42,7 @@ from tenfold.node.faults.details import (
 )
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.pipeline import Failure, Pipeline
-from tenfold.node.faults.ticket import Dropped, choose_fault
+from tenfold.node.faults.ticket import Dropped, Ticket, choose_fault
 from tenfold.node.protocols.memcached.batched_gets import PLAIN_GET, BatchedGets, WaitingGet
 from tenfold.node.protocols.memcached.batched_sets import BatchedSets, parse_plain_set
 from tenfold.node.protocols.memcached.errors import FatalError, MemcachedError, injected_error, server_error
@@ -82,12 +82,24 @@ class Server(Pipeline[Request, bytes]):
     async def admit(self, call: Request) -> None:
         """Do nothing, because the connection has authorized the request before it held it."""
 
+    async def run_when_released(self, call: Request, ticket: Ticket) -> bytes:
+        try:
+            return await Pipeline.run_when_released(self, call, ticket)
+        except MemcachedError:
+            # A `set` that Memcached has no memory for removes the old value, so that nobody reads it as current.
+            if call.name == "set" and ticket.failure is not None and ticket.failure.kind is Kind.THROTTLE:
+                await self._delete_items(call)
+            raise
+
+    async def _delete_items(self, call: Request) -> None:
+        for key in call.keys:
+            await wait_for_reply(self.engine.serve(CONTEXT, [ENGINE_COMMANDS["delete"], key]))
+
     async def run(self, call: Request) -> bytes:
         if not _is_pipelined(call):
             return await self.commands.answer(call)
         if await choose_fault(Kind.EXPIRE):
-            for key in call.keys:
-                await wait_for_reply(self.engine.serve(CONTEXT, [ENGINE_COMMANDS["delete"], key]))
+            await self._delete_items(call)
         output = bytearray()
         for number, key in enumerate(call.keys, start=1):
             reply = await wait_for_reply(self.engine.serve(CONTEXT, [ENGINE_COMMANDS[call.name], key, *call.arguments]))

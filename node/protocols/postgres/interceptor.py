@@ -25,6 +25,7 @@ from tenfold.node.faults.details import (
     Outcome,
 )
 from tenfold.node.faults.hook import REJECTIONS, RequestHook
+from tenfold.node.faults.passwords import may_have_password, safe_shape
 from tenfold.node.faults.table import Request
 from tenfold.node.faults.ticket import Dropped, Origin, Ticket
 from tenfold.node.protocols.postgres import trace
@@ -33,8 +34,9 @@ from tenfold.node.protocols.postgres.injected_errors import CLEAN_UP, ErrorRewri
 from tenfold.node.protocols.postgres.proxy import POLL_S
 from tenfold.node.protocols.postgres.replies import GroupReplies
 from tenfold.node.protocols.postgres.server_connection import ServerConnection
-from tenfold.node.protocols.postgres.statements import Isolation, Statement, split_statements
+from tenfold.node.protocols.postgres.statements import Statement, split_statements
 from tenfold.node.protocols.postgres.trace import Execution
+from tenfold.node.protocols.postgres.transaction_modes import TransactionModes
 
 MESSAGE_BYTES_MAX = 16 * MIB
 """A longer message is passed on as it arrives, outside the pipeline."""
@@ -50,6 +52,8 @@ REMEMBERED_STATEMENTS_MAX = 1000
 """How many statements of a transaction are remembered, so that a rule for one of them can hit its COMMIT."""
 DESCRIBED_CHARACTERS = 200
 """How much of a statement's text is shown to the user in the list of injected faults."""
+CAN_CONFLICT = "can conflict"
+"""The trait of a statement that Postgres may answer with a serialization failure."""
 
 
 log = structlog.get_logger("postgres")
@@ -84,7 +88,7 @@ class Interceptor:
         """The statements of the open transaction block, as rules see them."""
         self._must_roll_back = False
         """Whether a COMMIT was made to fail, so that the proxy must end the transaction after the next Sync."""
-        self._isolation = Isolation()
+        self._modes = TransactionModes(server.startup_parameters)
         self._rewriter: ErrorRewriter | None = None
         self._replies: GroupReplies | None = None
         server.on_lost = self._on_server_lost
@@ -254,6 +258,8 @@ class Interceptor:
     def _executions_in(self, group: list[bytes]) -> list[Execution]:
         """Return the messages of a group that run SQL, and note its statements for the COMMIT of their block."""
         in_block = self._server.in_transaction_block
+        if self._server.is_read_only_by_default is not None:
+            self._modes.note_default_read_only(self._server.is_read_only_by_default)
         executions = []
         for position, message in enumerate(group):
             text, bound = self._text_to_execute(message[:1], message[messages.HEADER.size :])
@@ -261,10 +267,11 @@ class Interceptor:
             was_in_block = in_block
             if not in_block:
                 self._block_requests = []
-                self._isolation.begin_transaction()
-            for statement in split_statements(execution.text):
-                self._isolation.note(statement, execution.text)
-                execution.requests.append(self._describe(statement, execution.text))
+                self._modes.begin_transaction()
+            description = _describe_text(execution.text)
+            for statement, source in split_statements(execution.text):
+                execution.requests.append(self._describe(statement, source, description))
+                self._modes.note(statement.verb, source)
                 if len(self._block_requests) < REMEMBERED_STATEMENTS_MAX:
                     self._block_requests.append(execution.requests[-1])
                 if statement.verb in ("BEGIN", "COMMIT", "ROLLBACK"):
@@ -291,19 +298,27 @@ class Interceptor:
             return self._portals.pop(first_field)
         return b"", b""
 
-    def _describe(self, statement: Statement, text: str) -> Request:
+    def _describe(self, statement: Statement, source: str, description: str) -> Request:
         """Return a statement as rules see it. The resources of COMMIT are the tables of its transaction."""
         tables = statement.tables
         if statement.verb == "COMMIT":
             tables = list(dict.fromkeys(table for request in self._block_requests for table in request.resources))
-        request = self._hook.describe(statement.verb, tables, " ".join(text[:DESCRIBED_CHARACTERS].split()))
-        traits = {"session on a standby": self._server.to_standby, "above read committed": self._isolation.is_strict}
+        request = self._hook.describe(statement.verb, tables, description)
+        traits = {
+            "session on a standby": self._server.to_standby,
+            "above read committed": self._modes.is_strict,
+            CAN_CONFLICT: self._server.to_standby or self._modes.can_fail_to_serialize(statement.verb, source),
+        }
         return request._replace(traits=[name for name, is_met in traits.items() if is_met])
 
     def _as_one_request(self, requests: list[Request]) -> Request | None:
         """Return the first of the declared operations with the others as its parts, or None if there is none."""
         declared = [request for request in requests if request.operation in self._hook.operations]
-        return declared[0]._replace(parts=declared[1:]) if declared else None
+        if not declared:
+            return None
+        first, *others = declared
+        can_conflict = any(CAN_CONFLICT in request.traits for request in others)
+        return first._replace(parts=others, traits=[*first.traits, CAN_CONFLICT] if can_conflict else first.traits)
 
     def _detail(self, executions: list[Execution]) -> Details:
         details = trace.detail(executions)
@@ -333,3 +348,8 @@ class Interceptor:
             if ticket.failure is not None:
                 self._hook.count(request.operation, 0.0, failed=True)
                 return
+
+
+def _describe_text(text: str) -> str:
+    shown = safe_shape(text) if may_have_password(text) else text
+    return " ".join(shown[:DESCRIBED_CHARACTERS].split())

@@ -25,6 +25,7 @@ INSPECTED_KINDS = CommitDetector.KINDS | {messages.ERROR, messages.NOTICE, messa
 # Bodies of ParameterStatus. A former primary may already be a standby while its lease still lasts.
 IS_STANDBY = b"in_hot_standby\0on\0"
 IS_PRIMARY = b"in_hot_standby\0off\0"
+READ_ONLY_BY_DEFAULT = b"default_transaction_read_only\0"
 
 FAILURE_CLASSES = ("08", "40", "53", "57", "58", "XX")
 """The classes of SQLSTATE that are counted as errors. The others report a mistake in a statement or its data."""
@@ -48,6 +49,9 @@ class ServerConnection(ForwardingConnection):
 
     def __init__(self, proxy: Proxy, route: Route, barrier: Barrier | None) -> None:
         self.to_standby = route.to_standby
+        self.startup_parameters = route.parameters
+        self.is_read_only_by_default: bool | None = None
+        """The session's `default_transaction_read_only`, which servers report from version 14 on."""
         self.can_append_error = True
         """Whether the client has received only whole messages, and no fatal error."""
         self.can_serve: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -191,6 +195,8 @@ class ServerConnection(ForwardingConnection):
         A client that is attached then gets an error. If the session's standby has become the primary, the session can
         write, so it gets a barrier.
         """
+        if body.startswith(READ_ONLY_BY_DEFAULT):
+            self.is_read_only_by_default = body.endswith(b"\0on\0")
         if body == IS_STANDBY and not self.to_standby:
             if self._client is not None:
                 self._client.fail(PostgresError(CANNOT_CONNECT_NOW, "the primary has changed; connect again"))

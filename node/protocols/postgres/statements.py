@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 TEXT_CHARACTERS_MAX = 256 * 1024
 """Longer text is examined only up to here."""
-SETTING_CHARACTERS_MAX = 300
 
 TOKEN = re.compile(
     r"""
@@ -32,8 +31,6 @@ BEFORE_OTHER_UPDATE = ("FOR", "KEY", "DO")
 """After these words, UPDATE is a row lock or the action of an upsert."""
 BEFORE_TABLE = ("FROM", "JOIN", "INTO", "UPDATE", "TABLE", "TRUNCATE", "COPY", "USING", "LOCK")
 BETWEEN_KEYWORD_AND_TABLE = ("ONLY", "IF", "NOT", "EXISTS", "LATERAL")
-ISOLATION_SETTING = re.compile(r"isolation\W++(?:level|to)?\W*+(serializable|repeatable|read|default)", re.IGNORECASE)
-SESSION_SETTING = re.compile(r"characteristics|default_transaction_isolation", re.IGNORECASE)
 
 
 class Statement(NamedTuple):
@@ -46,43 +43,23 @@ class Statement(NamedTuple):
     tables: list[str]
 
 
-class Isolation:
-    """Follows the isolation level that a session's own statements choose."""
-
-    def __init__(self) -> None:
-        self.is_strict = False
-        """Whether the current transaction is repeatable read or serializable."""
-        self._is_default_strict = False
-
-    def begin_transaction(self) -> None:
-        self.is_strict = self._is_default_strict
-
-    def note(self, statement: Statement, query: str) -> None:
-        """Apply the level that the start of `query` names, if its `statement` can set one."""
-        start = query[:SETTING_CHARACTERS_MAX]
-        if statement.verb in ("BEGIN", "SET") and (setting := ISOLATION_SETTING.search(start)):
-            is_strict = setting[1].lower() in ("serializable", "repeatable")
-            if SESSION_SETTING.search(start):
-                self._is_default_strict = is_strict
-            else:
-                self.is_strict = is_strict
-
-
-def split_statements(text: str) -> Iterator[Statement]:
-    """Yield the statements of a query string."""
+def split_statements(text: str) -> Iterator[tuple[Statement, str]]:
+    """Yield each statement of a query string with its own part of the text."""
     tokens: list[str] = []
+    start = 0
     for match in TOKEN.finditer(text[:TEXT_CHARACTERS_MAX] + "\n;"):
         token = match["token"]
         if token == ";":
             if tokens:
-                yield Statement(_verb(tokens), _table_names(tokens))
+                yield Statement(_verb(tokens), _table_names(tokens)), text[start : match.start()]
             tokens = []
+            start = match.end()
         elif token:  # A comment or a string matches without a token.
             is_leading_parenthesis = token == "(" and not tokens
             if not is_leading_parenthesis:
                 tokens.append(token)
     if tokens:  # An unterminated string or comment has swallowed the semicolon that was appended.
-        yield Statement(_verb(tokens), _table_names(tokens))
+        yield Statement(_verb(tokens), _table_names(tokens)), text[start:]
 
 
 def _verb(tokens: Sequence[str]) -> str:

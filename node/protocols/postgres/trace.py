@@ -15,14 +15,10 @@ from tenfold.node.faults.details import (
     render,
     without_literals,
 )
+from tenfold.node.faults.passwords import may_have_password, safe_shape
 from tenfold.node.faults.table import Request
 from tenfold.node.protocols.postgres.replies import GroupReplies
 
-MAY_HAVE_CREDENTIAL = re.compile(
-    r"passw|pg_authid|pg_shadow|pg_user_mapping|conninfo|postgres(?:ql)?://", re.IGNORECASE
-)
-UNUSUAL_QUOTING = re.compile(r"\$\w*\$|\\|--|/\*|\"[^\"\s]*'")
-"""From here on, `without_literals` may not recognise what is a string."""
 WAITS = re.compile(
     r"\bFOR (?:NO KEY |KEY )?(?:UPDATE|SHARE)\b|^LOCK\b|\bpg_advisory_(?:xact_)?lock|\bpg_sleep", re.IGNORECASE
 )
@@ -78,7 +74,7 @@ def detail(executions: Sequence[Execution]) -> Details:
 
 def summarize(executions: Sequence[Execution], replies: GroupReplies) -> Outcome:
     texts = {execution.text for execution in executions}
-    shows_values = not any(map(MAY_HAVE_CREDENTIAL.search, texts))
+    shows_values = not any(map(may_have_password, texts))
     if replies.error is not None:
         message = replies.error.get(messages.MESSAGE_FIELD, "") if shows_values else ""
         return Outcome(message, replies.error.get(messages.SQLSTATE_FIELD, "error"))
@@ -99,15 +95,12 @@ def _is_housekeeping(request: Request) -> bool:
 
 
 def _shape_of(execution: Execution) -> str:
-    text = execution.text[:STATEMENT_CHARACTERS_MAX]
-    if MAY_HAVE_CREDENTIAL.search(execution.text):
-        text = UNUSUAL_QUOTING.split(text, maxsplit=1)[0]
-    return without_literals(text) + _written_tables(execution)
+    return safe_shape(execution.text) + _written_tables(execution)
 
 
 def _summary_of(execution: Execution) -> str:
     """Return a statement with its parameters filled in, and without a long list of columns."""
-    if MAY_HAVE_CREDENTIAL.search(execution.text):
+    if may_have_password(execution.text):
         return COLUMN_LIST.sub("…", _shape_of(execution))
     format_count = int.from_bytes(execution.bound[:2])
     values = messages.parse_values(execution.bound[2 + 2 * format_count :])

@@ -75,6 +75,7 @@ class Connection(StreamConnection):
         self.caller = ZkCaller(address=(writer.get_extra_info("peername") or [""])[0].removeprefix("::ffff:"))
         self._timeout_s = LOGIN_TIMEOUT_S
         self._renew_at = 0.0
+        self._was_renewed_by_handshake = False
         self._zxid = 0
         self._backlog: deque[Frame] = deque()
         self._backlog_bytes = 0
@@ -115,7 +116,8 @@ class Connection(StreamConnection):
     async def _shake_hands(self) -> None:
         """Create or resume a session, and wait for the login if one is needed. Raises Dropped to end the connection.
 
-        The login follows the reply to the handshake. A new session is stored only once its client is admitted.
+        The login follows the reply to the handshake. A new session is stored only once its client is admitted, and
+        only then is a resumed one renewed.
         """
         prefix = await self.reader.readexactly(wire.INT.size)
         if prefix.isalpha():
@@ -130,11 +132,17 @@ class Connection(StreamConnection):
             request.password = secrets.token_bytes(wire.PASSWORD_BYTES)
         self.caller.session = request.caller.session
         self._timeout_s = request.timeout_ms / 1000
+        request.defers_renewal = not self._login.is_admitted
+        self._was_renewed_by_handshake = self._login.is_admitted and request.opcode == Op.RESUME_SESSION
         if self._login.is_admitted or request.opcode == Op.RESUME_SESSION:
             await self._attach_session(request)
         self._write(wire.encode_handshake(request.caller.session, request.timeout_ms, request.password))
         while not self._login.is_admitted:
-            await self._authenticate(await self._read_frame(wire.LOGIN_FRAME_BYTES_MAX))
+            frame = await self._read_frame(wire.LOGIN_FRAME_BYTES_MAX)
+            await self._authenticate(frame)
+            if self._login.is_admitted and self.caller.connection and not await self._try_to_renew():
+                raise Dropped
+            self._write(wire.encode_reply(frame.xid, self._zxid))
         if not self.caller.connection:
             await self._attach_session(request)
 
@@ -164,7 +172,11 @@ class Connection(StreamConnection):
         return False
 
     async def _authenticate(self, frame: Frame) -> None:
-        """Answer an `auth` request. A failure, or any other request, gets AuthFailed and raises Dropped."""
+        """Apply an `auth` request. A failure, or any other request, gets AuthFailed and raises Dropped.
+
+        A client of the cluster's own user is admitted before it logs in. A failure ends the session that it has
+        resumed, which it could otherwise keep by reconnecting.
+        """
         try:
             if frame.opcode != Op.AUTH:
                 raise ZooKeeperError(Error.AUTH_FAILED, "first send ZOOKEEPER_AUTH with the scheme digest")
@@ -172,9 +184,10 @@ class Connection(StreamConnection):
         except ZooKeeperError as error:
             log.warning("login failed", error=str(error))
             self._write(wire.encode_reply(frame.xid, self._zxid, Error.AUTH_FAILED))
+            if self._was_renewed_by_handshake:
+                await self._service.sequencer.submit(ZkRequest(opcode=Op.CLOSE_SESSION, caller=self.caller), self)
             raise Dropped from None
         self.revocation.follow(self._login.credential)
-        self._write(wire.encode_reply(frame.xid, self._zxid))
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
@@ -242,11 +255,13 @@ class Connection(StreamConnection):
     async def _serve_run(self, run: list[Frame]) -> None:
         if run[0].opcode == Op.AUTH:
             await self._authenticate(run[0])
+            self._write(wire.encode_reply(run[0].xid, self._zxid))
             return
         credential = self._login.credential
         calls = [
             Call(frame.content, ZkRequest(opcode=frame.opcode, caller=self.caller), self, credential) for frame in run
         ]
+        self._was_renewed_by_handshake = False  # It is served with the logins that it has sent so far.
         results = await self._service.serve_in_order(calls, self.writer.transport)
         output = bytearray()
         try:

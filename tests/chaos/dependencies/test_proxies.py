@@ -2,6 +2,9 @@
 
 import asyncio
 import json
+import os
+import re
+import time
 from contextlib import asynccontextmanager, closing
 from http.client import HTTPConnection, IncompleteRead
 from types import SimpleNamespace
@@ -9,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.chaos.dependencies.dependency import Dependency, Stub
+from tenfold.chaos.dependencies.http_messages import Call
 from tenfold.chaos.dependencies.ports import DependencyPorts
 from tenfold.chaos.user_test.experiment import Fault
 from tenfold.chaos.user_test.experiment_file import format_experiment
@@ -67,7 +71,54 @@ async def test_a_stub_counts_repeats_once_and_keeps_secrets_out_of_its_records(t
         "DELETE",
         "PUT",
     ]
-    assert proxy.records[0].value == {"body": {"n": 1, "api_key": "***"}}
+    assert proxy.records[0].value == {"body": {"n": 1, "api_key": proxy.records[1].value["body"]["api_key"]}}
+    assert re.fullmatch(r"\*\*\*[0-9a-f]{8}", proxy.records[0].value["body"]["api_key"])
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_equal"),
+    [
+        (100, 200, False),
+        (100, "100", False),
+        ("hunter", None, False),
+        ({"hunter": [1]}, {"hunter": [2]}, False),
+        ({"hunter": 1}, {"hunted": 1}, False),
+        ({"a": "hunter", "b": 2}, {"b": 2, "a": "hunter"}, True),
+        (int(time.time()), int(time.time()) + 5, True),
+        (1_000_000_000, 1_000_000_005, False),
+    ],
+    ids=lambda _: "",
+)
+def test_hidden_values_are_compared_by_digests(first, second, is_equal):
+    calls = [Call("POST", "/", "", {}, json.dumps({"input_tokens": value}).encode()) for value in (first, second)]
+    compared = [call.compared_arguments() for call in calls]
+    assert (compared[0] == compared[1]) == is_equal
+    assert "hunte" not in f"{compared} {calls[0].details().summary}"
+
+
+@pytest.mark.parametrize("headers", [{"host": "shop.example"}, {"origin": "https://shop.example"}])
+async def test_a_web_page_reaches_no_dependency(tmp_path, headers):
+    async with serve(STUB, tmp_path) as (proxy, address):
+        assert (await call(address, **headers))[0] == 403
+    assert (proxy.records, proxy.request_count) == ([], 0)
+    async with (
+        upstream(b"HTTP/1.1 204 No Content\r\n\r\n") as (server, received),
+        serve(Dependency("API", server), tmp_path) as (proxy, address),
+    ):
+        for path in ("/", "/" + "x" * 100_000):
+            with pytest.raises(ConnectionError):
+                await call(address, path=path, **headers)
+        assert (await call(address))[0] == 204
+    assert len(received) == proxy.request_count == 1
+
+
+@pytest.mark.parametrize("scheme", ["http://", ""])
+async def test_another_user_reaches_no_dependency(tmp_path, monkeypatch, scheme):
+    async with upstream(b"") as (server, received), serve(Dependency("API", scheme + server), tmp_path) as (_, address):
+        monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
+        with pytest.raises(ConnectionError):
+            await call(address)
+    assert received == []
 
 
 @pytest.mark.parametrize(

@@ -123,6 +123,15 @@ async def test_a_credential_needs_its_right_on_every_table_and_sees_only_those(n
             await node.send(message)
 
 
+async def test_the_admin_of_a_table_drops_its_indexes_and_no_others(node):
+    await node.run(TABLE, "CREATE TABLE secret (p int PRIMARY KEY, v int)", "CREATE INDEX hidden ON secret (v)")
+    node.session.credential = Credential("app", "", [parse_grant("admin:cassandra:ks.t")])
+    await node.run("CREATE INDEX by_v ON t (v)", "DROP INDEX by_v", "DROP INDEX IF EXISTS by_v")
+    for text in ("DROP INDEX hidden", "DROP INDEX IF EXISTS hidden", "DROP INDEX IF EXISTS other.by_v"):
+        assert (await node.refusal(text)).code is ErrorCode.UNAUTHORIZED, text
+    assert "does not exist" in (await node.refusal("DROP INDEX by_v")).message
+
+
 async def test_the_first_keyspace_waits_for_the_end_of_a_rolling_upgrade():
     node = Node(is_upgraded=lambda feature: False)
     assert "restart --rolling" in (await node.refusal(KEYSPACE)).message

@@ -251,6 +251,17 @@ async def test_another_user_must_log_in_and_a_credential_has_only_its_grants():
         assert b"under another key" in await (await world.connect()).send_last(login(b"Bearer token"))
 
 
+async def test_a_set_that_runs_out_of_memory_removes_the_old_value():
+    """Memcached 1.6 with `-M` does so for `set` alone."""
+    async with MemcachedWorld(nodes=1, shards=1) as world:
+        wire = await world.connect()
+        await wire.send(b"set a 0 0 1\r\n0")
+        for command, kept in (("replace", b"VALUE a 0 1\r\n0\r\n"), ("set", b"")):
+            world.nodes["n1"].faults.add(Rule(Kind.THROTTLE, id=command, protocol="memcached", op=command))
+            assert (await wire.send(command.encode() + b" a 0 0 1\r\n1")).startswith(b"SERVER_ERROR out of memory")
+            assert await wire.send(b"get a") == kept + b"END\r\n"
+
+
 async def test_faults_are_injected_and_counted_and_an_old_node_keeps_the_protocol_closed():
     async with MemcachedWorld(nodes=1, shards=1) as world:
         node = world.nodes["n1"]

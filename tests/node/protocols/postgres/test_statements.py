@@ -29,7 +29,7 @@ from tenfold.node.protocols.postgres.statements import split_statements
     ],
 )
 def test_statements_have_their_verbs_and_tables(text, expected):
-    assert list(split_statements(text)) == expected
+    assert [statement for statement, _ in split_statements(text)] == expected
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 7, 1000])

@@ -42,10 +42,11 @@ class Node(ExitStack):
     async def ask(self, op, reply_bytes):
         return self.world.ask(ZkBatch.FromString(op.body))
 
-    async def connect(self):
+    async def connect(self, **options):
         """Return a function that sends requests at once on a new connection, and returns their error codes."""
-        client = await asyncio.to_thread(FrameClient, "{}:{}".format(*self.socket.getsockname()))
+        client = await asyncio.to_thread(FrameClient, "{}:{}".format(*self.socket.getsockname()), **options)
         self.callback(client.close)
+        self.last_client = client
 
         async def send(*requests):
             client.send(*requests)
@@ -74,6 +75,30 @@ async def test_another_user_stores_nothing_until_it_has_logged_in(node, monkeypa
     assert await mistaken((Op.AUTH, 0, "digest", "tenfold:wrong")) == [Error.AUTH_FAILED]
     assert not node.world.leader_view
     assert await owner((Op.AUTH, 0, "digest", "tenfold:secret"), create("/a")) == [0, 0]
+
+
+@pytest.mark.parametrize(
+    ("is_own_user", "secret", "survives"),
+    [(False, "secret", True), (False, "wrong", False), (False, "", False), (True, "", True), (True, "wrong", False)],
+)
+async def test_only_an_admitted_client_keeps_its_session_by_reconnecting(
+    node, monkeypatch, is_own_user, secret, survives
+):
+    monkeypatch.setattr(connection, "identify_client", lambda transport: is_own_user)
+    node.settings.secret = "secret"
+    assert await (await node.connect())((Op.AUTH, 0, "digest", "tenfold:secret"), create("/lock", mode=1)) == [0, 0]
+    holder = node.last_client
+    node.world.now_ms += holder.timeout_ms - 1000
+    send = await node.connect(session=holder.session, password=holder.password)
+    if secret:
+        assert await send((Op.AUTH, 0, "digest", f"tenfold:{secret}")) == [0 if survives else Error.AUTH_FAILED]
+    if secret == "wrong":
+        with pytest.raises(ConnectionError):
+            await asyncio.to_thread(node.last_client.receive)
+    node.world.now_ms += holder.timeout_ms // 2
+    node.world.run(ZkBatch(led_since_ms=0))
+    _, error = await (await node.connect())((Op.AUTH, 0, "digest", "tenfold:secret"), (Op.EXISTS, "/lock", False))
+    assert error == (0 if survives else Error.NO_NODE)
 
 
 async def test_no_session_starts_while_a_node_runs_an_older_release(node):
