@@ -35,6 +35,19 @@ def test_all_retries_are_throttled_if_no_error_is_legal():
     assert (fault.action, fault.fails_retries) == (THROTTLE, True)
 
 
+@pytest.mark.parametrize(
+    ("rule", "by_default", "by_name"),
+    [
+        (Rule("error", protocol="postgres", code="40001"), True, True),
+        (Rule("error", protocol="postgres", code="40001", is_illegal=True), False, False),
+        (Rule("throttle", protocol="mongodb"), False, True),
+    ],
+)
+def test_an_offered_fault_is_planned_only_where_it_is_legal(rule, by_default, by_name):
+    plans = (planned(faults, [("a", [])], [rule.to_message()]) for faults in (None, rule.kind.value))
+    assert [any(fault.action.kind == rule.kind for fault in plan) for plan in plans] == [by_default, by_name]
+
+
 def test_processes_take_turns_however_many_of_their_shapes_have_no_plan():
     trace = Trace()
     offered = [Rule("lose-reply", protocol="redis").to_message()]

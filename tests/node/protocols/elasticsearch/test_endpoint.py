@@ -220,9 +220,9 @@ async def test_get_update_create_and_delete_by_id(world):
     assert await world("GET", "/lines/_doc/none") == (404, {"_index": "lines", "_id": "none", "found": False})
     update = {"doc": {"n": 70}, "detect_noop": True}
     assert [(await world("POST", "/lines/_update/7", update))[1]["result"] for _ in range(2)] == ["updated", "noop"]
-    assert "forced_refresh" not in (await world("POST", "/lines/_update/7?refresh=true", update))[1]
+    assert "forced_refresh" not in (await world("POST", "/lines/_update/7", update, refresh="true"))[1]
     for refresh, expected in (("true", True), ("false", None)):
-        _, reply = await world("DELETE", f"/lines/_doc/absent?refresh={refresh}")
+        _, reply = await world("DELETE", "/lines/_doc/absent", refresh=refresh)
         assert reply.get("forced_refresh") is expected
     assert (await world("PUT", "/lines/_create/7", {}))[0] == 409
     assert [(await world("DELETE", "/lines/_doc/7"))[0] for _ in range(2)] == [200, 404]
