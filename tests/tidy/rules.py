@@ -81,6 +81,7 @@ FILE_OPENERS = (
     "node/engines/postgres/server.py",
     "node/engines/postgres/processes.py",
     "node/engines/postgres/programs.py",
+    "node/engines/postgres/saved_server.py",
     "node/engines/postgres/superuser.py",
     "node/protocols/endpoints/siblings.py",
     "node/__main__.py",
