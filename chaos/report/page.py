@@ -141,21 +141,30 @@ class Page:
         self.duration_s = duration_s
         self._bands = bands[:BANDS_MAX]
         self._charts: list[LineChart | CurveChart | LaneChart] = []
+        self._widgets: dict[str, object] = {}
 
     def chart(self, chart: LineChart | CurveChart | LaneChart) -> Html:
         """Add `chart` to the page's data, and return the element in which the script will draw it."""
         self._charts.append(chart)
         return element("div", data_chart=str(len(self._charts) - 1))
 
+    def widget(self, name: str, data: object) -> Html:
+        """Add the script and the styles `static/<name>.js` and `.css` with their `data`, and return their element."""
+        self._widgets[name] = data
+        return element("div", data_widget=name)
+
     def write(self, path: Path, heading: Heading, sections: Iterable[Content]) -> None:
         """Write the whole page to `path`, with its styles, its script and the data of the charts in `sections`."""
         # `sections` may be lazy and call `chart` only now, so the body is rendered before the charts are read.
         body = render(element("main", _render_heading(heading), sections))
-        data = {"duration": self.duration_s, "bands": self._bands, "charts": self._charts}
+        data = {"duration": self.duration_s, "bands": self._bands, "charts": self._charts, "widgets": self._widgets}
         # Without any `<`, the data can neither close its script element nor open a comment.
         data_text = json.dumps(msgspec.to_builtins(data), separators=(",", ":")).replace("<", "\\u003c")
         script = _read_asset("client", "ui/static/charts.js") + _read_asset("chaos", "report/static/report.js")
         style = _read_asset("client", "ui/static/theme.css") + _read_asset("chaos", "report/static/report.css")
+        for name in self._widgets:
+            script += _read_asset("chaos", f"report/static/{name}.js")
+            style += _read_asset("chaos", f"report/static/{name}.css")
         script_hash = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
         # The page may run only this script and may load nothing, even if some text in it escaped its quoting.
         policy = f"default-src 'none'; style-src 'unsafe-inline'; img-src data:; script-src 'sha256-{script_hash}'"

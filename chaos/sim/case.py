@@ -10,6 +10,7 @@ format is rejected.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any
@@ -43,10 +44,10 @@ class Case(msgspec.Struct, frozen=True):
     bug: str = ""
     expected: ExpectedOutcome | None = None
 
-    def run(self) -> SeedResult:
-        """Run the case in this process, leaving no global state behind."""
+    def run(self, simulate: Callable[[Options], SeedResult] = run_seed) -> SeedResult:
+        """Run the case in this process with `simulate`, leaving no global state behind."""
         with _bug_context(self.bug):
-            return run_seed(self.options)
+            return simulate(self.options)
 
 
 def _bug_context(bug: str) -> AbstractContextManager[None]:
@@ -86,8 +87,8 @@ class _CaseFile(msgspec.Struct, forbid_unknown_fields=True):
     expected: ExpectedOutcome | None = None
 
 
-def check_writable(path: Path) -> None:
-    """Raise InvalidArgument if `write` would fail. Creates missing directories, as `write` does, but no file."""
+def check_writable(path: Path, option: str = "out") -> None:
+    """Raise InvalidArgument, naming `option`, if `path` cannot be written. Creates missing directories, but no file."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         existed = path.exists()
@@ -95,7 +96,7 @@ def check_writable(path: Path) -> None:
         if not existed:
             path.unlink()
     except OSError as error:
-        raise invalid("out", f"{error.filename}: {error.strerror}") from None
+        raise invalid(option, f"{error.filename}: {error.strerror}") from None
 
 
 def write(case: Case, path: Path) -> None:

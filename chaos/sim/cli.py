@@ -28,6 +28,7 @@ from tenfold.cluster.renamed import standard_fault_name
 
 if TYPE_CHECKING:
     from tenfold.chaos.sim.case import Case
+    from tenfold.chaos.sim.commands.report import RunReport
     from tenfold.chaos.sim.run import Options
 
 MINUTES_MIN = 0.05
@@ -37,7 +38,7 @@ JOBS_MAX = 64
 NODES_MIN = 3
 """Every shard has three replicas, each on a different node."""
 NODES_MAX = 9
-OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json"})
+OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page"})
 """The options that do not affect the run itself."""
 
 app = typer.Typer(no_args_is_help=True)
@@ -95,6 +96,10 @@ def run(
         Path | None, typer.Option(help="Replay a case file from `tenfold sim shrink` instead of a seed.")
     ] = None,
     bug: Bug = "",
+    page: Annotated[
+        Path | None,
+        typer.Option(help="Write an HTML page that steps through the run's messages, terms and logs to this file."),
+    ] = None,
 ) -> int:
     """Simulate a cluster under faults and check its invariants.
 
@@ -107,6 +112,8 @@ def run(
     from tenfold.chaos.sim.commands.report import RunReport
     from tenfold.chaos.sim.jobs import run_cases
 
+    if page is not None and (seeds or budget):
+        raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
     if case is not None:
         _reject_options_with_case(context)
         to_run: Iterable[Case] = [cases.read(case)]
@@ -128,14 +135,32 @@ def run(
     requested_faults = _fault_names(faults)
     run_report = RunReport(str(case) if case is not None else "", quiet=bool(budget), requested_faults=requested_faults)
     budget_s = parse_duration(budget, "for") if budget else None
-    run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report.add)
-    output.result(run_report.document(), run_report.summary())
-    if not_run := run_report.faults_not_run():
+    if page is None:
+        run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report.add)
+    else:
+        _run_with_page(next(iter(to_run)), page, run_report)
+    output.result(run_report.document() | ({"page": str(page)} if page else {}), run_report.summary())
+    not_run = run_report.faults_not_run()
+    if not_run and run_report.worst_verdict() == "unknown":  # A failure ends a run before its later faults.
         note(
             f"error: requested faults never ran: {', '.join(map(standard_fault_name, not_run))}; "
             "raise --minutes or run more --seeds"
         )
     return run_report.exit_code()
+
+
+def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
+    """Run and record one case in this process, add its result to `run_report`, and write its page to `path`."""
+    from tenfold.chaos.sim.case import check_writable
+    from tenfold.chaos.sim.replay.page import write_page
+    from tenfold.chaos.sim.replay.recorder import Recorder
+
+    check_writable(path, "page")
+    recorder = Recorder()
+    result = case.run(recorder.run)
+    run_report.add(case, result)
+    write_page(path, case, result, recorder, run_report.command_for(case))
+    note(f"wrote {path}; open it in a browser")
 
 
 @command(app)

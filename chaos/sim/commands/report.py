@@ -86,8 +86,11 @@ class RunReport:
         """Print the end of the transcript, the reasons, and the command that repeats the run."""
         for line in _split_lines(result.tail)[-TAIL_LINES:] + _split_lines(result.reasons)[:REASON_LINES]:
             note(f"  {line}")
-        command = f"tenfold sim run --case {self._case_file}" if self._case_file else reproduce_command(case)
-        note(f"  reproduce with: {command}")
+        note(f"  reproduce with: {self.command_for(case)}")
+
+    def command_for(self, case: Case) -> str:
+        """Return the command that repeats a run."""
+        return f"tenfold sim run --case {self._case_file}" if self._case_file else reproduce_command(case)
 
     def document(self) -> JsonObject:
         """Return the `--json` output."""

@@ -186,9 +186,10 @@ class Oracles:
         leader_term = log.term_at(highest)
         is_compacted = highest <= log.base_index
         if applied_term < term and not is_compacted and leader_term != applied_term:
+            entry = "no entry" if leader_term is None else f"an entry of term {leader_term}"
             self.report_violation(
-                f"incomplete leader: {node_name} leads shard {shard} in term {term} with {leader_term} "
-                f"at index {highest}, where {applied_term} was applied; its log ends at {log.last_index}"
+                f"incomplete leader: {node_name} leads shard {shard} in term {term} with {entry} at index {highest}, "
+                f"where one of term {applied_term} was applied; its log ends at {log.last_index}"
             )
 
     def _check_apply(self, node_name: str, replica: Replica, entry: Entry) -> None:

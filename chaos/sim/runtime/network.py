@@ -220,6 +220,12 @@ class Network:
         self._connections: dict[Connection, None] = {}
         self._powered_off: set[str] = set()
 
+    def set_latency(self, base_s: float, jitter_s: float) -> None:
+        """Replace the latency that the seed chose by a base and a mean jitter. No link may have been used yet."""
+        assert not self._links
+        self._base_s = base_s
+        self._jitter_s = jitter_s
+
     def host_number(self, host: str) -> int:
         """Return the number that stands for the host when messages are hashed, assigning the next one on first use."""
         return self._host_numbers.setdefault(host, len(self._host_numbers))
