@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from tenfold.chaos.checkers.linearizability import STEPS_MAX, Interval, Verdict, find_linearization
@@ -293,10 +293,12 @@ def _index_writes(operations: list[Operation]) -> dict[str, Operation]:
 # -- counterexamples ---------------------------------------------------------------------------------------------------
 
 
-def shrink_violation(operations: list[Operation], finding: KeyFinding) -> KeyFinding:
+def shrink_violation(
+    operations: list[Operation], finding: KeyFinding, check: Callable[[list[Operation], int], KeyFinding] = check_key
+) -> KeyFinding:
     """Return the violation with a small set of operations that proves it.
 
-    `operations` are all operations of one key, and `finding` is the violation that `check_key` found in them.
+    `operations` are all operations of one key, and `finding` is the violation that `check` found in them.
 
     As in delta debugging, ever smaller chunks are removed as long as the rest is still a violation. A chunk may be
     removed only if no remaining operation refers to a value or version that it wrote. Such a removal never turns a
@@ -313,7 +315,7 @@ def shrink_violation(operations: list[Operation], finding: KeyFinding) -> KeyFin
             rest = proof[:start] + proof[end:]
             if not rest or _is_referenced(proof[start:end], rest):
                 continue
-            attempt = check_key(rest, SHRINK_STEPS_MAX)
+            attempt = check(rest, SHRINK_STEPS_MAX)
             if attempt.verdict is Verdict.VIOLATION:
                 proof = rest
                 finding = attempt
