@@ -98,7 +98,8 @@ def find_witness(operations: Sequence[Operation]) -> Witness | None:
             proofs.append(model.shrink_violation(of_key, finding, check_values).operations)
     if not proofs:
         return None
-    proof = sorted(min(proofs, key=len), key=lambda operation: operation.invoked)
+    shortest = min(proofs, key=len)
+    proof = sorted(shortest, key=lambda operation: operation.invoked)
     finding = check_values(proof)
     others = [operation for operation in proof if operation not in finding.operations]
     return Witness(finding.reason, [*others, *finding.operations], f"Key {finding.key} is not linearizable")

@@ -184,7 +184,7 @@ def write_page(path: Path, results: Results) -> None:
         )
         for scenario in SCENARIOS
     ]
-    sections = [
+    sections: list[Content] = [
         _render_designs(),
         scenarios,
         _render_counterexample(page, results.counterexample),

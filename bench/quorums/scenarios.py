@@ -180,7 +180,7 @@ class Experiment:
         """Send requests until the true time `until_s`, wait for their outcomes, and return their keys."""
         loop = self._store.loop
         rng = random.Random(f"{self._settings.seed}/load")
-        requests = []
+        requests: list[asyncio.Task[None]] = []
         keys: dict[str, None] = {}
         due_s = loop.now
         while (due_s := due_s + rng.expovariate(RATE_PER_S)) < until_s:

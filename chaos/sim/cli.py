@@ -24,6 +24,7 @@ from tenfold.chaos.sim.knobs import CLIENTS
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.commands import SIMULATE, describe_other_commands
 from tenfold.cluster.renamed import standard_fault_name
 
 if TYPE_CHECKING:
@@ -255,9 +256,9 @@ def _build_options(
     check_minutes(minutes)
     kinds = expand_groups(_fault_names(faults)) if faults else kinds_for_seed(seed)
     if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
-        raise invalid(
-            "faults", f"{unknown[0]!r} is not one of {', '.join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))}"
-        )
+        names = ", ".join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))
+        elsewhere = describe_other_commands(unknown[0], SIMULATE)
+        raise invalid("faults", elsewhere or f"{unknown[0]!r} is not one of {names}")
     if nodes and not NODES_MIN <= nodes <= NODES_MAX:
         raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {nodes}; use 0 to let the seed decide")
     return Options(
