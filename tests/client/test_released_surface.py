@@ -30,7 +30,7 @@ INTERNAL = re.compile(
 NOW_SET_ON_INSTANCES = ("tenfold.client.lock_held:Held.lost",)
 
 
-@pytest.fixture(scope="module", params=["311a8cd", "3f8aeb26", "23879dc1"])
+@pytest.fixture(scope="module", params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1"])
 def release(request):
     return json.loads((Path(surface.__file__).parent / f"of_{request.param}/surface.json").read_text())
 

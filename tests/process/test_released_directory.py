@@ -25,18 +25,27 @@ from boto3.dynamodb.conditions import Key
 from botocore.exceptions import ClientError
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import ConfigResource
+from kazoo.exceptions import NoAuthError
 
 from tenfold import LockHeld, QueueFull, StaleToken, SyncClient, SyncLocalCluster
 from tests.process.command import TENFOLD, run_json
 from tests.process.command import run_text as run
 from tests.process.of_3f8aeb26 import write_directory as old
 from tests.process.of_3f8aeb26.write_directory import LIMIT_S, wait_until
+from tests.process.of_8f1661e1 import write_directory as newest
 from tests.process.of_23879dc1 import write_directory as newer
 
 pytestmark = pytest.mark.long
 
-SOURCES = ("of_23879dc1/directory.tar.xz", "of_23879dc1/cluster.backup", "of_3f8aeb26/directory.tar.xz")
-since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:2], indirect=True)
+SOURCES = (
+    "of_8f1661e1/directory.tar.xz",
+    pytest.param("of_8f1661e1/cluster.backup", marks=pytest.mark.extended),
+    "of_23879dc1/directory.tar.xz",
+    "of_23879dc1/cluster.backup",
+    "of_3f8aeb26/directory.tar.xz",
+)
+since_0_4_0 = pytest.mark.parametrize("clients", SOURCES[:2], indirect=True)
+since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:4], indirect=True)
 
 
 @pytest.fixture(scope="module", params=SOURCES)
@@ -524,3 +533,59 @@ def test_credentials(clients, name):
         assert reader.get(f"{name}:string") == old.BINARY
         with pytest.raises(redis.exceptions.NoPermissionError):
             reader.delete(f"{name}:string")
+
+
+@since_0_4_0
+def test_zookeeper(clients, name):
+    with newest.zookeeper(clients) as client:
+        data, stat = client.get(f"/{name}/config")
+        assert (data, list(stat)) == (old.BINARY, clients.written[name]["zookeeper"])
+        assert client.set(f"/{name}/config", b"new", version=stat.version).mzxid > stat.mzxid
+        assert client.get_children(f"/{name}/jobs") == ["job-0000000000"]
+        assert client.create(f"/{name}/jobs/job-", sequence=True) > f"/{name}/jobs/job-0000000001"
+        with pytest.raises(NoAuthError):
+            client.get(f"/{name}/private")
+        client.add_auth("digest", "ada:lovelace")
+        assert client.get(f"/{name}/private")[0] == b"mine"
+        wait_until(lambda: not client.exists(f"/{name}/held"))  # Its stored session expires.
+
+
+@since_0_4_0
+def test_cloud_storage(clients, name):
+    written = clients.written[name]["cloud_storage"]
+    with newest.cloud_storage(clients) as client:
+        bucket = client.bucket(f"{name}-cloud")
+        report = bucket.get_blob("report")
+        assert [report.generation, report.metageneration, report.crc32c] == written["versions"]
+        assert (report.content_type, report.metadata) == ("image/png", {"team": "shop"})
+        assert report.download_as_bytes() == old.BINARY
+        report.upload_from_string(b"new", if_generation_match=report.generation)
+        assert report.generation > written["versions"][0]
+        status = newest.upload_chunk(clients, written["upload"], newest.UPLOADED_BYTES, len(old.LARGE))
+        assert (status, bucket.blob("resumed").download_as_bytes()) == (200, old.LARGE)
+
+
+@since_0_4_0
+def test_mongodb_indexes_and_change_log(clients, name):
+    with pymongo.MongoClient(clients.env["MONGODB_URI"]) as client:
+        places = client[f"{name}-maps"].places
+        with pytest.raises(pymongo.errors.DuplicateKeyError):
+            places.insert_one({"name": "GRAZ"})
+        assert [place["_id"] for place in places.find({"$text": {"$search": "linz"}})] == ["Linz"]
+        near = {"$near": {"$geometry": {"type": "Point", "coordinates": [15, 49]}}}
+        assert [place["_id"] for place in places.find({"at": near})] == ["Linz", "Graz"]
+        with places.watch(resume_after=clients.written[name]["mongodb_indexes"]) as changes:
+            assert next(changes)["documentKey"] == {"_id": "Linz"}
+
+
+@since_0_4_0
+def test_newer_types(clients, name):
+    brief, lasting = clients.redis(0).httl(f"fields:{name}", "brief", "lasting")
+    assert 0 < brief <= old.NINE_YEARS_S and lasting == -1
+    with newer.cassandra(clients) as session:
+        assert tuple(session.execute(f"SELECT home FROM {name}.homes").one().home) == ("Graz", 8010)
+    with newer.graph(clients, f"{name}-times") as run:
+        assert run("MATCH (e:Event) RETURN toString(e.on + duration('P1D')), e.lasts.days") == [["2020-02-04", 1]]
+    assert search_ids(clients, f"{name}-logs", {"term": {"client": "192.0.2.0/24"}}) == ["1"]
+    shards = newer.aws(clients, "kinesis").list_shards(StreamName=f"{name}-split")["Shards"]
+    assert shards == clients.written[name]["newer_types"]

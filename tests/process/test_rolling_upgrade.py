@@ -38,6 +38,11 @@ def old_cluster(commit, tmp_path):
 @pytest.mark.parametrize(
     ("commit", "workloads"),
     [
+        pytest.param("8f1661e1", "kv", id="0.4.0-keys"),
+        pytest.param("8f1661e1", "lock queue stream blob items", id="0.4.0-native"),
+        pytest.param("8f1661e1", "s3 sqs sns kinesis kafka elastic edge", id="0.4.0-http-and-kafka"),
+        pytest.param("8f1661e1", "jobs postgres mongodb cassandra bank graph", id="0.4.0-databases"),
+        pytest.param("8f1661e1", "redis memcached search zookeeper", id="0.4.0-caches-and-zookeeper"),
         pytest.param("23879dc1", "kv", id="0.3.0-keys"),
         pytest.param("23879dc1", "lock queue stream blob items", id="0.3.0-native"),
         pytest.param("23879dc1", "s3 sqs sns kinesis kafka elastic edge", id="0.3.0-http-and-kafka"),
