@@ -56,6 +56,9 @@ class Outcome(NamedTuple):
     summary: str = ""
     code: str = OK
     is_empty: bool = False
+    """Whether a poll or a pop found no work."""
+    is_miss: bool = False
+    """Whether a read found nothing, or a write changed nothing. False if the reply does not show that."""
 
 
 def printable(text: str, characters_max: int = LINE_CHARACTERS_MAX) -> str:

@@ -324,6 +324,7 @@ class Ticket:
             outcome=printable(outcome.code),
             summary=render(outcome.summary),
             is_empty=outcome.is_empty,
+            is_miss=outcome.is_miss,
             duration_ms=(time.perf_counter() - self._started_at) * 1000,
             fault=self._injected,
             holdings=self._holdings,

@@ -128,6 +128,7 @@ class TracedReply(_message.Message):
     DURATION_MS_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
     HOLDINGS_FIELD_NUMBER: _builtins.int
+    IS_MISS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     outcome: _builtins.str
     """"ok", "dropped", or the protocol's error code"""
@@ -138,6 +139,8 @@ class TracedReply(_message.Message):
     duration_ms: _builtins.float
     fault: _builtins.str
     """the fault that really took effect, from a rule or a decision"""
+    is_miss: _builtins.bool
+    """a read that found nothing, or a write that succeeded without changing anything"""
     @_builtins.property
     def holdings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """what the client now holds until a timeout, such as "a message of queue jobs" """
@@ -152,10 +155,11 @@ class TracedReply(_message.Message):
         duration_ms: _builtins.float = ...,
         fault: _builtins.str = ...,
         holdings: _abc.Iterable[_builtins.str] | None = ...,
+        is_miss: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_ms", b"duration_ms", "fault", b"fault", "holdings", b"holdings", "id", b"id", "is_empty", b"is_empty", "outcome", b"outcome", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_ms", b"duration_ms", "fault", b"fault", "holdings", b"holdings", "id", b"id", "is_empty", b"is_empty", "is_miss", b"is_miss", "outcome", b"outcome", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

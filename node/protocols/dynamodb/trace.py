@@ -58,11 +58,12 @@ def summarize(operation: str, reply: Json) -> Outcome:
     if item := reply.get("Item") or reply.get("Attributes"):
         return Outcome(render_fields(_plain_item(item)))
     if operation == "GetItem":
-        return Outcome("no item")
+        return Outcome("no item", is_miss=True)
     if "Records" in reply:
         return Outcome(counted(len(reply["Records"]), "record"), is_empty=not reply["Records"])
     if "Count" in reply:
-        return Outcome(counted(reply["Count"], "item") + (", more follow" if "LastEvaluatedKey" in reply else ""))
+        continuation = ", more follow" if "LastEvaluatedKey" in reply else ""
+        return Outcome(counted(reply["Count"], "item") + continuation, is_miss=not reply["Count"])
     if unprocessed := reply.get("UnprocessedItems") or reply.get("UnprocessedKeys"):
         return Outcome(f"{len(list(_actions_in({'RequestItems': unprocessed})))} unprocessed")
     if operation == "BatchGetItem":

@@ -51,6 +51,8 @@ from tenfold.node.protocols.memcached.parser import Request, RequestParser
 from tenfold.node.protocols.memcached.server_commands import ServerCommands
 from tenfold.node.protocols.memcached.session import LOGIN_KEY, Session
 
+MISSES = (b"END\r\n", b"NOT_STORED\r\n", b"NOT_FOUND\r\n", b"EXISTS\r\n")
+"""The replies of a command that has found or changed nothing."""
 WINDOW_MIN = 8
 """How many commands a client may have in flight at first, and after large replies."""
 WINDOW_MAX = 128
@@ -133,7 +135,7 @@ class Server(Pipeline[Request, bytes]):
     def summarize(self, call: Request, reply: bytes) -> Outcome:
         if LOGIN_KEY in call.keys:  # A login that came too late has been stored as a value.
             return Outcome()
-        return Outcome("miss" if reply == b"END\r\n" else render(reply))
+        return Outcome("miss" if reply == b"END\r\n" else render(reply), is_miss=reply in MISSES)
 
 
 class Connection(asyncio.Protocol):

@@ -43,11 +43,13 @@ def summarize(reply: Document) -> Outcome:
         batch = cursor.get("firstBatch") or cursor.get("nextBatch", [])
         continuation = ", more follow" if cursor["id"] else ""
         summary = render(counted(len(batch), "document") + continuation, *map(_decode, batch[:1]))
-        return Outcome(summary, is_empty="postBatchResumeToken" in cursor and not batch)
+        return Outcome(summary, is_empty="postBatchResumeToken" in cursor and not batch, is_miss=not batch)
     if "value" in reply:  # findAndModify, with which workers also poll for a job.
         is_empty = not reply["lastErrorObject"]["n"]
         return Outcome("no document" if reply["value"] is None else render(_decode(reply["value"])), is_empty=is_empty)
-    return Outcome(render_fields({name: reply[name] for name in ("n", "nModified", "values") if name in reply}))
+    is_miss = reply.get("nModified", reply.get("n")) == 0 and "upserted" not in reply
+    fields = {name: reply[name] for name in ("n", "nModified", "values") if name in reply}
+    return Outcome(render_fields(fields), is_miss=is_miss)
 
 
 def _decode(document: object) -> object:

@@ -89,6 +89,7 @@ class Interceptor:
         self._must_roll_back = False
         """Whether a COMMIT was made to fail, so that the proxy must end the transaction after the next Sync."""
         self._modes = TransactionModes(server.startup_parameters)
+        self._trace = trace.SessionTrace()
         self._rewriter: ErrorRewriter | None = None
         self._replies: GroupReplies | None = None
         server.on_lost = self._on_server_lost
@@ -213,7 +214,7 @@ class Interceptor:
             await ticket.choose(Kind.STALE_READS)  # This records the hit. The standby's own settings have the effect.
             replies = await self._exchange(group, withholds=ticket.may_withhold_reply)
             self._is_gated = False
-            await ticket.after(partial(trace.summarize, executions, replies))
+            await ticket.after(partial(self._trace.summarize, executions, replies))
         if ticket.cut_mode:
             write_half(self._client, ticket.cut_mode, replies.take_withheld())
         elif withheld := replies.take_withheld():

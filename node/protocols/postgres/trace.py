@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from tenfold.cluster.formats import postgres_messages as messages
 from tenfold.node.faults.details import (
+    OK,
     SHAPE_ELEMENTS_MAX,
     STATEMENT_CHARACTERS_MAX,
     Details,
@@ -72,7 +73,7 @@ def detail(executions: Sequence[Execution]) -> Details:
     )
 
 
-def summarize(executions: Sequence[Execution], replies: GroupReplies) -> Outcome:
+def _summarize(executions: Sequence[Execution], replies: GroupReplies) -> Outcome:
     texts = {execution.text for execution in executions}
     shows_values = not any(map(may_have_password, texts))
     if replies.error is not None:
@@ -81,8 +82,38 @@ def summarize(executions: Sequence[Execution], replies: GroupReplies) -> Outcome
     values = messages.parse_values(replies.first_row)[:SHAPE_ELEMENTS_MAX] if shows_values else []
     row = f"({', '.join(map(_as_literal, values))})" if values else ""
     is_poll = any("SKIP LOCKED" in text[-STATEMENT_CHARACTERS_MAX:].upper() for text in texts)
-    is_empty = is_poll and all(tag.endswith(" 0") for tag in replies.tags)
-    return Outcome(render("; ".join(replies.tags[:SHAPE_ELEMENTS_MAX]), row), is_empty=is_empty)
+    counts = [tag.rpartition(" ")[2] for tag in replies.tags if tag.partition(" ")[0] not in SESSION_VERBS]
+    has_no_rows = set(counts) == {"0"}
+    is_empty = is_poll and has_no_rows
+    return Outcome(render("; ".join(replies.tags[:SHAPE_ELEMENTS_MAX]), row), is_empty=is_empty, is_miss=has_no_rows)
+
+
+class SessionTrace:
+    """Summarizes the results of one session. A COMMIT is as empty as the statements of its transaction."""
+
+    def __init__(self) -> None:
+        self._is_traced_from_start = False
+        self._has_only_empty_polls = False
+        self._has_written = False
+
+    def summarize(self, executions: Sequence[Execution], replies: GroupReplies) -> Outcome:
+        outcome = _summarize(executions, replies)
+        requests = [request for execution in executions for request in execution.requests]
+        if any(execution.begins_block for execution in executions):
+            self._is_traced_from_start = self._has_only_empty_polls = True
+            self._has_written = False
+        statements = [
+            request for request in requests if request.operation != "COMMIT" and not _is_housekeeping(request)
+        ]
+        if statements:
+            self._has_only_empty_polls &= outcome.is_empty
+            self._has_written |= any(request.is_write for request in statements) and not outcome.is_miss
+        if not any(execution.has_commit for execution in executions):
+            return outcome
+        is_known, self._is_traced_from_start = self._is_traced_from_start, False
+        if not is_known or outcome.code != OK:
+            return outcome
+        return outcome._replace(is_empty=self._has_only_empty_polls, is_miss=not self._has_written)
 
 
 def _is_housekeeping(request: Request) -> bool:

@@ -185,7 +185,7 @@ class DispatchingConnection(Connection):
         try:
             self._look_up_and_check(name, args)
         except RedisError as refusal:
-            ticket.report(partial(trace.summarize, name, encode(refusal, RESP2)))
+            ticket.report(partial(trace.summarize, args, encode(refusal, RESP2)))
             raise
         return self.engine.spawn_reply(self._run_with_ticket(ticket, name, args))
 
@@ -201,7 +201,7 @@ class DispatchingConnection(Connection):
                 self.engine.holdings.note_pending_entries(self.context.db, args, reply)
             except RedisError as failure:
                 reply = encode(failure, RESP2)
-            await ticket.after(partial(trace.summarize, name, reply))
+            await ticket.after(partial(trace.summarize, args, reply))
             if ticket.cut_mode:
                 reset_on_close(self.transport, ticket.cut_mode)
                 self.close_after_reply()
@@ -354,7 +354,7 @@ class DispatchingConnection(Connection):
         for position, ticket in enumerate(tickets[: len(replies)]):
             if ticket.is_traced:
                 args = commands[position]
-                ticket.report(partial(trace.summarize, args[0].upper(), replies[position]), trace.detail(args))
+                ticket.report(partial(trace.summarize, args, replies[position]), trace.detail(args))
         # `_dispatch` has already recorded the first command for the metrics.
         self.uncounted += [OPERATION_NAMES[args[0].upper()] for args in commands[1 : len(replies)]]
         if len(replies) > 1:

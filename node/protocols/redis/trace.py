@@ -15,6 +15,13 @@ OPTIONS = frozenset((b"NX", b"XX", b"GT", b"LT", b"GET", b"EX", b"PX", b"KEEPTTL
 OPTION_BYTES_MAX = 16
 POLLING_WORDS = (b"POP", b"LMOVE", b"XREAD")
 """A command whose name contains one of these looks for work, and may find none."""
+COUNTING_COMMANDS = frozenset(
+    b"DEL EXISTS EXPIRE HDEL HEXISTS HSETNX LLEN LREM MSETNX PEXPIRE RENAMENX SADD SCARD SETNX SISMEMBER SMOVE SREM "
+    b"UNLINK XACK XDEL ZCARD ZREM".split()
+)
+"""These return 0 exactly if they have found or changed nothing. HSET and ZADD also do so after an update."""
+OPAQUE_COMMANDS = (b"EVAL", b"FCALL", b"GETSET")
+"""Commands with these prefixes may write whatever they return."""
 DECODED_BYTES_MAX = 4096
 MAY_HAVE_CREDENTIAL = (b"AUTH", b"HELLO", b"CONFIG")
 """These reach the trace as parts of a transaction."""
@@ -37,7 +44,8 @@ def detail(args: list[bytes], queued: Sequence[list[bytes]] = ()) -> Details:
     )
 
 
-def summarize(name: bytes, reply: bytes) -> Outcome:
+def summarize(args: list[bytes], reply: bytes) -> Outcome:
+    name = args[0].upper()
     if reply.startswith(b"-"):
         code, _, message = reply[1:DECODED_BYTES_MAX].decode(errors="replace").strip().partition(" ")
         return Outcome(message, code)
@@ -45,9 +53,20 @@ def summarize(name: bytes, reply: bytes) -> Outcome:
         return Outcome(f"<{counted(len(reply), 'byte')}>")
     value = decode(reply)
     if name == b"EXEC" and value is None:
-        return Outcome("not run, because a watched key has changed")
+        return Outcome("not run, because a watched key has changed", is_miss=True)
     is_empty = value in (None, [], {}) and any(word in name for word in POLLING_WORDS)
-    return Outcome("nil" if value is None else render(value), is_empty=is_empty)
+    return Outcome("nil" if value is None else render(value), is_empty=is_empty, is_miss=_is_miss(args, value))
+
+
+def _is_miss(args: list[bytes], value: object) -> bool:
+    name = args[0].upper()
+    if name in COUNTING_COMMANDS:
+        return value == 0
+    if name == b"SET":
+        options = {argument[:OPTION_BYTES_MAX].upper() for argument in args[3:]}
+        if b"GET" in options:  # The reply is the previous value.
+            return b"XX" in options if value is None else b"NX" in options
+    return value in (None, [], {}) and not name.startswith(OPAQUE_COMMANDS)
 
 
 def _summary_of(args: list[bytes]) -> str:
