@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
+from tenfold.chaos import user_test_command
 from tenfold.chaos.explore import command_line as explore
 from tenfold.chaos.run_directory import create_run_directory
-from tenfold.chaos.user_test import command_line as user_test
 from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
 from tenfold.client.cli.cluster.lifecycle import Zones, parse_zones
 from tenfold.client.cli.command import Group, command, was_passed
@@ -97,7 +97,9 @@ RUN_HELP = (
     "recover, and 4 if the experiment itself crashed."
 )
 command(app, "explore", rich_help_panel=YOUR_PROGRAM, interrupted=explore.INTERRUPTED_MESSAGE)(explore.chaos_explore)
-command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=user_test.INTERRUPTED_MESSAGE)(user_test.chaos_test)
+command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=user_test_command.INTERRUPTED_MESSAGE)(
+    user_test_command.chaos_test
+)
 app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
 app.add_typer(
     nemesis_app,

@@ -21,3 +21,14 @@ def create_run_directory(out: Path | None, name: str) -> Path:
         directory = requested.with_name(f"{requested.name}-{number}")
     directory.mkdir(parents=True, exist_ok=True)
     return directory
+
+
+def earlier_run_directories(out: Path | None, name: str) -> list[Path]:
+    """Return the directories that `create_run_directory` has made for these arguments, oldest first."""
+    requested = out if out is not None else RUNS / name
+    directories = []
+    directory = requested
+    while directory.exists():
+        directories.append(directory)
+        directory = requested.parent / f"{requested.name}-{len(directories) + 1}"
+    return directories

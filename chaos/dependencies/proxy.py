@@ -15,7 +15,7 @@ import msgspec
 import structlog
 
 from tenfold.chaos.dependencies.dependency import CATALOGUE, TCP_OPERATION, Dependency
-from tenfold.chaos.gating.scheduler import Scheduler
+from tenfold.chaos.gating.driver import Driver
 from tenfold.client.dump import Record
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.rule import Rule
@@ -108,11 +108,11 @@ class Proxy(ABC):
         return ()  # A proxy cannot know what a request has acquired.
 
     @asynccontextmanager
-    async def gated(self, scheduler: Scheduler) -> AsyncIterator[None]:
-        """Let the scheduler decide about every request during the block."""
+    async def gated(self, driver: Driver) -> AsyncIterator[None]:
+        """Let the driver's scheduler decide about every request during the block."""
         events = self._hook.tracer.gate(self._read_decisions(), None)
         await anext(events)  # The first event says that the gate is in place.
-        task = asyncio.create_task(self._pass_events(events, scheduler))
+        task = asyncio.create_task(self._pass_events(events, driver))
         try:
             yield
             if task.done():
@@ -125,11 +125,11 @@ class Proxy(ABC):
         while True:
             yield await self._decisions.get()
 
-    async def _pass_events(self, events: AsyncIterator[TraceEvent], scheduler: Scheduler) -> None:
+    async def _pass_events(self, events: AsyncIterator[TraceEvent], driver: Driver) -> None:
         async for event in events:
             if event.HasField("request"):
                 event.request.protocol = self.name
                 event.request.operation = self._operation_name(event.request.operation)
-                scheduler.on_request(self, event.request)
+                driver.on_request(self, event.request)
             else:
-                scheduler.on_reply(self, event.reply)
+                driver.on_reply(self, event.reply)

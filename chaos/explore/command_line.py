@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from tenfold.chaos.user_test.command_line import Env, Invariant, Out, Setup, StandardPorts, Words
+from tenfold.chaos.user_test.shared_options import Env, Invariant, Out, Setup, StandardPorts, Words
 from tenfold.client.cli.output import Output
 
 INTERRUPTED_MESSAGE = "interrupted; reporting the findings so far"
@@ -41,8 +41,29 @@ Preload = Annotated[
     str | None,
     typer.Option(
         metavar="MODULES",
-        help="Import these comma-separated Python modules once, and fork each `python SCRIPT.py` from there.",
+        help="Also preload these comma-separated Python modules. Default: the libraries that a first run imports.",
     ),
+]
+NoPreload = Annotated[
+    bool, typer.Option("--no-preload", help="Start each Python command afresh instead of forking it with its imports.")
+]
+Thorough = Annotated[
+    bool,
+    typer.Option(
+        "--thorough",
+        help="Run every fault at every call, each by itself. Default: the first, second and last call of each kind.",
+    ),
+]
+RequireComplete = Annotated[
+    bool, typer.Option("--require-complete", help="Exit with 2 instead of 0 if the budget ends before the search does.")
+]
+Resume = Annotated[
+    Path | None,
+    typer.Option(metavar="DIR", help="Reuse the results in the directory of an earlier search of the same sources."),
+]
+Shard = Annotated[
+    str | None,
+    typer.Option(metavar="I/N", help="Run only part I of N of the plans, for parallel CI jobs. Default: 1/1."),
 ]
 Jobs = Annotated[
     int,
@@ -78,6 +99,11 @@ async def chaos_explore(
     ] = None,
     env: Env = None,
     preload: Preload = None,
+    no_preload: NoPreload = False,
+    thorough: Thorough = False,
+    require_complete: RequireComplete = False,
+    resume: Resume = None,
+    shard: Shard = None,
     jobs: Jobs = 1,
     fail_fast: Annotated[bool, typer.Option("--fail-fast", help="Stop at the first finding.")] = False,
     accepted: Annotated[
@@ -86,13 +112,13 @@ async def chaos_explore(
     out: Out = None,
     standard_ports: StandardPorts = False,
 ) -> int:
-    """Try every fault at every request of your program, and explain what broke.
+    """Try every fault at every kind of request of your program, and explain what broke.
 
     This runs COMMAND without faults on a fresh cluster and records its requests. It then runs it again for each lost
     reply, error, crash and race that could happen at one of them.
 
     The exit code is 0 if nothing was found, 1 if there are findings, and 2 if the program fails without faults, sends
-    no request, or no fault was tried.
+    no request, or no plan was judged.
     """
     from tenfold.chaos.explore.session import ExploreOptions, build_explored_experiment, explore, print_report
     from tenfold.chaos.user_test.experiment import ExploreRules
@@ -108,6 +134,6 @@ async def chaos_explore(
         standard_ports=standard_ports,
     )
     modules = tuple(module.strip() for module in preload.split(",")) if preload is not None else ()
-    rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules)
-    options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted)
+    rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload)
+    options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted, require_complete, resume, shard)
     return print_report(await explore(build_explored_experiment(options), options), output)

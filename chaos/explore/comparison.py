@@ -1,43 +1,29 @@
 """Compare the final data of a run with that of the clean runs, after Sieve (Sun et al., OSDI 2022).
 
-Whatever varies among the clean runs is masked, and so are current timestamps. Records whose keys differ only in masked
-parts form a group, which is compared as a multiset. A second order with a new UUID is therefore one record too many.
+Whatever varies among the clean runs is masked, and is compared only by its type. Records whose keys differ only in
+masked parts form a group, which is compared as a multiset. A second order with a new UUID is therefore one record too
+many. This module states facts about each difference, and `judge.py` decides which differences count.
 """
 
 from __future__ import annotations
 
-import json
-import re
-import time
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from enum import Enum, StrEnum
-from fnmatch import fnmatchcase
-from typing import NamedTuple
+from collections import Counter
+from collections.abc import Hashable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
 
+from tenfold.chaos.explore.excuses import Excuse, Rule
+from tenfold.chaos.explore.masking import Group, Groups, Masks, Precision, Row, to_text, type_of
 from tenfold.chaos.gating.trace import mask_ids
 from tenfold.chaos.report.markup import format_count, shorten
 from tenfold.client.dump import Contract, Record
 
-WORD = re.compile(r"[\w+=-]+")
-PLAIN_NAME = re.compile(r"(?:[A-Z]?[a-z]{2,}+[_-]?)+")
-MASKED_WORDS = re.compile(r"\*(?:[/.]+\*)+")
-DATE_AND_TIME = re.compile(r"(\d{4}-\d\d-\d\d)[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?")
-EPOCH_NUMBER = re.compile(r"(?<![\d.])(\d{10})(?:\d{3}){0,3}(?:\.\d+)?(?!\d)")
-"""Seconds, milliseconds, microseconds or nanoseconds since 1970."""
-CURRENT_S = 2 * 86_400
-"""A timestamp this close to now is masked even if the clean runs happen to agree on it."""
-BOOKKEEPING = re.compile(r"(?i)(?<![a-z])(attempts?|tries|retry|retries|version|revision|fence|fencing|token)(?![a-z])")
-"""Names of counters that are meant to grow with each attempt."""
-SERIAL_COLUMN = re.compile(r"(\w+_)?id")
-"""Postgres skips the numbers of a sequence that a failed transaction drew, so references to rows may change."""
-NESTING_MAX = 32
 VALUE_CHARACTERS_MAX = 120
+EXAMPLE_CHARACTERS_MAX = 50
 
 Dump = Sequence[Record]
-Fields = dict[str, list[str]]
-"""The values of a record as JSON text, by path. The items of a list share one path."""
+Precisions = dict[str, Precision]
+"""By the path of a field. One that is not listed is compared exactly."""
 
 
 class Change(StrEnum):
@@ -55,251 +41,266 @@ class Difference:
     place: str
     """`SERVICE:RESOURCE/KEY.FIELD` with ids masked. As a pattern for `--ignore`, it matches this difference."""
     text: str
-    allowed_because: str = ""
-    """Why this is only a note, or "" if it counts."""
-
-
-class _Precision(Enum):
-    """How much of a field is compared, from most to least."""
-
-    EXACT = "exact"
-    UNORDERED = "unordered"
-    LENGTH = "length"
-    NONE = "none"
-
-    def view(self, values: list[str]) -> tuple[str, ...]:
-        if self is _Precision.EXACT:
-            return tuple(values)
-        if self is _Precision.UNORDERED:
-            return tuple(sorted(values))
-        return ("*",) * len(values) if self is _Precision.LENGTH else ()
-
-
-class _Group(NamedTuple):
-    service: str
-    resource: str
-    key: str
-
-    def place(self, path: str = "") -> str:
-        return f"{self.service}:{self.resource}" + (f"/{self.key}" if self.key else "") + (f".{path}" if path else "")
-
-
-class _Row(NamedTuple):
     record: Record
-    fields: Fields
+    signature: Hashable
+    """Equal for the same difference in another run, whatever its random values are."""
+    is_whole_record: bool = False
+    """Whether a record is present or absent, rather than wrong."""
+    is_number: bool = False
+    is_overshoot: bool = False
+    """Whether a number is not between its values after the setup and after a clean run."""
+    is_reordering: bool = False
+    is_identical_copy: bool = False
+    """Whether another record of the run has this very content, and nothing else of its group differs."""
+    has_random_value: bool = False
+    is_unreferenced: bool = False
+    """Whether no other record contains its random key, although one does for each such record of a clean run."""
+    is_in_serial_order: bool = False
+    """Whether a run in which one process started late has the same data here."""
+
+    @property
+    def is_surplus(self) -> bool:
+        """Whether something was done too often, which no further work repairs."""
+        return self.change in (Change.DOUBLED, Change.EXTRA) or self.is_overshoot
+
+    @property
+    def is_shortfall(self) -> bool:
+        """Whether something was done too seldom."""
+        return self.change is Change.MISSING or (self.is_number and not self.is_overshoot)
 
 
 class Baseline:
-    """What the clean runs agree on. With `is_concurrent`, the order within lists is not compared.
+    """What the clean runs agree on.
 
+    The `reordered` dumps are those of runs in which one process started late. They show which values depend on the
+    order of the processes, but they never hide a group: one with another number of records must equal theirs.
     A pattern of `ignored` leaves out the data whose place, resource, key or field it matches.
     """
 
-    def __init__(self, dumps: Sequence[Dump], ignored: Sequence[str] = (), *, is_concurrent: bool = False) -> None:
-        # A place that was copied from a report may have brackets, which then stand for themselves.
-        self._ignored = {*ignored, *(pattern.replace("[", "[[]") for pattern in ignored)}
-        self._is_concurrent = is_concurrent
-        self._now_s = time.time()
-        words = [{word for record in dump for word in _names(record)} for dump in dumps]
-        self._stable_words = set.intersection(*words)
-        self._has_random_words = any(not _looks_like_id(word) for word in set.union(*words) - self._stable_words)
-        self._runs = [self._group(dump) for dump in dumps]
-        self._precisions: dict[_Group, dict[str, _Precision]] = {}
-        self._unstable: set[_Group] = set()
-        masked = set()
-        for group in {group for run in self._runs for group in run}:
-            if len({len(run.get(group, ())) for run in self._runs}) > 1:
-                self._unstable.add(group)
-                masked.add(_masked_place(group))
-                continue
-            paths = {path for run in self._runs for row in run[group] for path in row.fields}
-            self._precisions[group] = {path: self._choose_precision(group, path) for path in paths}
-            for path, precision in self._precisions[group].items():
-                if precision in (_Precision.LENGTH, _Precision.NONE):
-                    masked.add(_masked_place(group, path))
-        self.masked = sorted(masked)
-        """The places whose values are not compared, because they vary among the clean runs."""
-        self.record_count = sum(len(self._runs[0][group]) for group in self._precisions)
+    def __init__(
+        self,
+        dumps: Sequence[Dump],
+        ignored: Sequence[str] = (),
+        *,
+        now_s: float,
+        reordered: Sequence[Dump] = (),
+        initial: Dump = (),
+    ) -> None:
+        self._masks = Masks(dumps, ignored, now_s)
+        self._runs = [self._masks.group(dump) for dump in dumps]
+        self._reordered = [self._masks.group(dump) for dump in reordered]
+        self._initial = self._masks.group(initial)
+        self._unstable: set[Group] = set()
+        self._strict: dict[Group, Precisions] = {}  # by the clean runs alone
+        self._loose: dict[Group, Precisions] = {}
+        self._samples: dict[Group, list[list[Row]]] = {}  # from the runs that agree on the number of records
+        self.masked: list[Excuse] = []
+        """What is not compared in full, because it varies without faults."""
+        for group in sorted({group for run in self._runs for group in run}):
+            self._learn(group)
 
-    def _mask_name(self, name: str) -> str:
-        masked = WORD.sub(lambda word: "*" if self._may_be_random(word[0]) else word[0], self._mask_times(name))
-        return MASKED_WORDS.sub("*", masked)
-
-    def _may_be_random(self, word: str) -> bool:
-        return word not in self._stable_words and (self._has_random_words or _looks_like_id(word))
-
-    def _mask_times(self, text: str) -> str:
-        def mask_date(match: re.Match[str]) -> str:
-            first, last = (time.strftime("%Y-%m-%d", time.gmtime(self._now_s + s)) for s in (-CURRENT_S, CURRENT_S))
-            return "*" if first <= match[1] <= last else match[0]
-
-        def mask_number(match: re.Match[str]) -> str:
-            return "*" if abs(int(match[1]) - self._now_s) < CURRENT_S else match[0]
-
-        return EPOCH_NUMBER.sub(mask_number, DATE_AND_TIME.sub(mask_date, text))
-
-    def _is_ignored(self, *names: str) -> bool:
-        return any(fnmatchcase(name, pattern) for pattern in self._ignored for name in names if name)
-
-    def _group(self, dump: Dump) -> dict[_Group, list[_Row]]:
-        groups = defaultdict(list)
-        for record in dump:
-            exact = _Group(record.service, record.resource, record.key)
-            if self._is_ignored(*exact, exact.place(), exact._replace(key="").place()):
-                continue
-            fields = defaultdict(list)
-            for names, value in _leaves(record.value):
-                if not self._is_ignored(*names, exact.place(".".join(names))):
-                    fields[".".join(map(self._mask_name, names))].append(self._mask_times(_to_text(value)))
-            group = _Group(record.service, self._mask_name(record.resource), self._mask_name(record.key))
-            groups[group].append(_Row(record, dict(fields)))
-        return dict(groups)
-
-    def _choose_precision(self, group: _Group, path: str) -> _Precision:
-        """Return the highest precision at which all clean runs agree on a field."""
-        candidates = list(_Precision)
-        values = [value for row in self._runs[0][group] for value in row.fields.get(path, ())]
-        if group.service == "postgres" and SERIAL_COLUMN.fullmatch(path) and all(map(str.isdecimal, values)):
-            candidates = [_Precision.LENGTH, _Precision.NONE]
-        elif self._is_concurrent or "*" in path:
-            candidates.remove(_Precision.EXACT)
-        return next(
-            precision
-            for precision in candidates
-            if _all_equal(_column(run[group], path, precision) for run in self._runs)
-        )
+    def _learn(self, group: Group) -> None:
+        clean = [run.get(group, []) for run in self._runs]
+        if len(counts := sorted({len(rows) for rows in clean})) > 1:
+            self._unstable.add(group)
+            evidence = f"the clean runs have from {counts[0]:,} to {format_count(counts[-1], 'record')} there"
+            self.masked.append(Excuse(Rule.VARIES, f"{_place(group)} is not compared", evidence, _place(group)))
+            return
+        others = (run.get(group, []) for run in self._reordered)
+        samples = self._samples[group] = [*clean, *(rows for rows in others if len(rows) == counts[0])]
+        paths = sorted({path for rows in samples for row in rows for path in row.fields})
+        self._strict[group] = {path: self._masks.choose_precision(clean, path) for path in paths}
+        self._loose[group] = {path: self._masks.choose_precision(samples, path) for path in paths}
+        for path, precision in self._loose[group].items():
+            if precision is not Precision.EXACT and (examples := _varying_values(samples, path)):
+                is_clean = precision is self._strict[group][path]
+                runs = "the clean runs have" if is_clean else "depending on which process goes first, it is"
+                place = _place(group, path)
+                rule = Rule.VARIES if is_clean else Rule.DEPENDS_ON_ORDER
+                self.masked.append(Excuse(rule, f"{place} is compared {precision.value}", f"{runs} {examples}", place))
 
     def compare(self, dump: Dump) -> list[Difference]:
-        """Return how a run's data differs from that of the clean runs, with the differences that count first."""
-        actual = self._group(dump)
+        """Return how a run's data differs from that of the clean runs."""
+        actual = self._masks.group(dump)
         differences = []
-        for group in sorted((actual.keys() | self._precisions.keys()) - self._unstable):
-            expected_rows, rows = self._runs[0].get(group, []), actual.get(group, [])
-            if len(rows) == len(expected_rows):
-                differences += self._compare_fields(group, expected_rows, rows) or self._compare_expiry(group, rows)
+        for group in sorted((actual.keys() | self._loose.keys()) - self._unstable):
+            expected, rows = self._runs[0].get(group, []), actual.get(group, [])
+            if len(rows) == len(expected):
+                differences += self._compare_fields(group, expected, rows) or self._compare_expiry(group, rows)
             else:
-                differences.append(self._compare_counts(group, expected_rows, rows))
-        return sorted(differences, key=lambda difference: bool(difference.allowed_because))
+                is_serial = any(self._matches(group, run.get(group, []), rows) for run in self._reordered)
+                counted = self._compare_counts(group, expected, actual)
+                differences += [replace(difference, is_in_serial_order=is_serial) for difference in counted]
+        return differences
 
-    def _identity(self, group: _Group, row: _Row) -> frozenset[tuple[str, tuple[str, ...]]]:
+    # -- records -------------------------------------------------------------------------------------------------------
+
+    def _identity(self, precisions: Precisions, row: Row) -> frozenset[tuple[str, tuple[str, ...]]]:
         """Return what is compared of a row."""
-        precisions = self._precisions.get(group, {})
-        views = {path: precisions.get(path, _Precision.EXACT).view(values) for path, values in row.fields.items()}
+        views = {path: self._masks.view(precisions.get(path, Precision.EXACT), row, path) for path in row.fields}
         return frozenset((path, view) for path, view in views.items() if view)
 
-    def _surplus(self, group: _Group, rows: list[_Row], others: list[_Row]) -> list[_Row]:
-        """Return the rows that have no counterpart in `others`."""
-        unmatched = Counter(self._identity(group, row) for row in others)
-        surplus = []
+    def _unmatched(self, precisions: Precisions, rows: list[Row], others: list[Row]) -> list[Row]:
+        """Return the rows that have no counterpart in `others`. Of equal rows, these are the last ones."""
+        available = Counter(self._identity(precisions, row) for row in others)
+        unmatched = []
         for row in rows:
-            identity = self._identity(group, row)
-            unmatched[identity] -= 1
-            if unmatched[identity] < 0:
-                surplus.append(row)
-        return surplus
+            identity = self._identity(precisions, row)
+            available[identity] -= 1
+            if available[identity] < 0:
+                unmatched.append(row)
+        return unmatched
 
-    def _compare_counts(self, group: _Group, expected: list[_Row], rows: list[_Row]) -> Difference:
-        """Describe a group that has too few or too many records."""
+    def _surplus(self, group: Group, rows: list[Row], others: list[Row]) -> list[Row]:
+        """Like `_unmatched`, but rows are paired by their full content first, so that the odd one is left over."""
+        strict = self._strict.get(group, {})
+        ours, theirs = self._unmatched(strict, rows, others), self._unmatched(strict, others, rows)
+        return self._unmatched(self._loose.get(group, {}), ours, theirs)
+
+    def _matches(self, group: Group, sample: list[Row], rows: list[Row]) -> bool:
+        """Return whether rows equal those of one run. Without a clean run's rows, any value may be a random one."""
+        precisions = self._strict.get(group) or {path: Precision.TYPES for row in sample for path in row.fields}
+        return len(rows) == len(sample) and not self._unmatched(precisions, rows, sample)
+
+    def _compare_counts(self, group: Group, expected: list[Row], actual: Groups) -> list[Difference]:
+        """Describe a group that has too few or too many records, with one difference for each kind of record."""
+        rows = actual.get(group, [])
+        orphans = self._orphans(group, actual)
         missing = self._surplus(group, expected, rows)
-        is_short = len(rows) < len(expected)
-        row = missing[0] if is_short else self._surplus(group, rows, expected)[0]
-        record = row.record
-        content = " = ".join(filter(None, (record.key, shorten(_to_text(record.value), VALUE_CHARACTERS_MAX))))
-        allowed_because = _expiry_excuse(record)
-        if is_short:
-            change, text = Change.MISSING, f"lacks {content}"
-        elif self._surplus(group, [row], expected):
-            change, text = Change.EXTRA, f"has the extra record {content}"
-        else:
-            has_new_key = record.key and sum(other.record.key == record.key for other in rows) == 1
-            change = Change.DOUBLED
-            text = f"has another copy under a new key, {content}" if has_new_key else f"has another copy of {content}"
-            if record.contract is Contract.AT_LEAST_ONCE and not missing and _distinct(rows) == _distinct(expected):
-                allowed_because = "the service may deliver a message twice in any case"
+        surplus = self._surplus(group, sorted(rows, key=lambda row: row in orphans), expected)
+        lacking = [self._describe_record(group, Change.MISSING, "lacks", row) for row in missing]
+        extra = []
+        for row in surplus:
+            if self._unmatched(self._strict.get(group, {}), [row], expected):
+                difference = self._describe_record(group, Change.EXTRA, "has the extra record", row)
+            elif row.record.key and sum(other.record.key == row.record.key for other in rows) == 1:
+                difference = self._describe_record(group, Change.DOUBLED, "has another copy under a new key,", row)
+            else:
+                difference = self._describe_record(group, Change.DOUBLED, "has another copy of", row)
+                is_identical = not missing and _count_distinct(rows) == _count_distinct(expected)
+                difference = replace(difference, is_identical_copy=is_identical)
+            extra.append(replace(difference, is_unreferenced=row in orphans))
+        ordered = [*lacking, *extra] if len(rows) < len(expected) else [*extra, *lacking]
+        first, *others = {(entry.signature, entry.is_unreferenced): entry for entry in ordered}.values()
         if expected and len(expected) + len(rows) > 1:
-            text += f" ({format_count(len(rows), 'record')} instead of {len(expected):,})"
-        return Difference(change, _masked_place(group), f"{_container(record)} {text}", allowed_because)
+            first = replace(
+                first, text=f"{first.text} ({format_count(len(rows), 'record')} instead of {len(expected):,})"
+            )
+        return [first, *others]
 
-    def _compare_expiry(self, group: _Group, rows: list[_Row]) -> list[Difference]:
+    def _describe_record(self, group: Group, change: Change, verb: str, row: Row) -> Difference:
+        record = row.record
+        content = " = ".join(filter(None, (record.key, shorten(to_text(record.value), VALUE_CHARACTERS_MAX))))
+        precisions = self._strict.get(group, {})
+        fields = sorted(
+            (path, *map(self._masks.without_random, view)) for path, view in self._identity(precisions, row)
+        )
+        return Difference(
+            change,
+            _place(group),
+            f"{_container(record)} {verb} {content}",
+            record,
+            (change, group, tuple(fields)),
+            is_whole_record=True,
+            has_random_value=Precision.TYPES in precisions.values(),
+        )
+
+    def _orphans(self, group: Group, actual: Groups) -> list[Row]:
+        """Return the rows whose random key no other record contains, if a clean run has none of those."""
+        clean = self._runs[0]
+        if group not in clean or self._masks.unreferenced(group, clean) != []:
+            return []
+        return self._masks.unreferenced(group, actual) or []
+
+    def _compare_expiry(self, group: Group, rows: list[Row]) -> list[Difference]:
         """Describe a record that has lost or gained an expiry, if the clean runs agree on that."""
-        expected = {row.record.contract is Contract.EPHEMERAL for run in self._runs for row in run[group]}
+        expected = {row.record.contract is Contract.EPHEMERAL for sample in self._samples[group] for row in sample}
         for record, _ in rows:
             if (expires := record.contract is Contract.EPHEMERAL) not in expected:
                 change = "expires instead of staying" if expires else "stays instead of expiring"
-                return [Difference(Change.CHANGED, _masked_place(group), f"{_container(record)}/{record.key} {change}")]
+                text = f"{_container(record)}/{record.key} {change}"
+                return [Difference(Change.CHANGED, _place(group), text, record, (group, change))]
         return []
 
-    def _compare_fields(self, group: _Group, expected: list[_Row], rows: list[_Row]) -> list[Difference]:
+    # -- fields --------------------------------------------------------------------------------------------------------
+
+    def _compare_fields(self, group: Group, expected: list[Row], rows: list[Row]) -> list[Difference]:
         """Describe the fields that differ in a group with the right number of records."""
-        record = rows[0].record
-        subject = _container(record) + (f"/{record.key}" if len(rows) == 1 and record.key else "")
-        excuse = _expiry_excuse(record)
-        differences = []
-        for path in sorted({path for row in (*expected, *rows) for path in row.fields}):
-            precision = self._precisions[group].get(path, _Precision.EXACT)
-            wanted, column = _column(expected, path, precision), _column(rows, path, precision)
-            if wanted == column:
-                continue
-            before, after = next(iter(wanted - column)), next(iter(column - wanted))
-            change, text = _describe_values(before, after)
-            reason = excuse
-            if BOOKKEEPING.search(path or record.key) and _has_grown(before, after):
-                reason = "by its name, this counter grows with each attempt"
-            text = f"{path} of {subject} {text}" if path else f"{subject} {text}"
-            differences.append(Difference(change, _masked_place(group, path), text, reason))
-        rows_are_stable = not any(self._surplus(group, run[group], expected) for run in self._runs[1:])
-        if not differences and rows_are_stable and (mixed := self._surplus(group, rows, expected)):
-            content = shorten(_to_text(mixed[0].record.value), VALUE_CHARACTERS_MAX)
-            text = f"{subject} has {content}, which mixes the values of several records"
-            differences.append(Difference(Change.CHANGED, _masked_place(group), text, excuse))
-        return differences
+        paths = sorted({path for row in (*expected, *rows) for path in row.fields})
+        if differences := list(filter(None, (self._compare_field(group, path, expected, rows) for path in paths))):
+            return differences
+        rows_are_stable = not any(self._surplus(group, sample, expected) for sample in self._samples[group])
+        if rows_are_stable and (mixed := self._surplus(group, rows, expected)):
+            record = mixed[0].record
+            content = shorten(to_text(record.value), VALUE_CHARACTERS_MAX)
+            text = f"{_container(record)} has {content}, which mixes the values of several records"
+            return [Difference(Change.CHANGED, _place(group), text, record, (group, "mixed"))]
+        return []
+
+    def _compare_field(self, group: Group, path: str, expected: list[Row], rows: list[Row]) -> Difference | None:
+        precision = self._loose[group].get(path, Precision.EXACT)
+        if precision is Precision.SOME_TYPE:
+            return self._compare_types(group, path, expected[0], rows)
+        odd_rows = self._masks.odd_rows(precision, path, rows, expected)
+        if not odd_rows:
+            return None
+        row, wanted = odd_rows[0], self._masks.odd_rows(precision, path, expected, rows)[0]
+        before, after = self._masks.view(precision, wanted, path), self._masks.view(precision, row, path)
+        change, clause = _describe_values(before, after)
+        return Difference(
+            change,
+            _place(group, path),
+            _describe_field(row.record, path, clause),
+            row.record,
+            (group, path, before, tuple(map(self._masks.without_random, after)), len(odd_rows)),
+            is_number=_as_number(after) is not None,
+            is_overshoot=self._is_overshoot(group, path, before, after),
+            is_reordering=not self._masks.odd_rows(Precision.UNORDERED, path, rows, expected),
+        )
+
+    def _compare_types(self, group: Group, path: str, wanted: Row, rows: list[Row]) -> Difference | None:
+        """Describe a field whose type or presence varies, if it has a type that it never has without faults."""
+
+        def types(row: Row) -> set[str]:
+            return set(map(type_of, row.fields.get(path, ()))) or {"absent"}
+
+        known = {name for sample in self._samples[group] for row in sample for name in types(row)}
+        for row in rows:
+            if unknown := types(row) - known:
+                text = _describe_field(row.record, path, f"is {min(unknown)} instead of {min(types(wanted))}")
+                return Difference(Change.CHANGED, _place(group, path), text, row.record, (group, path, min(unknown)))
+        return None
+
+    def _is_overshoot(self, group: Group, path: str, before: tuple[str, ...], after: tuple[str, ...]) -> bool:
+        goal, value = _as_number(before), _as_number(after)
+        if goal is None or value is None:
+            return False
+        initial_rows = self._initial.get(group, [])
+        start = _as_number(initial_rows[0].fields.get(path, ())) if len(initial_rows) == 1 else None
+        low, high = sorted((start or 0.0, goal))
+        # A number that goes down and up again, such as a count of open jobs, has no direction to overshoot in.
+        return low != high and not low <= value <= high
 
 
-def _leaves(value: object, names: tuple[str, ...] = (), depth: int = 0) -> Iterator[tuple[tuple[str, ...], object]]:
-    """Yield each single value with the names that lead to it. Text that contains JSON is decoded."""
-    if isinstance(value, str) and value.startswith(("{", "[")):
-        try:
-            value = json.loads(value)
-        except (ValueError, RecursionError):
-            depth = NESTING_MAX
-    if isinstance(value, dict) and depth < NESTING_MAX:
-        for name, child in value.items():
-            yield from _leaves(child, (*names, str(name)), depth + 1)
-    elif isinstance(value, list) and depth < NESTING_MAX:
-        for child in value:
-            yield from _leaves(child, names, depth + 1)
-    else:
-        yield names, value
+def _as_number(values: Sequence[str]) -> float | None:
+    try:
+        return float(values[0].strip('"')) if len(values) == 1 else None
+    except ValueError:
+        return None
 
 
-def _names(record: Record) -> list[str]:
-    """Return the words in a record's resource, key and field names."""
-    field_names = {name for names, _ in _leaves(record.value) for name in names}
-    return WORD.findall(" ".join([record.resource, record.key, *field_names]))
+def _varying_values(samples: Sequence[list[Row]], path: str) -> str:
+    """Return two contents of a field from different runs, or "" if all have the same."""
+    columns = [sorted(", ".join(row.fields.get(path, ["nothing"])) for row in rows) for rows in samples]
+    pairs = (pair for column in columns for pair in zip(columns[0], column, strict=True) if pair[0] != pair[1])
+    return " or ".join(shorten(value, EXAMPLE_CHARACTERS_MAX) for value in next(pairs, ()))
 
 
-def _looks_like_id(word: str) -> bool:
-    return not PLAIN_NAME.fullmatch(word) or mask_ids(word) != word
+def _count_distinct(rows: list[Row]) -> int:
+    return len({to_text(row.record.value) for row in rows})
 
 
-def _to_text(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False, sort_keys=True)
-
-
-def _column(rows: list[_Row], path: str, precision: _Precision) -> Counter[tuple[str, ...]]:
-    return Counter(precision.view(row.fields.get(path, [])) for row in rows)
-
-
-def _all_equal(values: Iterable[object]) -> bool:
-    first, *others = values
-    return all(other == first for other in others)
-
-
-def _distinct(rows: list[_Row]) -> int:
-    return len({_to_text(row.record.value) for row in rows})
-
-
-def _masked_place(group: _Group, path: str = "") -> str:
+def _place(group: Group, path: str = "") -> str:
     return group._replace(key=mask_ids(group.key)).place(mask_ids(path))
 
 
@@ -307,23 +308,16 @@ def _container(record: Record) -> str:
     return f"{record.service}:{record.resource}".removesuffix(":")
 
 
-def _expiry_excuse(record: Record) -> str:
-    return "this data expires or may be evicted in any case" if record.contract is Contract.EPHEMERAL else ""
-
-
-def _has_grown(before: tuple[str, ...], after: tuple[str, ...]) -> bool:
-    """Return whether both are single whole numbers, and the second is higher."""
-    numbers = [value.strip('"') for value in (*before, *after)]
-    if len(before) != 1 or len(after) != 1 or not all(map(str.isdecimal, numbers)):
-        return False
-    return float(numbers[1]) > float(numbers[0])
+def _describe_field(record: Record, path: str, clause: str) -> str:
+    subject = "/".join(filter(None, (_container(record), record.key)))
+    return f"{path} of {subject} {clause}" if path else f"{subject} {clause}"
 
 
 def _describe_values(before: tuple[str, ...], after: tuple[str, ...]) -> tuple[Change, str]:
     """Return how the values of a field have changed, with a clause that follows the field's name."""
 
     def listed(values: Iterable[str]) -> str:
-        return shorten(", ".join("an entry" if value == "*" else value for value in values), VALUE_CHARACTERS_MAX)
+        return shorten(", ".join(values), VALUE_CHARACTERS_MAX)
 
     lost, gained = Counter(before) - Counter(after), Counter(after) - Counter(before)
     if not after:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
-from tenfold.chaos.explore.findings import Finding, fault_clause
+from tenfold.chaos.explore.findings import Finding
+from tenfold.chaos.explore.sentences import fault_clause
 from tenfold.chaos.gating.plan import HOLDS
-from tenfold.chaos.gating.trace import Event, Incident, Request, Trace
-from tenfold.chaos.report.markup import Content, Html, element, format_count, shorten
+from tenfold.chaos.gating.trace import Event, Incident, Request, Status, Trace
+from tenfold.chaos.report.markup import Content, Html, badge, element, format_count, shorten
 
 BEFORE = 2
 AFTER = 3
@@ -21,12 +22,13 @@ Row = Event | int
 
 
 def diagrams(finding: Finding) -> Html:
-    """Return the failed run beside the same part of a clean run."""
-    trace, clean = finding.evidence.run.trace, finding.clean
-    failed_rows = _rows(trace, _relevant_events(trace))
+    """Return the failed run beside the same part of a clean run. The steps of the cause have their numbers."""
+    trace, clean = finding.evidence.run.trace, finding.clean.latest
+    steps = {step.request: number for number, step in enumerate(finding.diagnosis.steps, 1)}
+    failed_rows = _rows(trace, _relevant_events(trace) | steps.keys())
     counterparts = filter(None, (clean.request_at(fault.point) for fault in finding.plan))
     clean_rows = _rows(clean, {event for request in counterparts for event in _neighbours(clean, request)})
-    return element("div.diagrams", _draw("With the fault", failed_rows), _draw("Clean run", clean_rows))
+    return element("div.diagrams", _draw("With the fault", failed_rows, steps), _draw("Clean run", clean_rows, {}))
 
 
 def _neighbours(trace: Trace, request: Request) -> list[Request]:
@@ -72,7 +74,7 @@ def _rows(trace: Trace, relevant: set[Event]) -> list[Row]:
     return rows
 
 
-def _draw(title: str, rows: Sequence[Row]) -> Html:
+def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html:
     """Draw one diagram. A lifeline is a name and whether it is an actor's, and lies between two columns of the grid."""
     events = [row for row in rows if not isinstance(row, int)]
     first, *others = list(dict.fromkeys(event.actor for event in events)) or [""]
@@ -91,20 +93,22 @@ def _draw(title: str, rows: Sequence[Row]) -> Html:
         elif isinstance(row, Incident):
             cells.append(element("p.incident", f"{row.actor} {row.text}", style=whole_row))
         else:
-            cells.append(_exchange(row, number, line_of[row.actor, True], line_of[row.message.protocol, False]))
+            lines = line_of[row.actor, True], line_of[row.message.protocol, False]
+            cells.append(_exchange(row, number, *lines, steps.get(row)))
     columns = f"grid-template-columns: 40px repeat({max(1, 2 * len(lifelines) - 2)}, minmax(0, 1fr)) 40px"
     return element("figure", element("figcaption", title), element("div.sequence", cells, style=columns))
 
 
-def _exchange(request: Request, row: int, sender_line: int, service_line: int) -> Html:
+def _exchange(request: Request, row: int, sender_line: int, service_line: int, step: int | None) -> Html:
     """Draw a request and its reply as two arrows."""
     attempt = f" (attempt {request.attempt})" if request.attempt > 1 else ""
     label: Content = [
+        [badge(str(step), "bad"), " "] if step else None,
         element("strong", request.message.operation, attempt),
         " ",
         shorten(request.text, LABEL_CHARACTERS_MAX),
     ]
-    result = request.result or "ok" if request.outcome == "ok" else f"{request.outcome} {request.result}"
+    result = request.result or "ok" if request.status is Status.OK else f"{request.outcome} {request.result}"
     fault = element("mark", fault_clause(request.fault, request)) if request.fault else None
     left, right = sorted((sender_line, service_line))
     outward, back = ("right", "left") if sender_line < service_line else ("left", "right")

@@ -2,48 +2,46 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass, field
+from enum import StrEnum
 
-from tenfold.chaos.explore.comparison import Baseline
+from tenfold.chaos.explore.coverage import Coverage
+from tenfold.chaos.explore.excuses import MAY_BE_INTENDED, Excuse, Rule
 from tenfold.chaos.explore.findings import Finding
-from tenfold.chaos.explore.runs import TRIED, Result, Run
-from tenfold.chaos.explore.selection import name_of
-from tenfold.chaos.gating.plan import Plan, Shape
+from tenfold.chaos.explore.runs import Result, Run
+from tenfold.chaos.explore.sentences import describe_plan, describe_shape
+from tenfold.chaos.gating.plan import Plan
+from tenfold.chaos.gating.trace import mask_ids
 from tenfold.chaos.report.markup import format_count
 from tenfold.client.cli.output import Exit
 
-SECOND_FAULTS = "second faults"
 INTERRUPTED = "the search was interrupted"
 EXAMPLES_MAX = 100
+"""Bounds each list of a report. A reader who needs more has a problem that the first hundred show."""
+UNDISTURBED_SHOWN = 5
 
 
-class Coverage:
-    """The results of the plans, counted by the shape and the name of their last fault."""
+class Ending(StrEnum):
+    """Why a search ended while plans were left."""
 
-    def __init__(self) -> None:
-        self.cells: dict[Shape, dict[str, Counter[Result]]] = defaultdict(lambda: defaultdict(Counter))
-        self.totals: Counter[Result] = Counter()
+    BUDGET = "the budget ended first"
+    FIRST_FINDING = "the search stopped at its first finding"
+    FAILS_BY_ITSELF = "the search stopped early"
+
+
+@dataclass
+class Excused:
+    """An excuse with the first plan for which it was made, which is empty if it concerns every run."""
+
+    excuse: Excuse
+    plan: str = ""
+    count: int = 1
 
     @property
-    def planned(self) -> int:
-        return self.totals.total() - self.totals[Result.NO_EFFECT]
-
-    @property
-    def tried(self) -> int:
-        return sum(self.totals[result] for result in TRIED)
-
-    def add(self, plan: Plan) -> None:
-        self._count(plan, Result.WAITING, 1)
-
-    def finish(self, plan: Plan, result: Result) -> None:
-        self._count(plan, Result.WAITING, -1)
-        self._count(plan, result, 1)
-
-    def _count(self, plan: Plan, result: Result, change: int) -> None:
-        column = SECOND_FAULTS if len(plan) > 1 else name_of(plan[-1])
-        self.cells[plan[-1].point.shape][column][result] += change
-        self.totals[result] += change
+    def text(self) -> str:
+        after = f"after {self.plan}, " if self.plan else ""
+        return f"{after}{self.excuse.subject}: {self.excuse.evidence}"
 
 
 @dataclass
@@ -51,27 +49,41 @@ class Exploration:
     """It is consistent at every moment, so an interrupted search can be reported."""
 
     clean: list[Run] = field(default_factory=list)
-    baseline: Baseline | None = None
     findings: list[Finding] = field(default_factory=list)
     accepted: dict[str, str] = field(default_factory=dict)
     """The summary of each accepted finding that occurred, by id."""
     coverage: Coverage = field(default_factory=Coverage)
     gave_up: dict[Plan, str] = field(default_factory=dict)
     """The first plans after which the command exited with an error, each with its last output."""
+    excused: dict[tuple[str, str], Excused] = field(default_factory=dict)
+    """By rule and topic, so that a loop does not list each of its rounds."""
     notes: dict[str, str] = field(default_factory=dict)
     """By topic, so that each is made once."""
     obstacle: str = ""
     """Why the absence of findings means nothing."""
     failed_clean_run: Run | None = None
-    cut_short: str = ""
-    """Why the search ended while plans were left."""
+    cut_short: Ending | None = None
+    requires_complete: bool = False
     runs: int = 0
     elapsed_s: float = 0.0
     own_cost_s: float = 0.0
+    remaining_s: float = 0.0
+    """An estimate of the time that the waiting plans need."""
 
     def add_note(self, topic: str, text: str) -> None:
         if len(self.notes) < EXAMPLES_MAX:
             self.notes.setdefault(topic, text)
+
+    def add_excuses(self, excuses: Iterable[Excuse], plan: Plan | str = "") -> None:
+        for excuse in excuses:
+            key = (str(excuse.rule), excuse.place or mask_ids(excuse.subject))
+            if key in self.excused:
+                self.excused[key].count += 1
+            else:
+                self.excused[key] = Excused(excuse, plan if isinstance(plan, str) else describe_plan(plan))
+
+    def excused_by(self, *rules: Rule) -> list[Excused]:
+        return [entry for entry in self.excused.values() if entry.excuse.rule in rules]
 
     @property
     def call_count(self) -> int:
@@ -83,18 +95,34 @@ class Exploration:
 
     @property
     def is_complete(self) -> bool:
-        return not self.cut_short and not self.obstacle
+        return self.cut_short is None and not self.obstacle
 
     @property
     def verdict(self) -> str:
         results = {finding.evidence.result for finding in self.findings}
         if results:
             return (Result.VIOLATION if Result.VIOLATION in results else Result.DIFFERS).value
-        return "unknown" if self.obstacle or not self.coverage.tried else "ok"
+        is_refused = self.requires_complete and not self.is_complete
+        return "unknown" if self.obstacle or not self.coverage.judged or is_refused else "ok"
 
     @property
     def exit_code(self) -> Exit:
         return {"ok": Exit.OK, "unknown": Exit.UNKNOWN}.get(self.verdict, Exit.FAILED)
+
+    @property
+    def shortfall(self) -> str:
+        """What a search that ran out of time has left out, or "" for any other search."""
+        if self.cut_short is not Ending.BUDGET:
+            return ""
+        coverage = self.coverage
+        text = f"the budget ended with {format_count(coverage.totals[Result.WAITING], 'plan')} left"
+        if self.remaining_s:
+            text += f", which need about {_describe_estimate(self.remaining_s)} more"
+        if shapes := coverage.undisturbed:
+            names = [f"{describe_shape(shape)} of {shape.process}" for shape in shapes[:UNDISTURBED_SHOWN]]
+            others = f"; and {len(shapes) - len(names):,} more" if len(shapes) > len(names) else ""
+            text += f". These requests were never disturbed: {'; '.join(names)}{others}"
+        return text
 
     @property
     def reason(self) -> str:
@@ -102,11 +130,8 @@ class Exploration:
         coverage = self.coverage
         if self.obstacle and not self.findings:
             return self.obstacle
-        if not coverage.tried:
-            cause = (
-                "no fault met its request" if coverage.planned else "the chosen faults apply to none of the requests"
-            )
-            return f"no plan was tried, because {self.cut_short or cause}"
+        if not coverage.judged and not self.findings:
+            return self._explain_nothing_judged()
         outcome = format_count(len(self.findings), "finding") if self.findings else "nothing was found"
         clauses = [
             f"{outcome} in {coverage.tried:,} of {format_count(coverage.planned, 'plan')} "
@@ -116,14 +141,47 @@ class Exploration:
             Result.GAVE_UP: "the program gave up in {:,}",
             Result.DELAYED: "{:,} left work delayed by a lock or a timeout",
             Result.ACCEPTED: "{:,} showed an accepted finding",
-            Result.UNCONFIRMED: "{:,} failed once but not again",
-            Result.INCONCLUSIVE: "Celery itself lost a task in {:,} more",
+            Result.UNCONFIRMED: "the data of {:,} differed once but not again",
+            Result.INCONCLUSIVE: "a job queue itself lost a job in {:,} more",
             Result.NOT_REACHED: "{:,} did not reach their request",
             Result.SKIPPED: "{:,} would only repeat a finding",
         }
         clauses += [text.format(coverage.totals[result]) for result, text in remarks.items() if coverage.totals[result]]
-        if "masked" in self.notes and not self.findings:
-            clauses.append("data that varies without faults was not compared")
-        if "cold" in self.notes and not self.findings:
-            clauses.append("the first run failed without a fault")
+        if not self.findings:
+            clauses += self._reservations()
         return "; ".join(filter(None, (*clauses, self.cut_short, self.obstacle)))
+
+    def _reservations(self) -> list[str]:
+        """Return what a verdict without findings rests on, apart from the plans that ran."""
+        clauses = []
+        if assumed := self.coverage.totals[Result.ASSUMED]:
+            clauses.append(f"{assumed:,} more are assumed to behave like one that ran (--thorough runs them)")
+        if intended := self.excused_by(*MAY_BE_INTENDED):
+            clauses.append(f"{format_count(len(intended), 'difference')} may be intended")
+        if self.excused_by(Rule.VARIES, Rule.DEPENDS_ON_ORDER):
+            clauses.append("data that varies without faults was not compared in full")
+        return clauses
+
+    def _explain_nothing_judged(self) -> str:
+        coverage = self.coverage
+        if not coverage.tried:
+            cause = (
+                "no fault met its request" if coverage.planned else "the chosen faults apply to none of the requests"
+            )
+            return f"no plan was tried, because {self.cut_short or cause}"
+        tried = (
+            "the only plan that was tried" if coverage.tried == 1 else f"all {coverage.tried:,} plans that were tried"
+        )
+        if not coverage.totals[Result.DELAYED]:
+            return (
+                f"no plan was judged, because the program gave up in {tried}; add --invariant to check such runs, "
+                "--rerun if running it again is its recovery, or --strict to count each as a finding"
+            )
+        return (
+            f"no plan was judged, because the program gave up or was still waiting for a timeout in {tried}; "
+            "shorten that timeout, wait for it in a `drain`, or add --strict"
+        )
+
+
+def _describe_estimate(seconds: float) -> str:
+    return f"{max(1, round(seconds))} s" if seconds < 2 * 60 else f"{round(seconds / 60):,} minutes"

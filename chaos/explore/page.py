@@ -7,10 +7,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from tenfold.chaos.explore.coverage import count_planned, count_tried
 from tenfold.chaos.explore.diagram import diagrams
 from tenfold.chaos.explore.exploration import Exploration
-from tenfold.chaos.explore.findings import Finding, describe_plan
-from tenfold.chaos.explore.runs import FINDINGS, TRIED, Result, Run
+from tenfold.chaos.explore.findings import Finding
+from tenfold.chaos.explore.runs import FINDINGS, Result, Run
+from tenfold.chaos.explore.sentences import as_sentence, describe_plan
 from tenfold.chaos.report.markup import (
     Content,
     Html,
@@ -46,6 +48,7 @@ def write_page(path: Path, name: str, exploration: Exploration, replays: Sequenc
         [finding_section(f"Finding {number}", finding, replay) for number, (finding, replay) in findings],
         section("The run without faults", "", _outputs(failed)) if failed else None,
         coverage_section("What was tried", exploration) if exploration.clean else None,
+        _excused_section(exploration) if exploration.excused else None,
         _gave_up_section(exploration) if exploration.gave_up else None,
     ]
     Page(exploration.elapsed_s, []).write(path, _heading(name, exploration), sections)
@@ -58,37 +61,39 @@ def _heading(name: str, exploration: Exploration) -> Heading:
         ("Findings", f"{len(exploration.findings):,}"),
         ("Requests in a clean run", f"{exploration.call_count:,}"),
         ("Plans tried", f"{coverage.tried:,} of {coverage.planned:,}"),
+        ("Classes tried", f"{coverage.classes_tried:,} of {coverage.classes:,}"),
         ("Runs", f"{exploration.runs:,}"),
     ]
+    is_incomplete = bool(exploration.shortfall) and not exploration.findings
+    remarks = filter(None, (exploration.shortfall, *exploration.notes.values()))
     return Heading(
         f"Exploration of {name} · {format_duration(exploration.elapsed_s)}",
-        exploration.verdict.capitalize(),
-        tones.get(exploration.verdict, "bad"),
-        _sentence(exploration.reason),
-        [_sentence(shorten(text, TEXT_CHARACTERS_MAX)) for text in exploration.notes.values()],
+        "Incomplete" if is_incomplete else exploration.verdict.capitalize(),
+        "warning" if is_incomplete else tones.get(exploration.verdict, "bad"),
+        as_sentence(exploration.reason),
+        [as_sentence(shorten(text, TEXT_CHARACTERS_MAX)) for text in remarks],
         figures,
     )
 
 
-def _sentence(clause: str) -> str:
-    return f"{clause[0].upper()}{clause[1:]}."
-
-
 def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
     evidence = finding.evidence
-    differences = [*evidence.damage, *evidence.allowed]
+    differences = finding.damage
     rows = [
         (difference.change, difference.text, element("code", difference.place))
         for difference in differences[:DIFFERENCES_MAX]
     ]
     variants = (element("li", describe_plan(plan)) for plan in finding.variants[:ROWS_MAX])
     variants_title = f"{format_count(len(finding.variants), 'other plan')} with the same cause"
-    recurrence = f"It failed in {min(2, finding.runs)} of {format_count(finding.runs, 'run')}. To replay it:"
+    recurrence = f"It failed in {finding.failures} of {format_count(finding.runs, 'run')}. To replay it:"
     return section(
         title,
         "",
-        element("p.summary", finding.summary),
-        element("p", element("strong", "Usual remedy: "), finding.remedy),
+        element("p.summary", finding.headline),
+        element("ol", (element("li", step) for step in finding.story)) if finding.story else None,
+        element("p", element("strong", "Fault: "), as_sentence(finding.trigger)),
+        [element("p", remark) for remark in finding.reservations],
+        element("p", element("strong", "Remedy: "), finding.remedy),
         diagrams(finding),
         table(("Data", "Compared with a clean run", "Place"), rows) if rows else None,
         omission(len(rows), len(differences), "differences"),
@@ -138,8 +143,7 @@ def coverage_section(title: str, exploration: Exploration) -> Html:
 
 
 def _cell(results: Counter[Result]) -> Html | str:
-    tried = sum(results[result] for result in TRIED)
-    planned = results.total() - results[Result.NO_EFFECT]
+    tried, planned = count_tried(results), count_planned(results)
     if not planned:
         return ""
     if any(results[result] for result in FINDINGS):
@@ -150,6 +154,20 @@ def _cell(results: Counter[Result]) -> Html | str:
         tone = "0" if results[Result.GAVE_UP] or results[Result.DELAYED] else "good"
     breakdown = ", ".join(f"{count:,} {result}" for result, count in results.items() if count)
     return element("span", badge(f"{tried:,}/{planned:,}", tone), title=breakdown)
+
+
+def _excused_section(exploration: Exploration) -> Html:
+    entries = list(exploration.excused.values())
+    rows = [
+        (element("code", entry.excuse.rule), entry.excuse.subject, entry.excuse.evidence, entry.plan, entry.count)
+        for entry in entries[:ROWS_MAX]
+    ]
+    return section(
+        "What was excused",
+        "These failures and differences do not count as findings. Each has its rule, and what was observed.",
+        table(("Rule", "What", "Evidence", "First plan", "Times"), rows, numbers=["Times"]),
+        omission(len(rows), len(entries), "excuses"),
+    )
 
 
 def _gave_up_section(exploration: Exploration) -> Html:

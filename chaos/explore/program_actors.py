@@ -1,4 +1,4 @@
-"""Present the running commands of an experiment as the actors that the scheduler works with."""
+"""Present the running commands of an experiment as the actors that the driver works with."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from tenfold.chaos.user_test.attribution import find_sender
+from tenfold.chaos.user_test.attribution import find_sender, has_event_loop
 from tenfold.chaos.user_test.commands import RunningCommand
 from tenfold.chaos.user_test.outcome import describe_ending
 from tenfold.chaos.user_test.processes import Replica
@@ -37,7 +37,8 @@ class CommandActor:
         return describe_ending(self.execution.record()) if self.execution.exit_code else ""
 
     def is_concurrent(self) -> bool:
-        return sum(not thread.has_children for thread in self.execution.threads()) > 1
+        has_threads = sum(not thread.has_children for thread in self.execution.threads()) > 1
+        return has_threads or any(has_event_loop(process.pid) for process in self.execution.processes())
 
     @asynccontextmanager
     async def killed(self) -> AsyncIterator[None]:

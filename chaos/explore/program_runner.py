@@ -14,15 +14,19 @@ from tenfold.chaos.dependencies.proxy import Proxy
 from tenfold.chaos.explore.comparison import Dump
 from tenfold.chaos.explore.program_actors import ProgramActors
 from tenfold.chaos.explore.runs import Run
+from tenfold.chaos.explore.sentences import describe_shape
+from tenfold.chaos.explore.starting_data import StartingData, started_protocols
+from tenfold.chaos.gating.driver import Driver, Observer
 from tenfold.chaos.gating.node_gate import open_gates
+from tenfold.chaos.gating.pacing import PATIENCE_S, Pacing, Shortcut
 from tenfold.chaos.gating.plan import Plan
-from tenfold.chaos.gating.scheduler import Pacing, Scheduler
 from tenfold.chaos.gating.waiting_work import awaited_keys
 from tenfold.chaos.report.user_test import ProcessRun
 from tenfold.chaos.user_test.experiment import Experiment
-from tenfold.chaos.user_test.preloading import Preloader
+from tenfold.chaos.user_test.preloading import Preloader, Shortcuts
 from tenfold.chaos.user_test.program import SCRATCH, Program, prepare_commands
 from tenfold.chaos.user_test.runner import temporary_cluster
+from tenfold.client.cli.output import note
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
 from tenfold.client.dump import dump
@@ -30,8 +34,11 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 POLL_S = 0.005
+"""A preloaded command may take only 50 ms, so its end must be noticed quickly."""
+NAMING_WAIT_S = 5.0
+"""After this long, the user is told what the first run is waiting for. It is more than the first run's silence."""
 RESTLESS_WAIT_S = 3.0
-"""How long later runs wait for a program that never became quiet in a clean run."""
+"""How long later runs wait for a program that never became idle. It lets a restarted worker catch up."""
 
 
 @asynccontextmanager
@@ -44,87 +51,108 @@ async def program_runner(experiment: Experiment, directory: Path) -> AsyncIterat
 
 class ProgramRunner:
     def __init__(self, experiment: Experiment, cluster: LocalCluster, client: Client, directory: Path) -> None:
+        self.observer: Observer | None = None
+        """Is shown the events and decisions of the scheduler."""
         self._experiment = experiment
         self._cluster = cluster
         self._client = client
         self._directory = directory
         self._quiet_timeout_s = experiment.timeout_s
-        self._is_used = False
+        self._is_first_run = True
         self._always_awaited: set[str] = set()  # also at the end of a clean run
         self._ports = DependencyPorts(experiment.dependencies)
         self._proxies: Collection[Proxy] = ()
-        modules = experiment.explore.preload
-        self._preloader = Preloader(modules, experiment.directory, experiment.timeout_s) if modules else None
+        self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
+        self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
 
     def close(self) -> None:
         self._ports.close()
-        if self._preloader is not None:
-            self._preloader.close()
+        self._preloader.close()
 
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
-        """Reset the cluster and run the experiment. No command is left when this returns or is cancelled."""
+        """Restore the data and run the experiment. No command is left when this returns or is cancelled."""
         start_s = time.time()
-        if self._is_used:
-            await self._cluster.reset()
-        self._is_used = True
         shutil.rmtree(self._directory, ignore_errors=True)
-        commands = prepare_commands(self._experiment, self._cluster, self._directory, self._ports, self._preloader)
-        program = Program(self._experiment, commands, progress=lambda _: None)
+        shortcuts = Shortcuts(Shortcut.PRELOAD in pacing.shortcuts, Shortcut.SHORT_BACKOFF in pacing.shortcuts)
+        experiment = self._experiment
+        commands = prepare_commands(experiment, self._cluster, self._directory, self._ports, self._preloader, shortcuts)
+        is_restored = await self._starting_data.prepare(may_restore=Shortcut.SNAPSHOT in pacing.shortcuts)
+        program = Program(experiment, commands, progress=lambda _: None)
         actors = ProgramActors(program)
-        scheduler = Scheduler(plan, actors, pacing)
-        run = Run(plan, scheduler.trace)
+        driver = Driver(plan, actors, pacing, self.observer)
+        run = Run(plan, driver.trace, shortcuts=pacing.shortcuts - (set() if is_restored else {Shortcut.SNAPSHOT}))
         try:
             async with self._ports.serving(self._directory / SCRATCH) as proxies:
                 self._proxies = proxies.values()
-                await self._perform(run, program, actors, scheduler)
+                if is_restored or await self._set_up(run, program):
+                    await self._perform(run, program, actors, driver, pacing)
         finally:
             for replica in program.replicas:
                 replica.stop_restarting()
             await commands.kill_all()
+        self._is_first_run = False
         run.commands = [command.record() for command in commands.started]
         run.own_cost_s = time.time() - start_s - _covered_s(run.commands)
         return run
 
-    async def _perform(self, run: Run, program: Program, actors: ProgramActors, scheduler: Scheduler) -> None:
-        experiment = self._experiment
-        if not await program.run_step("setup", experiment.setup):
+    async def _set_up(self, run: Run, program: Program) -> bool:
+        if not await program.run_step("setup", self._experiment.setup):
             run.obstacle = program.failures[0]
-            return
-        async with self._gated(scheduler), scheduler.running():
+            return False
+        if self._is_first_run:
+            has_called_dependency = any(proxy.request_count for proxy in self._proxies)
+            has_left_process = any(command.processes() for command in program.commands.started)
+            if not has_called_dependency and not has_left_process:
+                await self._starting_data.save()
+            with suppress(TenfoldError):  # It only shows the direction in which a number moves.
+                run.initial_data = await self._read_data()
+        return True
+
+    async def _perform(self, run: Run, program: Program, actors: ProgramActors, driver: Driver, pacing: Pacing) -> None:
+        experiment = self._experiment
+        if pacing.shifts_sequences:
+            await self._starting_data.shift_sequences()
+        protocols = started_protocols(self._cluster) if self._is_first_run else None
+        async with self._gated(driver), driver.running():
             if not await program.start(actors.mark_ready):
                 run.obstacle = program.failures[0]
                 return
-            scheduler.note_start()
+            driver.note_start()
             for replica in program.replicas:
                 replica.limit_crashes()
-            is_complete = await self._finish_command(run, program, scheduler)
+            is_complete = await self._finish_command(run, program, driver)
             if is_complete:
-                is_complete = await self._finish_processes(program, scheduler)
+                is_complete = await self._finish_processes(program, driver)
             if is_complete:
                 is_complete = await program.run_step("drain", experiment.drain)
             if is_complete or experiment.invariant is not None:
-                await self._settle(run, program, scheduler)
-        if is_complete:
-            await self._dump(run)
-        await program.run_step("invariant", experiment.invariant)
-        if is_complete and not program.failures:
-            await program.run_step("check", experiment.check)
-        run.violation = next(iter(program.failures), None)
-        await self._find_waiting_work(run, program, scheduler)
+                await self._settle(run, program, driver)
+            driver.note_end()
+            run.was_cold = protocols is not None and protocols != started_protocols(self._cluster)
+            has_failed_before = bool(program.failures)
+            if is_complete:
+                await self._dump(run)
+            await program.run_step("invariant", experiment.invariant)
+            if is_complete and not program.failures:
+                await program.run_step("check", experiment.check)
+            run.violation = next(iter(program.failures), None)
+            if run.violation and not has_failed_before and not pacing.is_patient and _has_workers(program):
+                with suppress(TimeoutError):  # A write that still comes shows that the check was too early.
+                    await asyncio.wait_for(driver.wait_until_quiet(PATIENCE_S), PATIENCE_S)
+        await self._find_waiting_work(run, program)
 
-    async def _find_waiting_work(self, run: Run, program: Program, scheduler: Scheduler) -> None:
+    async def _find_waiting_work(self, run: Run, program: Program) -> None:
         """Record the keys for which the program is still waiting, unless it also does so without faults."""
         if not run.plan:
-            self._always_awaited |= awaited_keys(run.data or (), scheduler.polled_keys)
+            self._always_awaited |= awaited_keys(run.data or (), run.trace)
             return
         data = run.data
-        if run.violation is not None:  # The work may have gone on during the check.
+        if run.violation is not None and _has_workers(program):  # The work may have gone on during the check.
             with suppress(TenfoldError):
                 data = await self._read_data()
-        run.awaited_keys = awaited_keys(data or (), scheduler.polled_keys) - self._always_awaited
-        has_workers = not all(replica.has_ended for replica in program.replicas)
+        run.awaited_keys = awaited_keys(data or (), run.trace) - self._always_awaited
         only_results_are_wrong = all(failure.run.name in ("drain", "check") for failure in program.failures)
-        if run.awaited_keys and has_workers and only_results_are_wrong and not run.gave_up:
+        if run.awaited_keys and _has_workers(program) and only_results_are_wrong and not run.gave_up:
             run.may_catch_up = True
             run.data = data
 
@@ -132,32 +160,32 @@ class ProgramRunner:
         return [*await dump(self._client), *(record for proxy in self._proxies for record in proxy.records)]
 
     @asynccontextmanager
-    async def _gated(self, scheduler: Scheduler) -> AsyncIterator[None]:
-        async with open_gates(self._cluster, scheduler), AsyncExitStack() as stack:
+    async def _gated(self, driver: Driver) -> AsyncIterator[None]:
+        async with open_gates(self._cluster, driver), AsyncExitStack() as stack:
             for proxy in self._proxies:
-                await stack.enter_async_context(proxy.gated(scheduler))
+                await stack.enter_async_context(proxy.gated(driver))
             yield
 
-    async def _wait(self, is_done: Callable[[], bool], program: Program, scheduler: Scheduler) -> bool:
+    async def _wait(self, is_done: Callable[[], bool], program: Program, driver: Driver) -> bool:
         """Wait for a condition. Return False after the timeout, or with a failure if a replica keeps crashing."""
         deadline_s = time.monotonic() + self._experiment.timeout_s
         while not _fail_broken_replica(program):
             if is_done():
                 return True
-            if time.monotonic() > deadline_s + scheduler.delay_s:
+            if time.monotonic() > deadline_s + driver.delay_s:
                 break
             await asyncio.sleep(POLL_S)
         return False
 
-    async def _finish_command(self, run: Run, program: Program, scheduler: Scheduler) -> bool:
+    async def _finish_command(self, run: Run, program: Program, driver: Driver) -> bool:
         """Wait for the command, with one rerun for each fault if that is its recovery. Return whether it succeeded."""
         reruns = 0
         while (command := program.command) is not None:
-            if not await self._wait(command.has_ended, program, scheduler):
+            if not await self._wait(command.has_ended, program, driver):
                 await command.kill("timed out")
                 program.fail(command)
                 return False
-            await scheduler.finish_faults()
+            await driver.finish_faults()
             if command.succeeded:
                 break
             if not self._experiment.explore.rerun or reruns >= len(run.trace.hits):
@@ -170,11 +198,11 @@ class ProgramRunner:
             program.start_command()
         return True
 
-    async def _finish_processes(self, program: Program, scheduler: Scheduler) -> bool:
+    async def _finish_processes(self, program: Program, driver: Driver) -> bool:
         """Wait for the processes that exit by themselves, and return whether they did."""
         awaited = [replica for replica in program.replicas if replica.process.wait]
-        if await self._wait(lambda: all(replica.has_ended for replica in awaited), program, scheduler):
-            await scheduler.finish_faults()
+        if await self._wait(lambda: all(replica.has_ended for replica in awaited), program, driver):
+            await driver.finish_faults()
             return True
         for replica in awaited:
             if not replica.has_ended:
@@ -183,21 +211,39 @@ class ProgramRunner:
                 program.fail(replica.current, f"did not finish within {self._experiment.timeout_s:g} s")
         return False
 
-    async def _settle(self, run: Run, program: Program, scheduler: Scheduler) -> None:
+    async def _settle(self, run: Run, program: Program, driver: Driver) -> None:
         """Let the remaining processes finish their work."""
-        if program.failures or all(replica.has_ended for replica in program.replicas):
+        if program.failures or not _has_workers(program):
             return
+        naming = asyncio.get_running_loop().call_later(NAMING_WAIT_S, self._name_worker, driver)
         try:
-            await asyncio.wait_for(scheduler.wait_until_quiet(), self._quiet_timeout_s + scheduler.delay_s)
+            await asyncio.wait_for(driver.wait_until_quiet(), self._quiet_timeout_s + driver.delay_s)
         except TimeoutError:
             if not run.plan:
                 self._quiet_timeout_s = RESTLESS_WAIT_S
+                wait = f"so each run waits only {RESTLESS_WAIT_S:g} s for it; add a `drain` that waits for its work"
+                run.notes.append(f"the program never becomes idle ({_describe_work(driver)}), {wait}")
+        finally:
+            naming.cancel()
         _fail_broken_replica(program)
+
+    def _name_worker(self, driver: Driver) -> None:
+        if self._is_first_run:
+            note(f"waiting up to {self._quiet_timeout_s:g} s for the program to become idle: {_describe_work(driver)}")
 
     async def _dump(self, run: Run) -> None:
         """Read the final data before a check can change it. With a check, the run can do without."""
         with suppress(*([TenfoldError] if self._experiment.check else [])):
             run.data = await self._read_data()
+
+
+def _has_workers(program: Program) -> bool:
+    return not all(replica.has_ended for replica in program.replicas)
+
+
+def _describe_work(driver: Driver) -> str:
+    request = driver.scheduler.last_progress
+    return f"{request.actor} last sent {describe_shape(request.point.shape)}" if request else "it has sent no request"
 
 
 def _fail_broken_replica(program: Program) -> bool:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tenfold.chaos.explore.findings import describe_plan
 from tenfold.chaos.explore.runs import TRIED, Result
-from tenfold.chaos.explore.search import Settings
-from tenfold.chaos.explore.session import open_search, print_report, write_report
+from tenfold.chaos.explore.sentences import describe_plan
+from tenfold.chaos.explore.session import open_search, print_report, settings_for, write_report
 from tenfold.chaos.run_directory import create_run_directory
 from tenfold.chaos.user_test.options import NO_FAULTS, Options, build_experiment
 from tenfold.chaos.user_test.plan_file import planned_fault_document
@@ -33,13 +32,12 @@ async def replay(options: Options, out: Path | None, minimize: bool, output: Out
     experiment = build_experiment(options, None)
     if not experiment.plan:
         raise invalid("plan", "is empty; add a fault or remove the key")
-    settings = Settings(rules=experiment.explore, has_check=experiment.check is not None)
     directory = create_run_directory(out, f"replay-{experiment.file_name}")
-    async with open_search(experiment, settings, directory, jobs=1) as search:
+    async with open_search(experiment, settings_for(experiment), directory, jobs=1) as search:
         assessment = await search.replay(experiment.plan)
     if assessment is not None and assessment.result is Result.INCONCLUSIVE:
-        search.exploration.obstacle = "Celery itself lost a task, which may explain the failure; run the replay again"
-    elif assessment is not None and assessment.result not in TRIED:
+        search.exploration.obstacle = f"{assessment.excuses[0].evidence}, which may explain the failure; run it again"
+    elif assessment is not None and not search.exploration.obstacle and assessment.result not in TRIED:
         search.exploration.obstacle = (
             f"the plan did not take effect ({describe_plan(experiment.plan)}); "
             "if the program has changed, run `tenfold chaos explore` on this file"

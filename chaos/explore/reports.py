@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tenfold.chaos.explore.exploration import Exploration
-from tenfold.chaos.explore.findings import Finding, describe_plan
+from tenfold.chaos.explore.excuses import MAY_BE_INTENDED
+from tenfold.chaos.explore.exploration import EXAMPLES_MAX, Excused, Exploration
+from tenfold.chaos.explore.findings import Finding
 from tenfold.chaos.explore.page import Replay, write_page
 from tenfold.chaos.explore.runs import Result
+from tenfold.chaos.explore.sentences import as_sentence, describe_plan, describe_shape
 from tenfold.chaos.report.markup import format_count
 from tenfold.chaos.report.page import HTML_REPORT
 from tenfold.chaos.user_test.plan_file import planned_fault_document
@@ -22,23 +25,26 @@ from tenfold.client.cli.values import JsonObject
 
 LOG_INTERVAL_S = 5.0
 DIFFERENCES_MAX = 50
+TERMINAL_EXCUSES_MAX = 8
 CLEAR_LINE = "\r\x1b[K"
 
 
 class ProgressLine:
-    """Shows the runs done and left on stderr: in place on a terminal, and otherwise every few seconds."""
+    """Shows the plans tried and planned on stderr: in place on a terminal, and otherwise every few seconds."""
 
     def __init__(self) -> None:
         self._logged_s = 0.0
         self._logged_findings = 0
 
     def update(self, exploration: Exploration) -> None:
-        left = exploration.coverage.totals[Result.WAITING]
-        text = f"{format_count(exploration.runs, 'run')} done in {exploration.elapsed_s:.0f} s"
-        if exploration.coverage.planned:
-            text += f", {left:,} left, {format_count(len(exploration.findings), 'finding')}"
+        coverage = exploration.coverage
+        if coverage.planned:
+            text = (
+                f"{coverage.tried:,} of {format_count(coverage.planned, 'plan')} tried in {exploration.elapsed_s:.0f} s"
+            )
+            text += f", {format_count(len(exploration.findings), 'finding')}"
         else:
-            text += ", without faults"
+            text = f"{format_count(exploration.runs, 'run')} without faults done in {exploration.elapsed_s:.0f} s"
         if sys.stderr.isatty():
             print(CLEAR_LINE + text, end=" ", file=sys.stderr, flush=True)
         elif time.monotonic() > self._logged_s + LOG_INTERVAL_S or len(exploration.findings) > self._logged_findings:
@@ -78,10 +84,30 @@ class Report:
                 "planned": coverage.planned,
                 "tried": coverage.tried,
                 "requests": exploration.call_count,
+                "classes": coverage.classes,
+                "classes_tried": coverage.classes_tried,
+                "judged": coverage.judged,
+                "absorbed": coverage.absorbed,
+                "reused": coverage.reused,
                 **{result.replace(" ", "_"): coverage.totals[result] for result in Result},
             },
             "findings": list(map(_finding_document, exploration.findings, self.replays)),
             "accepted": dict(exploration.accepted),
+            "excused": [
+                {
+                    "rule": str(entry.excuse.rule),
+                    "subject": entry.excuse.subject,
+                    "evidence": entry.excuse.evidence,
+                    "place": entry.excuse.place,
+                    "plan": entry.plan,
+                    "count": entry.count,
+                }
+                for entry in exploration.excused.values()
+            ],
+            "undisturbed": [
+                f"{describe_shape(shape)} of {shape.process}" for shape in coverage.undisturbed[:EXAMPLES_MAX]
+            ],
+            "remaining_s": round(exploration.remaining_s, 1),
             "gave_up": [
                 {"faults": list(map(planned_fault_document, plan)), "reason": reason}
                 for plan, reason in exploration.gave_up.items()
@@ -95,11 +121,11 @@ class Report:
     def summary(self) -> str:
         """Return the text for the terminal."""
         exploration = self.exploration
-        lines = []
+        lines = [f"incomplete: {exploration.shortfall}", ""] if exploration.shortfall else []
         for number, (finding, replay) in enumerate(zip(exploration.findings, self.replays, strict=True), 1):
-            lines += [f"finding {number}: {finding.summary}", f"  remedy: {finding.remedy}"]
-            lines += [f"  replay: {replay.command}", f"  ids:    {' '.join(finding.ids)}", ""]
+            lines += [f"finding {number}: {finding.headline}", *_finding_lines(finding, replay), ""]
         lines += [f"accepted {identifier}: {summary}" for identifier, summary in exploration.accepted.items()]
+        lines += self._excuse_lines()
         lines += [f"note: {text}" for text in list(exploration.notes.values())[:TERMINAL_NOTES_MAX]]
         if exploration.failed_clean_run and (failure := exploration.failed_clean_run.failure):
             output = failure.run.output.splitlines()[-TERMINAL_DETAIL.output_lines :] or ["(nothing)"]
@@ -107,17 +133,43 @@ class Report:
         lines += [f"verdict: {exploration.verdict}: {exploration.reason}", f"report:  {self.directory / HTML_REPORT}"]
         return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
 
+    def _excuse_lines(self) -> list[str]:
+        """Return one example for each rule, and each difference that may be intended."""
+        intended = self.exploration.excused_by(*MAY_BE_INTENDED)
+        lines = [f"differs, and may be intended: {entry.text}" for entry in intended[:TERMINAL_EXCUSES_MAX]]
+        by_rule: dict[str, list[Excused]] = defaultdict(list)
+        for entry in self.exploration.excused.values():
+            if entry.excuse.rule not in MAY_BE_INTENDED:
+                by_rule[entry.excuse.rule].append(entry)
+        for rule, (first, *others) in by_rule.items():
+            lines.append(f"excused ({rule}): {first.text}" + (f" (and {len(others):,} more)" if others else ""))
+        return lines
+
+
+def _finding_lines(finding: Finding, replay: Replay) -> list[str]:
+    lines = [f"  {number}. {step}" for number, step in enumerate(finding.story, 1)]
+    lines.append(f"  fault:  {as_sentence(finding.trigger)}")
+    lines += [f"  {remark}" for remark in finding.reservations]
+    return [*lines, f"  remedy: {finding.remedy}", f"  replay: {replay.command}", f"  ids:    {' '.join(finding.ids)}"]
+
 
 def _finding_document(finding: Finding, replay: Replay) -> JsonObject:
     return {
         "verdict": finding.evidence.result.value,
         "ids": list(finding.ids),
         "summary": finding.summary,
+        "cause": finding.cause.key,
+        "process": finding.process,
+        "steps": list(finding.story),
+        "intermittent": finding.is_intermittent,
+        "runs": finding.runs,
+        "failed_runs": finding.failures,
+        "may_be_intended": bool(finding.doubt),
         "remedy": finding.remedy,
         "faults": list(map(planned_fault_document, finding.plan)),
         "differences": [
             {"change": difference.change.value, "place": difference.place, "text": difference.text}
-            for difference in finding.evidence.damage[:DIFFERENCES_MAX]
+            for difference in finding.damage[:DIFFERENCES_MAX]
         ],
         "also": list(map(describe_plan, finding.variants)),
         "replay": str(replay.path.absolute()),

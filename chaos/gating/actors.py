@@ -1,4 +1,4 @@
-"""What the scheduler needs from the program under test, and from the places where its requests wait."""
+"""What the driver needs from the program under test, and from the places where its requests wait."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Actor(Protocol):
         """How it died, such as "exited with code 1". It is empty while it runs, and after a success."""
 
     def is_concurrent(self) -> bool:
-        """Return whether it has several threads or subprocesses."""
+        """Return whether it has several threads, subprocesses or an event loop."""
 
     def killed(self) -> AbstractAsyncContextManager[None]:
         """Kill it, and allow a restart at the end of the block."""

@@ -1,4 +1,4 @@
-"""Connect a scheduler to the gates of a cluster's nodes."""
+"""Connect a driver to the gates of a cluster's nodes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
-from tenfold.chaos.gating.scheduler import Scheduler
+from tenfold.chaos.gating.driver import Driver
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.ports import Channel
@@ -16,8 +16,8 @@ EXPIRE_TIMEOUT_S = 30.0
 
 
 @asynccontextmanager
-async def open_gates(cluster: ClusterHandle, scheduler: Scheduler) -> AsyncIterator[None]:
-    """Let the scheduler decide about every request during the block.
+async def open_gates(cluster: ClusterHandle, driver: Driver) -> AsyncIterator[None]:
+    """Let the driver's scheduler decide about every request during the block.
 
     If a gate has broken meanwhile, requests may have passed unseen, so the end of the block raises its error.
     """
@@ -25,7 +25,7 @@ async def open_gates(cluster: ClusterHandle, scheduler: Scheduler) -> AsyncItera
         for address in cluster.addresses.values():
             channel = cluster.dial(address)
             stack.push_async_callback(channel.close)
-            await stack.enter_async_context(NodeGate(channel).serving(scheduler))
+            await stack.enter_async_context(NodeGate(channel).serving(driver))
         yield
 
 
@@ -45,9 +45,9 @@ class NodeGate:
         return list(reply.holdings)
 
     @asynccontextmanager
-    async def serving(self, scheduler: Scheduler) -> AsyncIterator[None]:
+    async def serving(self, driver: Driver) -> AsyncIterator[None]:
         await self._stream.read()  # The first event says that the gate is in place.
-        tasks = [asyncio.create_task(self._read_events(scheduler)), asyncio.create_task(self._write_decisions())]
+        tasks = [asyncio.create_task(self._read_events(driver)), asyncio.create_task(self._write_decisions())]
         try:
             yield
             for task in tasks:
@@ -59,13 +59,13 @@ class NodeGate:
             self._stream.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _read_events(self, scheduler: Scheduler) -> None:
+    async def _read_events(self, driver: Driver) -> None:
         try:
             while (event := await self._stream.read()) is not None:
                 if event.HasField("request"):
-                    scheduler.on_request(self, event.request)
+                    driver.on_request(self, event.request)
                 else:
-                    scheduler.on_reply(self, event.reply)
+                    driver.on_reply(self, event.reply)
         finally:
             self._stream.cancel()  # This releases the waiting requests.
         raise TenfoldError(Code.UNAVAILABLE, "a node has closed its gate")

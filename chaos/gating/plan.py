@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -75,6 +75,8 @@ class PlannedFault:
     action: Action
     fails_retries: bool = False
     """Whether the later attempts fail too, without taking effect."""
+    order: tuple[Point, ...] = field(default=(), compare=False)
+    """For a race that is to repeat, the conflicting calls in the order in which they must take effect."""
 
     @property
     def label(self) -> str:

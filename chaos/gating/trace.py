@@ -10,13 +10,16 @@ import re
 from collections import Counter, deque
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import lru_cache
 
 from tenfold.chaos.gating.call_site import CallSite
+from tenfold.chaos.gating.job_queues.in_use import JobQueues
+from tenfold.chaos.gating.job_queues.interface import JobQueue
 from tenfold.chaos.gating.plan import Action, PlannedFault, Point, Shape
 from tenfold.cluster.faults.rule import Rule
 from tenfold.proto.gen.fault_pb2 import FaultRule
-from tenfold.proto.gen.trace_pb2 import TracedRequest
+from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 CALLS_MAX = 5000
 EVENTS_MAX = 5000
@@ -31,6 +34,9 @@ UUID = r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 LONG_ID = re.compile(rf"{UUID}|(?<![A-Za-z0-9])[0-9a-f]{{8,32}}(?![A-Za-z0-9])")
 """Longer ones are digests, such as that of a script, which are the same in every run."""
 WORD_WITH_DIGIT = re.compile(r"(?<![A-Za-z0-9])[A-Za-z]*[0-9][A-Za-z0-9]*")
+DATE_AND_TIME = re.compile(r"(\d{4}-\d\d-\d\d)[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?")
+EPOCH_NUMBER = re.compile(r"(?<![\d.])(\d{10})(?:\d{3}){0,3}(?:\.\d+)?(?!\d)")
+"""Seconds, milliseconds, microseconds or nanoseconds since 1970."""
 
 Operation = tuple[str, str]
 """A protocol and one of its operations."""
@@ -39,6 +45,15 @@ Operation = tuple[str, str]
 def mask_ids(text: str) -> str:
     """Replace numbers and ids with `*`, so that `order:17` becomes `order:*`."""
     return WORD_WITH_DIGIT.sub("*", LONG_ID.sub("*", text))
+
+
+class Status(Enum):
+    """How far a request got. The values are those of `TracedReply.outcome`, which has a code for an error."""
+
+    PENDING = ""
+    OK = "ok"
+    DROPPED = "dropped"
+    ERROR = None
 
 
 @dataclass(eq=False, slots=True)
@@ -56,21 +71,63 @@ class Request:
     """The number of its call among those of its actor with this operation, from 1."""
     is_startup: bool = False
     """Whether it was sent before its process was ready."""
+    is_handover: bool = False
+    """Whether a fault here makes a job queue lose a job, whatever the application does."""
+    previous: Shape | None = None
+    """The shape of the call before it: that of its actor, or of its connection if the actor is concurrent."""
     may_hold_lease: bool = False
     """Whether its sender had acquired something that expires, such as a lock or a message."""
     call_site: CallSite | None = None
     """Only a runner that can look into the sender sets this."""
     outcome: str = ""
-    """"ok", "dropped" or an error code. It is empty until the request has run."""
+    """For display. Decisions use `status`."""
     result: str = ""
     is_empty: bool = False
+    """Whether it is a poll that found no work."""
+    is_miss: bool = False
+    """Whether it found nothing or changed nothing, as far as its protocol shows that."""
     holdings: tuple[str, ...] = ()
     fault: PlannedFault | None = None
     """The fault that took effect on it."""
 
+    def record_reply(self, reply: TracedReply) -> None:
+        assert self.status is Status.PENDING, "a request has one reply"
+        self.outcome = reply.outcome
+        self.result = reply.summary
+        self.is_empty = reply.is_empty
+        self.is_miss = reply.is_miss or reply.is_empty
+        self.holdings = tuple(reply.holdings)
+
+    @property
+    def status(self) -> Status:
+        return next((status for status in Status if status.value == self.outcome), Status.ERROR)
+
     @property
     def changes_data(self) -> bool:
+        """Whether such a request may change data."""
         return self.message.is_write or bool(self.holdings)
+
+    @property
+    def has_changed_data(self) -> bool:
+        """Whether this one did, although its client may not have learned of it."""
+        is_applied = self.status is Status.OK
+        is_applied |= self.status is Status.ERROR and self.fault is not None and self.fault.action.applied
+        return self.changes_data and is_applied and not self.is_miss
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the service itself declined a write, as it does for a false condition or a duplicate key."""
+        is_rejected = self.status is Status.ERROR and self.fault is None
+        return self.message.is_write and not self.is_empty and (self.is_miss or is_rejected)
+
+    @property
+    def is_delivery(self) -> bool:
+        """Whether the server chose what its sender now holds, as it does for the messages of a queue."""
+        return bool(self.holdings) and not self.message.keys
+
+    @property
+    def connection(self) -> tuple[str, str, int]:
+        return self.actor, self.message.client, self.message.pid
 
     @property
     def text(self) -> str:
@@ -99,15 +156,22 @@ def _may_overlap(ours: Collection[str], theirs: Collection[str]) -> bool:
     return not ours or not theirs or not set(ours).isdisjoint(theirs)
 
 
+class IncidentKind(Enum):
+    HOLD = auto()
+    EXPIRY = auto()
+    DEATH = auto()
+    RESTART = auto()
+
+
 @dataclass(eq=False, frozen=True, slots=True)
 class Incident:
     """Something that happened to an actor between requests. `text` follows its name, as in "is killed"."""
 
     actor: str
+    kind: IncidentKind
     text: str
     request: Request | None = None
     """The request that is held from here on, if this is the start of a hold."""
-    is_death: bool = False
 
 
 Event = Request | Incident
@@ -124,7 +188,7 @@ class ShapeCalls:
 class Trace:
     """What happened in one run. The shapes of the `generic` operations leave out the resource."""
 
-    def __init__(self, generic: Collection[Operation] = ()) -> None:
+    def __init__(self, generic: Collection[Operation] = (), job_queues: Collection[JobQueue] = ()) -> None:
         self.events: list[Event] = []
         """In the order in which they took effect, without housekeeping and empty polls."""
         self.shapes: dict[Shape, ShapeCalls] = {}
@@ -132,17 +196,27 @@ class Trace:
         self.actors: dict[str, str] = {}
         """The process of each actor that has sent a request."""
         self.concurrent_actors: set[str] = set()
-        """The actors with several threads, subprocesses or requests in flight."""
+        """The actors with several threads, subprocesses, tasks or requests in flight."""
         self.hits: dict[PlannedFault, Request] = {}
         """The request on which each fault took effect."""
         self.reached: set[PlannedFault] = set()
         """The faults whose point came. One that is not in `hits` had no effect, like a stale read of unchanged data."""
         self.retries: dict[PlannedFault, list[Request]] = {}
         """The later attempts of each call that a fault hit."""
+        self.absorbed: set[PlannedFault] = set()
+        """The faults that changed nothing, and whose call succeeded at its next attempt."""
+        self.job_queues = JobQueues(job_queues)
+        self.heartbeats: set[Shape] = set()
+        """The writes that the program was found to repeat for ever."""
+        self.polled_keys: set[str] = set()
+        """What the program kept asking for at the end."""
+        self.late_writes: Counter[Shape] = Counter()
+        """The writes that came after the runner had begun to check the data. They are neither calls nor events."""
         self.longest_pause_s = 0.0
         """The longest time in which the program made no progress, and after which it did."""
         self._generic = generic
         self._kept_count = 0
+        self._latest_calls: dict[object, Request] = {}  # by actor and by connection
         self._calls_by_operation: Counter[tuple[str, str, str]] = Counter()
         self._events_max = EVENTS_MAX
         self._skipped: deque[Event] = deque(maxlen=EVENTS_BEFORE_FAULT)
@@ -179,11 +253,22 @@ class Trace:
         calls.count += 1
         self._calls_by_operation[request.actor, request.message.protocol, request.message.operation] += 1
         request.number = self._calls_by_operation[request.actor, request.message.protocol, request.message.operation]
+        self._note_previous(request)
         if self._kept_count >= CALLS_MAX and len(calls.kept) > 2:
             calls.kept[-1] = request
         else:
             calls.kept.append(request)
             self._kept_count += 1
+
+    def _note_previous(self, request: Request) -> None:
+        latest = self._latest_calls.get(
+            request.connection if request.actor in self.concurrent_actors else request.actor
+        )
+        if latest is not None:
+            request.previous = latest.previous if latest.is_empty else latest.point.shape
+        if len(self._latest_calls) > CALLS_MAX:  # The program opens a connection for each request.
+            self._latest_calls.clear()
+        self._latest_calls[request.actor] = self._latest_calls[request.connection] = request
 
     def withdraw_call(self, request: Request) -> None:
         """Stop counting a call that turned out to be an empty poll, unless its shape has had another since."""
@@ -208,13 +293,33 @@ class Trace:
         kept = self.shapes[point.shape].kept if point.shape in self.shapes else []
         return next((request for request in kept if request.point == point), None)
 
+    @property
+    def requests(self) -> list[Request]:
+        """The kept requests in the order in which they took effect."""
+        return [event for event in self.events if isinstance(event, Request)]
+
+    def incidents(self, kind: IncidentKind) -> list[Incident]:
+        return [event for event in self.events if isinstance(event, Incident) and event.kind is kind]
+
+    def attempts(self, fault: PlannedFault) -> list[Request]:
+        """Return the request that a fault hit, and its retries."""
+        return [self.hits[fault], *self.retries.get(fault, ())]
+
+    def requests_before(self, last: Event) -> list[Request]:
+        """Return the kept requests that took effect before an event."""
+        end = self.events.index(last) if last in self.events else 0
+        return [event for event in self.events[:end] if isinstance(event, Request)]
+
     def requests_after(self, first: Event) -> list[Request]:
         """Return the kept requests that took effect after an event."""
         start = self.events.index(first) + 1 if first in self.events else len(self.events)
         return [event for event in self.events[start:] if isinstance(event, Request)]
 
+    def arrival_of(self, request: Request) -> Event:
+        """Return the start of a request's hold, or the request itself if it was not held."""
+        return next((hold for hold in self.incidents(IncidentKind.HOLD) if hold.request is request), request)
+
     def requests_overtaking(self, held: Request) -> list[Request]:
         """Return the kept requests that took effect while `held` was held."""
-        start = next((event for event in self.events if isinstance(event, Incident) and event.request is held), held)
-        later = self.requests_after(start)
+        later = self.requests_after(self.arrival_of(held))
         return later[: later.index(held)] if held in later else []

@@ -13,22 +13,24 @@ import sys
 from contextlib import suppress
 from multiprocessing.connection import Connection
 
+from tenfold.chaos.explore.clean_runs import FIRST_QUIET_S
+from tenfold.chaos.explore.evidence import CleanTraces
 from tenfold.chaos.explore.exploration import Exploration
-from tenfold.chaos.explore.findings import describe_failure, describe_plan
 from tenfold.chaos.explore.page import Replay
 from tenfold.chaos.explore.planner import Planner
 from tenfold.chaos.explore.reports import Report
 from tenfold.chaos.explore.runs import Result, Run
-from tenfold.chaos.explore.search import FIRST_QUIET_S, Search, Settings
-from tenfold.chaos.explore.selection import parse_selection
+from tenfold.chaos.explore.search import Search, Settings
+from tenfold.chaos.explore.sentences import describe_failure, describe_plan
+from tenfold.chaos.gating.pacing import Pacing
 from tenfold.chaos.gating.plan import Plan, PlannedFault
-from tenfold.chaos.gating.scheduler import Pacing
 from tenfold.chaos.gating.trace import ANY_RESOURCE, Request
 from tenfold.chaos.pytest_explore.messages import Case, CaseResult
 from tenfold.chaos.pytest_explore.replay_file import write_replay
 from tenfold.chaos.pytest_explore.runner import CaseRunner, PytestProcess
 from tenfold.chaos.pytest_explore.sharing import Ledger, NarrowedSelection, code_under_test, fault_key
 from tenfold.chaos.user_test.experiment import ExploreRules
+from tenfold.chaos.user_test.selection import parse_selection
 from tenfold.client.clusters import create_client
 from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -53,7 +55,9 @@ class CaseSearch:
         self._is_conclusive: dict[str, bool] = {}
         self._selection = NarrowedSelection(parse_selection(case.faults, (), ()).choices, is_wanted=self._is_wanted)
         rules = ExploreRules(strict=case.strict)
-        settings = Settings(self._selection, rules, has_check=True, budget_s=case.budget_s, accepted=case.accepted)
+        settings = Settings(
+            self._selection, rules, has_check=True, budget_s=case.budget_s, accepted=case.accepted, chains=False
+        )
         self._search = Search([self], settings, lambda _: None)
 
     def _is_wanted(self, fault: PlannedFault, request: Request) -> bool:
@@ -72,7 +76,7 @@ class CaseSearch:
 
     async def explore(self) -> CaseResult:
         test = self._case.node_id
-        planned = len(list(Planner([self._first.trace], self._selection).single_faults()))
+        planned = len(list(Planner(CleanTraces([self._first.trace]), self._selection).single_faults()))
         if not planned:
             return CaseResult(test, "shared" if self._has_shared else "spared")
         if self._case.budget_s <= 0:
@@ -98,10 +102,11 @@ class CaseSearch:
     def _note_unnoticed_damage(self, run: Run) -> bool:
         """Return whether the test passed with other data than in its clean runs. Another test may check that data."""
         exploration = self._search.exploration
-        if run.failure or run.data is None or exploration.baseline is None:
+        baseline = self._search.knowledge.baseline
+        if run.failure or run.data is None or baseline is None:
             return False
-        differences = exploration.baseline.compare(run.data)
-        if damage := next((difference for difference in differences if not difference.allowed_because), None):
+        differences = baseline.compare(run.data)
+        if damage := next(iter(differences), None):
             text = f"the test passes after {describe_plan(run.plan)}, although {damage.text}"
             exploration.add_note(damage.place, text)
         return bool(differences)

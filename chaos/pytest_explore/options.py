@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from tenfold.chaos.explore.accepted import read_accepted
-from tenfold.chaos.explore.selection import CRASH, parse_selection
 from tenfold.chaos.pytest_explore.messages import PROCESS
 from tenfold.chaos.pytest_explore.replay_file import ReplayFile, read_replay
 from tenfold.chaos.user_test.options import parse_duration_option
+from tenfold.chaos.user_test.selection import CRASH, parse_selection
 from tenfold.cluster.errors import TenfoldError, invalid
 
 MARKER = "tenfold_explore"

@@ -11,9 +11,10 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 from tenfold.chaos.explore.runs import Run
+from tenfold.chaos.gating.driver import Driver
 from tenfold.chaos.gating.node_gate import open_gates
+from tenfold.chaos.gating.pacing import Pacing
 from tenfold.chaos.gating.plan import Plan
-from tenfold.chaos.gating.scheduler import Pacing, Scheduler
 from tenfold.chaos.gating.trace import Request
 from tenfold.chaos.pytest_explore.messages import INTERRUPT, PROCESS, Case, Ending, Origin, Phase, RunTest
 from tenfold.chaos.pytest_explore.propagation import has_failed_openly
@@ -100,13 +101,13 @@ class CaseRunner:
 
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
         process = self._process
-        scheduler = Scheduler(plan, process, pacing)
-        run = Run(plan, scheduler.trace)
+        driver = Driver(plan, process, pacing)
+        run = Run(plan, driver.trace)
         start_s = time.time()
         process.phase = Phase.FIXTURE
         process.has_used_cluster |= self.run_count > 0 or self._case.is_marked
-        async with open_gates(self._cluster, scheduler), scheduler.running():
-            watchdog = asyncio.create_task(self._interrupt_when_late(scheduler))
+        async with open_gates(self._cluster, driver), driver.running():
+            watchdog = asyncio.create_task(self._interrupt_when_late(driver))
             try:
                 ending, is_reset_due = await self._follow(run)
             finally:
@@ -140,12 +141,12 @@ class CaseRunner:
             process.control.send(is_reset_due)
         return message, is_reset_due
 
-    async def _interrupt_when_late(self, scheduler: Scheduler) -> None:
+    async def _interrupt_when_late(self, driver: Driver) -> None:
         """Interrupt a rerun that hangs, and then each cleanup that does. The first run may be in a debugger."""
         deadline_s = time.monotonic() + self._timeout_s
         while self.run_count:
             await asyncio.sleep(INTERRUPT_INTERVAL_S)
-            if time.monotonic() > deadline_s + scheduler.delay_s:
+            if time.monotonic() > deadline_s + driver.delay_s:
                 self._process.interrupt()
                 deadline_s += self._timeout_s
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from tenfold.chaos.explore.selection import Selection
 from tenfold.chaos.gating.plan import HOLDS, PlannedFault
 from tenfold.chaos.gating.trace import Request, Trace
 from tenfold.chaos.pytest_explore.messages import Layer, Origin
+from tenfold.chaos.user_test.selection import Selection
 
 TESTS_PER_FAULT_MAX = 5
 """A fault that had no effect, or whose damage went unnoticed, is tried in this many tests."""

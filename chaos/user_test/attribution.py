@@ -16,9 +16,14 @@ def find_sender(message: TracedRequest, commands: Sequence[RunningCommand]) -> R
     inode = 0 if message.pid else peer_socket_inode(_split(message.client), _split(message.server))
     for command in commands:
         for process in command.processes():
-            if process.pid == message.pid or (inode and _has_socket(process.pid, inode)):
+            if process.pid == message.pid or (inode and _has_descriptor(process.pid, f"socket:[{inode}]")):
                 return command
     return None
+
+
+def has_event_loop(pid: int) -> bool:
+    """Return whether a process uses epoll, as asyncio, gevent and Node.js do to run several tasks in one thread."""
+    return _has_descriptor(pid, "anon_inode:[eventpoll]")
 
 
 def _split(address: str) -> tuple[str, int]:
@@ -26,11 +31,11 @@ def _split(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port) if port.isdecimal() else 0
 
 
-def _has_socket(pid: int, inode: int) -> bool:
-    """Return whether a process has this socket open. Processes and descriptors may disappear meanwhile."""
+def _has_descriptor(pid: int, target: str) -> bool:
+    """Return whether a process has this open. Processes and descriptors may disappear meanwhile."""
     with suppress(OSError):
         for descriptor in os.listdir(f"/proc/{pid}/fd"):
             with suppress(OSError):
-                if os.readlink(f"/proc/{pid}/fd/{descriptor}") == f"socket:[{inode}]":
+                if os.readlink(f"/proc/{pid}/fd/{descriptor}") == target:
                     return True
     return False

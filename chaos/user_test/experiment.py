@@ -221,7 +221,10 @@ class ExploreRules:
     faults: str | None = None
     """The faults to try, in the form of `--faults`. None selects the default ones."""
     preload: tuple[str, ...] = ()
-    """The Python modules that are imported once for all runs."""
+    """The Python modules that are imported once for all runs, besides those that the commands are seen to import."""
+    thorough: bool = False
+    """Whether every plan runs by itself and with the real back-off, instead of being assumed to behave like another."""
+    no_preload: bool = False
 
 
 @dataclass(frozen=True)

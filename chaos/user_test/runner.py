@@ -16,7 +16,8 @@ from tenfold.chaos.dependencies.ports import DependencyPorts
 from tenfold.chaos.dependencies.proxy import Proxy
 from tenfold.chaos.faults.convergence import wait_until_converged
 from tenfold.chaos.faults.steps import RecoveryError
-from tenfold.chaos.gating.waiting_work import awaited_keys, describe_wait
+from tenfold.chaos.gating.job_queues.in_use import JobQueues
+from tenfold.chaos.gating.waiting_work import describe_wait
 from tenfold.chaos.running_cluster import with_stable_endpoints
 from tenfold.chaos.user_test.experiment import Experiment, Scope, StopCondition
 from tenfold.chaos.user_test.injector import Injector
@@ -112,7 +113,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         if any(fault.scope is Scope.PROCESS for fault in (*experiment.faults, *experiment.timeline)):
             await stack.enter_async_context(watching_work(cluster, commands, run.injector.work))
         await run.perform()
-        waits = await _describe_waiting_work(cluster) if program.failures and program.replicas else []
+        waits = await _describe_waiting_work(cluster, run.injector.work.job_queues) if program.failures else []
     await run.injector.collect_hits(sample_log)
     return Outcome(
         experiment,
@@ -135,12 +136,12 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
     )
 
 
-async def _describe_waiting_work(cluster: ClusterHandle) -> list[str]:
+async def _describe_waiting_work(cluster: ClusterHandle, job_queues: JobQueues) -> list[str]:
     """Return a note if a job queue still has jobs that it will deliver after a timeout."""
     with suppress(TenfoldError):
-        if cluster.is_local and await cluster.has_used_protocol("redis"):
+        if cluster.is_local and any(job_queues):
             async with create_client(cluster) as client:
-                if keys := awaited_keys(await dump(client)):
+                if keys := job_queues.parked_jobs(await dump(client)):
                     return [f"{describe_wait(keys)}, so it may not be lost"]
     return []
 

@@ -10,7 +10,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from tenfold.chaos.gating.housekeeping import is_framework_housekeeping
+from tenfold.chaos.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.gating.trace import LONG_ID
 from tenfold.chaos.user_test.attribution import find_sender
 from tenfold.chaos.user_test.commands import Commands, RunningCommand
@@ -50,6 +50,7 @@ class WorkLog:
     """An execution is at work if it has given the strongest evidence that its process is known to give."""
 
     def __init__(self) -> None:
+        self.job_queues = JobQueues()
         self._executions: dict[RunningCommand, _Execution] = defaultdict(_Execution)
         self._strongest: dict[str, Evidence] = defaultdict(lambda: Evidence.NONE)
         self._earlier_writes: dict[str, Counter[str]] = defaultdict(Counter)
@@ -57,7 +58,8 @@ class WorkLog:
     def add(self, command: RunningCommand, finished: FinishedRequest) -> None:
         request, reply = finished.request, finished.reply
         execution = self._executions[command]
-        if request.is_housekeeping or is_framework_housekeeping(request) or reply.outcome != "ok":
+        self.job_queues.observe(request)
+        if request.is_housekeeping or self.job_queues.is_housekeeping(request) or reply.outcome != "ok":
             return
         if reply.is_empty and request.may_block:
             execution.is_idle = True

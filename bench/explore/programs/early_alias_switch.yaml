@@ -4,4 +4,3 @@ processes:
     command: python early_alias_switch.py run "$@"
     wait: true
 check: python early_alias_switch.py check
-explore: {preload: elasticsearch}

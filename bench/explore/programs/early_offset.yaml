@@ -4,4 +4,3 @@ processes:
   worker:
     command: python early_offset.py run "$@"
 check: python early_offset.py check
-explore: {preload: confluent_kafka}

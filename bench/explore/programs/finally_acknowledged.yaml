@@ -4,4 +4,3 @@ processes:
   worker:
     command: python finally_acknowledged.py run "$@"
 check: python finally_acknowledged.py check
-explore: {preload: aws_models}

@@ -1,4 +1,3 @@
 setup: python first_page.py setup
 command: python first_page.py run "$@"
 check: python first_page.py check
-explore: {preload: aws_models}

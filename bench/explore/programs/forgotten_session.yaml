@@ -2,4 +2,3 @@
 setup: python forgotten_session.py setup
 command: python forgotten_session.py run "$@"
 check: python forgotten_session.py check
-explore: {preload: pymongo}

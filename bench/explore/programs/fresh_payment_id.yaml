@@ -2,4 +2,3 @@
 setup: python fresh_payment_id.py setup
 command: python fresh_payment_id.py run "$@"
 check: python fresh_payment_id.py check
-explore: {preload: psycopg}

@@ -1,4 +1,4 @@
 command: python no_timeout.py run "$@"
 check: python no_timeout.py check
 timeout: 6s
-explore: {preload: redis, faults: hang}
+explore: {faults: hang}

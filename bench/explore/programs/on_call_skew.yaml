@@ -6,4 +6,3 @@ processes:
     replicas: 2
     wait: true
 check: python on_call_skew.py check
-explore: {preload: psycopg}

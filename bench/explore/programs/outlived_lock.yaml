@@ -5,4 +5,3 @@ processes:
     replicas: 2
     wait: true
 check: python outlived_lock.py check
-explore: {preload: redis}

@@ -1,4 +1,3 @@
 setup: python restarted_cursor.py setup
 command: python restarted_cursor.py run "$@"
 check: python restarted_cursor.py check
-explore: {preload: pymongo}

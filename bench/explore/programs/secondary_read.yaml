@@ -1,3 +1,3 @@
 command: python secondary_read.py run "$@"
 check: python secondary_read.py check
-explore: {preload: pymongo, faults: [default, stale-reads]}
+explore: {faults: [default, stale-reads]}

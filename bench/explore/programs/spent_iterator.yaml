@@ -1,4 +1,3 @@
 # Held out: written from the manual alone.
 command: python spent_iterator.py run "$@"
 check: python spent_iterator.py check
-explore: {preload: neo4j}

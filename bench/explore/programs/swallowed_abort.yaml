@@ -2,4 +2,3 @@
 setup: python swallowed_abort.py setup
 command: python swallowed_abort.py run "$@"
 check: python swallowed_abort.py check
-explore: {preload: psycopg}

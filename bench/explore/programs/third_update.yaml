@@ -1,4 +1,3 @@
 setup: python third_update.py setup
 command: python third_update.py run "$@"
 check: python third_update.py check
-explore: {preload: aws_models}

@@ -1,4 +1,3 @@
 setup: python unprocessed_items.py setup
 command: python unprocessed_items.py run "$@"
 check: python unprocessed_items.py check
-explore: {preload: aws_models}

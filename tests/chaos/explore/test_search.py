@@ -1,215 +1,437 @@
-"""The scheduler, the planner and the search together, on programs that are functions over a dict of counters."""
+"""The scheduler, the planner and the search together: what is tried, in which order, and what the verdict rests on."""
 
 import asyncio
 import itertools
-from collections import Counter
-from dataclasses import dataclass, replace
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from tenfold.chaos.explore import journal
 from tenfold.chaos.explore.accepted import read_accepted
-from tenfold.chaos.explore.comparison import Baseline
+from tenfold.chaos.explore.agenda import Scope, Shard
 from tenfold.chaos.explore.page import Replay
 from tenfold.chaos.explore.reports import Report
-from tenfold.chaos.explore.runs import Run, assess
-from tenfold.chaos.explore.search import Search, Settings
-from tenfold.chaos.explore.selection import parse_selection
-from tenfold.chaos.gating import trace as trace_module
-from tenfold.chaos.gating.scheduler import FAILED_ATTEMPTS_MAX, Pacing, Scheduler
-from tenfold.chaos.gating.waiting_work import awaited_keys
-from tenfold.chaos.report.user_test import ProcessRun
+from tenfold.chaos.explore.runs import Result
+from tenfold.chaos.explore.session import parse_shard
+from tenfold.chaos.gating.pacing import Shortcut
+from tenfold.chaos.gating.scheduler import FAILED_ATTEMPTS_MAX
 from tenfold.chaos.user_test.experiment import Experiment, ExploreRules
 from tenfold.chaos.user_test.experiment_file import Overrides, format_experiment, read_experiment
-from tenfold.chaos.user_test.outcome import Failure
-from tenfold.client.dump import Contract, Record
+from tenfold.chaos.user_test.selection import parse_selection
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.faults.rule import Rule
-from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
-
-OFFERED = [Rule(kind, protocol="redis").to_message() for kind in ("error", "lose-reply")]
-FAILED = Failure(ProcessRun("check", "", 0, 0, "exited", 1), "the check exited with code 1")
+from tests.chaos.explore import programs
+from tests.chaos.explore.world import Program, Rejected, explore, in_virtual_time, rules
 
 
-class Store:
-    """The gate, the only actor and the service of one run."""
+def sets(count=5):
+    async def command(client):
+        for number in range(count):
+            await client.set(f"key:{number}", 1)
 
-    name = process = "command"
-    is_ready = True
-    failure = ""
-
-    def __init__(self, plan, pacing):
-        self.data = Counter()
-        self.scheduler = Scheduler(plan, self, pacing)
-        self._ids = itertools.count(1)
-
-    def sender_of(self, message):
-        return self
-
-    def is_concurrent(self):
-        return False
-
-    def decide(self, decision):
-        self._decision = decision
-
-    def send(self, op, key, value=0, attempts=1, is_empty=False, shape=""):
-        for _ in range(attempts):
-            text = f"{op} {key} {value}"
-            id = next(self._ids)
-            fields = {
-                "resources": key.split(),
-                "summary": text,
-                "digest": text.encode(),
-                "is_write": True,
-                "faults": OFFERED,
-            }
-            self.scheduler.on_request(self, TracedRequest(id=id, protocol="redis", operation=op, shape=shape, **fields))
-            fault = self._decision.fault.kind
-            outcome = "dropped" if self._decision.drop else "LOADING" if fault == "error" else "ok"
-            if outcome == "ok":
-                self.data[key] = value if op == "SET" else self.data[key] + value
-            self.scheduler.on_reply(self, TracedReply(id=id, outcome=outcome, fault=fault, is_empty=is_empty))
-            if outcome == "ok" and not fault:
-                return
-        raise ConnectionError
+    return command
 
 
-@dataclass
-class Runner:
-    program: object
-    check: object = None
-
-    async def run(self, plan, pacing):
-        await asyncio.sleep(0)
-        store = Store(plan, pacing)
-        run = Run(plan, store.scheduler.trace)
-        try:
-            self.program(store)
-        except ConnectionError:
-            return replace(run, gave_up=FAILED)
-        run.data = [Record("redis", "0", key, value, Contract.EXACT) for key, value in store.data.items()]
-        run.violation = FAILED if self.check and not self.check(store.data) else None
-        return run
+def report_of(exploration, directory):
+    report = Report("test", exploration, directory, [Replay(Path("finding.yaml"), "")] * len(exploration.findings))
+    report.write_files()
+    return report
 
 
-async def explore(program, check=None, faults=None, jobs=1, **settings):
-    settings = Settings(parse_selection(faults, ["command"], ()), has_check=check is not None, **settings)
-    search = Search([Runner(program, check)] * jobs, settings, lambda _: None)
-    await search.explore()
-    return search.exploration
+def faults_of(program):
+    """Return every fault that the runs of a program were given."""
+    return [fault for plan, pacing in program.runs for fault in (*plan, *pacing.chain)]
 
 
-def sets(store):
-    for number in range(5):
-        store.send("SET", f"key:{number}", 1, attempts=3)
+# -- classes, rounds and reductions ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("jobs", [1, 3])
-async def test_a_correct_program_is_ok_after_every_fault_at_every_request(jobs):
-    exploration = await explore(sets, jobs=jobs)
-    assert exploration.verdict == "ok"
-    assert exploration.is_complete
-    assert exploration.reason == "nothing was found in 25 of 25 plans for 5 requests; the program gave up in 10"
+def test_a_thorough_search_runs_every_fault_at_every_request_by_itself(jobs):
+    program = Program(sets())
+    exploration = explore(program, jobs=jobs, thorough=True)
+    assert (exploration.verdict, exploration.is_complete) == ("ok", True)
+    assert exploration.reason == "nothing was found in 35 of 35 plans for 5 requests; the program gave up in 15"
+    assert exploration.runs == 35 + len(exploration.clean)
 
 
-async def test_a_request_in_the_middle_of_its_shape_is_found():
-    def program(store):
+def test_a_loop_gets_faults_at_the_first_second_and_last_call_of_each_class_in_that_order():
+    program = Program(sets(20))
+    exploration = explore(program, "lose-reply")
+    # The first call has no predecessor, so it is a class of its own.
+    assert [fault.point.occurrence for fault in faults_of(program)] == [1, 2, 3, 20]
+    assert (exploration.is_complete, exploration.coverage.classes, exploration.coverage.classes_tried) == (True, 2, 2)
+    assert "16 more are assumed to behave like one that ran (--thorough runs them)" in exploration.reason
+
+
+def test_a_bug_at_one_value_of_a_loop_needs_a_thorough_search():
+    async def command(client):
         for number in range(1, 10):
-            store.send("INCRBY", "n", 5 if number == 6 else 0, attempts=3)
+            await client.incr("n", 5 if number == 6 else 0)
 
-    (finding,) = (await explore(program)).findings
+    assert explore(command).verdict == "ok"
+    (finding,) = explore(command, thorough=True).findings
     assert finding.summary == (
         "The sixth INCRBY of the command (redis: n 5) is applied twice when its reply is lost: "
-        "redis:0/n is 10 instead of 5."
+        "redis:db0/n is 10 instead of 5."
     )
 
 
-async def test_each_cause_has_one_finding():
-    def program(store):
-        for key in "xyxyxy":
-            store.send("INCRBY", key, 1, attempts=3)
+def test_the_call_after_a_flush_has_a_class_of_its_own():
+    async def command(client):
+        for number in range(1, 20):
+            if number == 10:
+                await client.set("flushed", 1)
+            await client.incr("n", 5 if number == 10 else 0)
 
-    assert [finding.plan[0].point.shape.resource for finding in (await explore(program)).findings] == ["x", "y"]
+    assert explore(command).verdict == "differs"
 
 
-async def test_an_error_handler_gets_a_second_fault():
-    def program(store):
-        store.send("SET", "balance", 90, attempts=3)
+def test_calls_of_a_class_that_end_differently_all_get_their_plans():
+    async def command(client):
+        for number in range(1, 10):
+            client.attempts = 1 if number == 9 else 3
+            await client.incr("n", 5 if number == 6 else 0)
+
+    assert explore(command, "lose-reply").verdict == "differs"
+
+
+def test_faults_that_retries_absorb_share_their_runs():
+    async def command(client):
+        for key in "abcdef":
+            await client.set(key, 1)
+
+    exploration = explore(command, "error")
+    assert (exploration.coverage.tried, exploration.coverage.absorbed) == (6, 6)
+    assert exploration.runs == len(exploration.clean) + 1
+
+
+def test_a_chain_ends_at_the_fault_that_is_not_absorbed_and_blames_that_one():
+    async def command(client):
+        await client.set("a", 1)
+        client.attempts = 1
+        with suppress(ConnectionError):
+            await client.set("b", 1)
+        client.attempts = 3
+        await client.set("c", 1)
+
+    exploration = explore(command, "error")
+    assert [[fault.point.shape.resource for fault in finding.plan] for finding in exploration.findings] == [["b"]]
+    assert exploration.coverage.totals[Result.PASSED] == 2
+
+
+def test_a_client_that_remembers_its_failures_is_caught_with_the_whole_chain():
+    async def command(client):
+        client.attempts, failures = 1, 0
+        for key in "abc":
+            try:
+                await client.set(key, 1)
+            except ConnectionError:
+                failures += 1
+                await client.set(key, 1)
+        if failures < 3:  # A circuit breaker has opened otherwise.
+            await client.get("a")
+            await client.set("total", 3)
+
+    (finding,) = explore(Program(command, check=lambda data: "total" in data.keys), "error").findings
+    assert len(finding.plan) == 3
+
+
+@pytest.mark.parametrize(
+    ("has_call_ids", "thorough", "assumed"), [(True, False, 8), (False, False, 0), (True, True, 0)]
+)
+def test_rejections_that_a_library_retries_alike_run_once_at_each_call(has_call_ids, thorough, assumed):
+    async def command(client):
+        for key in "abcde":
+            await client.set(key, 1)
+
+    program = Program(command, has_call_ids=has_call_ids)
+    exploration = explore(program, "error,throttle,lose-request", thorough=thorough, chains=False)
+    assert exploration.coverage.totals[Result.ASSUMED] == assumed
+
+
+def test_a_throttle_that_outlasts_the_retries_reaches_its_own_handler():
+    async def command(client):
+        await client.set("first", 1)
         try:
-            store.send("SET", "ticket", 1)
-        except ConnectionError:
-            store.send("SET", "ticket", 0, attempts=3)
-            store.send("INCRBY", "balance", 10, attempts=3)
+            await client.set("order", 1)
+        except Rejected as rejection:
+            if rejection.args != ("throttle",):
+                raise
 
-    (finding,) = (await explore(program, lambda data: data["balance"] + 10 * data["ticket"] == 100)).findings
+    (finding,) = explore(Program(command, has_call_ids=True)).findings
+    assert (finding.plan[0].label, finding.cause.key) == ("throttle, all retries", "ignored-error")
+
+
+def test_an_error_handler_gets_a_second_fault():
+    async def command(client):
+        await client.set("balance", 90)
+        try:
+            await client.set("ticket", 1)
+        except ConnectionError:
+            await client.set("ticket", 0)
+            await client.incr("balance", 10)
+
+    program = Program(command, check=lambda data: data.keys["balance"] + 10 * data.keys["ticket"] == 100)
+    (finding,) = explore(program).findings
     assert [fault.point.shape.operation for fault in finding.plan] == ["SET", "INCRBY"]
 
 
 @pytest.mark.parametrize(("attempts", "verdict"), [(FAILED_ATTEMPTS_MAX, "violation"), (FAILED_ATTEMPTS_MAX + 1, "ok")])
-async def test_all_retries_fail_up_to_a_limit(attempts, verdict):
-    exploration = await explore(lambda store: store.send("SET", "x", 1, attempts), rules=ExploreRules(strict=True))
-    assert exploration.verdict == verdict
+def test_all_retries_fail_up_to_a_limit(attempts, verdict):
+    assert explore(Program(sets(1), attempts=attempts), strict=True).verdict == verdict
+
+
+def test_points_hold_although_names_and_empty_polls_vary():
+    names = map("".join, itertools.product("ghijklmn", repeat=3))
+    polls = itertools.count()
+
+    async def command(client):
+        for _ in range(next(polls)):
+            await client.move("jobs", "taken")
+        await client.set(next(names), 1)
+
+    coverage = explore(command).coverage
+    assert coverage.tried == coverage.planned == 7
+
+
+# -- order -------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("pair", [programs.counter, programs.cache_aside, programs.consumer, programs.credit])
+def test_the_likely_bug_falls_within_the_first_plans(pair):
+    exploration = explore(pair(naive=True), fail_fast=True)
+    assert exploration.findings
+    assert exploration.coverage.tried <= 4
+
+
+def test_the_write_under_a_lock_is_stalled_before_the_lock_itself_gets_a_fault():
+    async def worker(client):
+        while not await client.set("lock", client.name, nx=True, ex="lease"):
+            await asyncio.sleep(0.1)
+        await client.set("n", (await client.get("n") or 0) + 1)
+        await client.delete("lock")
+
+    program = Program(workers={"worker.1": worker, "worker.2": worker}, check=lambda data: data.keys["n"] == 2)
+    (finding,) = explore(program, "stall,race,throttle,lose-reply", fail_fast=True).findings
+    assert finding.cause.key == "lock-outlived"
+    assert {fault.point.shape.resource for fault in faults_of(program)} == {"n"}
+
+
+def test_a_process_that_runs_nothing_during_a_hold_gets_its_other_races_last():
+    async def command(client):
+        for key in "abc":
+            await client.set(key, await client.get(key) or 1)
+
+    program = Program(command, has_tasks=True)
+    explore(program, "race,error", chains=False)
+    kinds = [fault.action.kind for fault in faults_of(program)]
+    assert kinds == ["race", *["error"] * 6, *["race"] * 5]
+
+
+def test_a_replay_fixes_the_order_of_a_race_although_the_rival_has_become_slower():
+    delays = {"late": 0.2}
+
+    async def early(client):
+        await client.set("n", (await client.get("n") or 0) + 1)
+
+    async def late(client):
+        await asyncio.sleep(delays["late"])
+        await early(client)
+
+    async def command(client):
+        await asyncio.gather(early(client), late(client))
+
+    program = Program(command, check=lambda data: data.keys["n"] == 2, has_tasks=True)
+    exploration = explore(program, "race", fail_fast=True)
+    (fault,) = exploration.findings[0].plan
+    assert [(point.shape.operation, point.occurrence) for point in fault.order] == [
+        ("GET", 1),
+        ("GET", 2),
+        ("SET", 2),
+        ("SET", 1),
+    ]
+    delays["late"] = 3.0
+    pacing = program.runs[-1][1]
+    unordered = replace(fault, order=())
+    assert in_virtual_time(program.run((fault,), pacing)).violation
+    assert not in_virtual_time(program.run((unordered,), pacing)).violation
+
+
+# -- what ok rests on --------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("arguments", "reason"),
+    ("program", "options", "reason"),
     [
-        ({"program": lambda store: None}, "sent no request"),
-        ({"program": sets, "check": lambda data: False}, "fails without any fault"),
-        ({"program": sets, "faults": "duplicate"}, "apply to none"),
-        ({"program": sets, "budget_s": 0}, "the budget ended"),
+        (Program(lambda client: asyncio.sleep(0)), {}, "sent no request"),
+        (Program(sets(), check=lambda data: False), {}, "fails by itself"),
+        (Program(sets()), {"faults": "duplicate"}, "apply to none"),
+        (Program(sets()), {"budget_s": 0}, "the budget ended"),
+        (Program(sets(), attempts=1), {}, "gave up in all 16 plans that were tried; add --invariant"),
     ],
 )
-async def test_nothing_is_ok_without_a_test(arguments, reason):
-    exploration = await explore(**arguments)
+def test_nothing_is_ok_without_a_judged_plan(program, options, reason):
+    exploration = explore(program, **options)
     assert (exploration.verdict, exploration.exit_code) == ("unknown", 2)
     assert reason in exploration.reason
 
 
-async def test_a_failure_that_does_not_recur_is_mentioned_but_is_no_finding():
+def test_an_invariant_judges_the_runs_in_which_the_program_gave_up():
+    assert explore(Program(sets(), attempts=1, invariant=lambda data: True), "error").verdict == "ok"
+
+
+@pytest.mark.parametrize(("requires_complete", "exit_code"), [(False, 0), (True, 2)])
+def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path, requires_complete, exit_code):
+    async def command(client):
+        await asyncio.sleep(10)
+        for key in "abc":
+            await client.set(key, 1)
+
+    exploration = explore(command, "lose-reply", budget_s=35, requires_complete=requires_complete)
+    report = report_of(exploration, tmp_path)
+    assert (exploration.exit_code, report.document()["complete"]) == (exit_code, False)
+    assert report.summary().splitlines()[0] == (
+        "incomplete: the budget ended with 2 plans left, which need about 20 s more. "
+        "These requests were never disturbed: SET b of command; SET c of command"
+    )
+    assert "Incomplete" in (tmp_path / "report.html").read_text()
+
+
+def test_a_check_that_failed_once_under_a_fault_is_an_intermittent_finding(tmp_path):
     runs = itertools.count()
-    exploration = await explore(sets, lambda data: next(runs) != 3)
-    assert exploration.findings == []
-    assert "1 failed once but not again" in exploration.reason
+    exploration = explore(Program(sets(), check=lambda data: next(runs) != 2))
+    (finding,) = report_of(exploration, tmp_path).document()["findings"]
+    assert exploration.verdict == "violation"
+    assert (finding["intermittent"], finding["failed_runs"], finding["runs"]) == (True, 1, 5)
 
 
-async def test_points_hold_although_names_and_empty_polls_vary():
-    names = map("".join, itertools.product("ghijklmn", repeat=3))
-    polls = itertools.count()
-
-    def program(store):
-        for _ in range(next(polls)):
-            store.send("LPOP", "jobs", is_empty=True)
-        store.send("SET", next(names), 1, attempts=3)
-
-    coverage = (await explore(program)).coverage
-    assert coverage.tried == coverage.planned == 5
+@pytest.mark.parametrize("failing", [{0}, {1}, {2, 7}, {2, 3, 4}, set(range(4, 100))])
+def test_a_check_that_fails_in_any_run_without_a_fault_gives_unknown(failing):
+    runs = itertools.count()
+    exploration = explore(Program(sets(), check=lambda data: next(runs) not in failing))
+    assert (exploration.verdict, exploration.findings) == ("unknown", [])
+    assert "the program fails by itself" in exploration.reason
 
 
-def test_a_long_run_is_counted_in_full_and_kept_in_part(monkeypatch):
-    monkeypatch.setattr(trace_module, "CALLS_MAX", 50)
-    monkeypatch.setattr(trace_module, "EVENTS_MAX", 50)
-    store = Store((), Pacing())
-    for number in range(1000):
-        store.send("SET", f"key:{number}")
-    (calls,) = store.scheduler.trace.shapes.values()
-    assert (calls.count, len(calls.kept), calls.kept[-1].point.occurrence) == (1000, 50, 1000)
-    assert len(store.scheduler.trace.events) == 50
+def test_each_cause_has_one_finding():
+    async def command(client):
+        for key in "xyxyxy":
+            await client.incr(key)
+
+    assert [finding.plan[0].point.shape.resource for finding in explore(command).findings] == ["x", "y"]
 
 
-async def test_the_programs_data_stays_text_in_reports_and_replay_files(tmp_path):
+# -- shortcuts ---------------------------------------------------------------------------------------------------------
+
+
+def test_plans_take_all_shortcuts_and_a_finding_is_confirmed_with_the_real_setup_and_back_off():
+    program = programs.credit(naive=True)
+    explore(program, "lose-reply")
+    first, *_, confirming = (pacing.shortcuts for plan, pacing in program.runs if plan)
+    assert program.runs[0][1].shortcuts == set()
+    assert (first, confirming) == (set(Shortcut), {Shortcut.PRELOAD})
+
+
+@pytest.mark.parametrize("culprit", [Shortcut.PRELOAD, Shortcut.SNAPSHOT])
+@pytest.mark.parametrize("check", [None, lambda data: data.keys["a"] == 1])
+def test_a_shortcut_that_changes_a_clean_run_is_dropped(culprit, check):
+    async def command(client):
+        await client.set("a", 2 if culprit in client.world.pacing.shortcuts else 1)
+
+    program = Program(command, check=check)
+    exploration = explore(program, "lose-reply")
+    assert (exploration.verdict, rules(exploration)) == ("ok", {"caused-by-shortcut"})
+    assert program.runs[-1][1].shortcuts == set(Shortcut) - {culprit}
+
+
+# -- resuming, shards and history --------------------------------------------------------------------------------------
+
+
+def slow(keys):
+    async def command(client):
+        await asyncio.sleep(10)
+        for key in keys:
+            await (client.incr if key == "bug" else client.set)(key, 1)
+
+    return Program(command)
+
+
+def explore_with_journal(program, directory, resumed=None, **options):
+    directory.mkdir()
+    header = journal.Header(journal.FORMAT, "test", "same", len(list(directory.parent.iterdir())))
+    exploration = explore(program, journal=journal.Journal(directory, header, resumed), **options)
+    return exploration, journal.read_journal(directory)
+
+
+def test_resumed_searches_add_up_to_a_whole_one_without_running_a_plan_twice(tmp_path):
+    whole = explore(slow("abc"), chains=False)
+    program, entries = slow("abc"), None
+    for number in itertools.count():
+        part, (_, entries) = explore_with_journal(program, tmp_path / str(number), entries, budget_s=80, chains=False)
+        if part.is_complete:
+            break
+    assert number > 1
+    assert (part.reason, part.gave_up, part.excused.keys()) == (whole.reason, whole.gave_up, whole.excused.keys())
+    assert len(faults_of(program)) == len(set(faults_of(program))) == whole.coverage.tried
+
+
+def test_short_searches_begin_with_earlier_findings_and_rotate_through_the_other_plans(tmp_path):
+    earlier, firsts = [], []
+    for number in range(4):
+        program = slow(["a", "bug", "c", "d"])
+        scope = Scope(last_tried=journal.last_tried(earlier))
+        options = {"faults": "lose-reply", "budget_s": 35 if number < 2 else 65, "scope": scope}
+        earlier.append(explore_with_journal(program, tmp_path / str(number), **options)[1])
+        firsts.append(list(dict.fromkeys(fault.point.shape.resource for fault in faults_of(program))))
+    assert firsts == [["a"], ["bug"], ["bug", "c"], ["bug", "d"]]
+
+
+def test_shards_divide_the_plans():
+    whole, *parts = (slow("abcdef") for _ in range(4))
+    explore(whole, chains=False)
+    for number, part in enumerate(parts, 1):
+        explore(part, scope=Scope(shard=Shard(number, 3)), chains=False)
+    assert all(map(faults_of, parts))
+    assert sorted(map(repr, itertools.chain(*map(faults_of, parts)))) == sorted(map(repr, faults_of(whole)))
+
+
+@pytest.mark.parametrize("text", ["0/3", "4/3", "1", "a/b", "1/2000", "-1/2", "１/２"])
+def test_a_bad_shard_is_refused(text):
+    with pytest.raises(TenfoldError, match="shard: must be I/N"):
+        parse_shard(text)
+
+
+def test_a_journal_survives_a_cut_line_and_anything_else_is_refused(tmp_path):
+    _, (_, entries) = explore_with_journal(slow("a"), tmp_path / "run")
+    path = tmp_path / "run" / journal.FILE_NAME
+    path.write_bytes(path.read_bytes()[:-9])
+    assert len(journal.read_journal(path.parent).entries) == len(entries) - 1
+    path.write_text("{}")
+    for directory, message in ((path.parent, "is not the journal"), (tmp_path, "cannot be read")):
+        with pytest.raises(TenfoldError, match=message):
+            journal.read_journal(directory)
+
+
+# -- files -------------------------------------------------------------------------------------------------------------
+
+
+def test_the_programs_data_stays_text_in_reports_and_replay_files(tmp_path):
     key = "<img src=x>\x1b[31m: {y}"
-    exploration = await explore(lambda store: store.send("INCRBY", key, 1, attempts=3))
-    report = Report("test", exploration, tmp_path, [Replay(Path("finding.yaml"), "")])
-    report.write_files()
+    exploration = explore(programs.counter(True, programs.Terms(first=key)), "race")
+    report = report_of(exploration, tmp_path)
     assert "<img" not in (tmp_path / "report.html").read_text()
     assert "&lt;img src=x&gt;" in (tmp_path / "report.html").read_text()
     assert "\x1b" not in report.summary()
 
-    plan = exploration.findings[0].plan
+    exploration = explore(Program(lambda client: asyncio.gather(client.incr(key), client.get(key))), "lose-reply")
+    (fault,) = exploration.findings[0].plan
+    plan = (replace(fault, order=(fault.point,)),)
     experiment = Experiment("test", tmp_path, 1, command="true", plan=plan, explore=ExploreRules(True, ignore=("a*",)))
     (tmp_path / "finding.yaml").write_text(format_experiment(experiment, tmp_path))
-    assert read_experiment(tmp_path / "finding.yaml", 0, Overrides()) == experiment
+    read = read_experiment(tmp_path / "finding.yaml", 0, Overrides())
+    assert (read, read.plan[0].order) == (experiment, (fault.point,))
 
 
 @pytest.mark.parametrize(
@@ -221,62 +443,6 @@ def test_a_fault_that_cannot_be_explored_is_refused(faults, message):
         parse_selection(faults, ["command"], ())
 
 
-async def test_an_accepted_finding_does_not_count_and_hides_no_other(tmp_path):
-    def program(store):
-        store.send("INCRBY", "hits", 1, attempts=3)
-
-    def grown(store):
-        store.send("SET", "first", 1, attempts=3)
-        program(store)
-        store.send("INCRBY", "money", 1, attempts=3)
-
-    def check(data):
-        return set(data.values()) == {1}
-
-    (finding,) = (await explore(program, check)).findings
-    assert finding.ids == ["884ad4b463"], "users have committed this id"
-    path = tmp_path / "accepted.txt"
-    path.write_text(f"# Known\n{finding.ids[0]}  # only statistics\n")
-    again = await explore(program, check, accepted=read_accepted(path))
-    assert (again.verdict, list(again.accepted)) == ("ok", finding.ids)
-    (new,) = (await explore(grown, check, accepted=read_accepted(path), fail_fast=True)).findings
-    assert "money" in new.summary
-
-    path.write_text(f"\n{finding.ids[0]} only statistics\n")
-    with pytest.raises(TenfoldError, match="line 2: 'only' is not an id"):
-        read_accepted(path)
-
-
-@pytest.mark.parametrize(
-    ("queue", "faults", "verdict"),
-    [("celery??3", None, "ok"), ("celery??3", "lose-reply", "differs"), ("jobs", None, "differs")],
-)
-async def test_only_the_pop_of_celery_is_spared_by_default(queue, faults, verdict):
-    def program(store):
-        store.send("BRPOP", queue, -1, attempts=3)
-        store.send("SET", "done", 1, attempts=3)
-
-    exploration = await explore(program, faults=faults)
-    assert (exploration.verdict, "celery" in exploration.notes) == (verdict, queue != "jobs")
-
-
-@pytest.mark.parametrize(("key", "calls"), [("unacked_index", 5), ("_kombu.binding_deadlines", 5), ("unacked", 6)])
-async def test_housekeeping_gets_no_plans(key, calls):
-    exploration = await explore(lambda store: (store.send("SET", key, attempts=3), sets(store)))
-    assert exploration.call_count == calls
-
-
-@pytest.mark.parametrize(
-    ("charges", "strict", "result"), [(0, False, "delayed"), (0, True, "violation"), (2, False, "violation")]
-)
-def test_a_parked_job_excuses_missing_work_but_no_second_charge(charges, strict, result):
-    charge = Record("payments", "POST /charges", "", {"order": 1})
-    data = [Record("redis", "db0", "unacked", {"tag": "task"}), *[charge] * charges]
-    run = Run((), trace_module.Trace(), violation=FAILED, data=data, may_catch_up=bool(awaited_keys(data)))
-    run.trace.hits["fault"] = None
-    assert assess(run, Baseline([[charge]]), has_check=True, strict=strict).result == result
-
-
 @pytest.mark.parametrize(("fault", "message"), [("eror", "did you mean"), ("duplicate:memcached", "has no duplicate")])
 def test_a_bad_fault_in_a_file_is_reported_with_its_line(tmp_path, fault, message):
     path = tmp_path / "experiment.yaml"
@@ -285,38 +451,27 @@ def test_a_bad_fault_in_a_file_is_reported_with_its_line(tmp_path, fault, messag
         read_experiment(path, 0, Overrides())
 
 
-async def test_a_fault_is_not_blamed_once_every_run_fails():
-    runs = itertools.count()
-    exploration = await explore(sets, lambda data: next(runs) < 4)
-    assert (exploration.verdict, exploration.findings) == ("unknown", [])
-    assert "files that it leaves" in exploration.reason
+def test_an_accepted_finding_does_not_count_and_hides_no_other(tmp_path):
+    async def small(client):
+        await client.incr("hits")
 
+    async def grown(client):
+        await client.set("first", 1)
+        await small(client)
+        await client.incr("money")
 
-def celery_worker(*, records_before=False, records_after=False, extra_key=None):
-    """Return a worker that takes a task, and abandons it if a request of another task fails meanwhile."""
+    def check(data):
+        return set(data.keys.values()) == {1}
 
-    def program(store):
-        store.send("BRPOP", "celery??3")
-        if records_before:
-            store.send("EXEC", "unacked unacked_index", shape="ZADD; HSET")
-        try:
-            store.send("SET", "other", 1)
-        except ConnectionError:
-            store.data.update([extra_key] if extra_key else [])
-            return
-        if records_after:
-            store.send("EXEC", "unacked unacked_index", shape="ZADD; HSET")
-        store.send("SET", "done", 1, attempts=3)
+    (finding,) = explore(Program(small, check=check)).findings
+    assert finding.ids == ["884ad4b463"], "users have committed this id"
+    path = tmp_path / "accepted.txt"
+    path.write_text(f"# Known\n{finding.ids[0]}  # only statistics\n")
+    again = explore(Program(small, check=check), accepted=read_accepted(path))
+    assert (again.verdict, list(again.accepted)) == ("ok", finding.ids)
+    (new,) = explore(Program(grown, check=check), accepted=read_accepted(path), fail_fast=True).findings
+    assert "money" in new.summary
 
-    return program
-
-
-async def test_a_task_that_celery_loses_after_a_fault_elsewhere_is_no_finding():
-    exploration = await explore(celery_worker(records_after=True), lambda data: data["done"])
-    assert exploration.verdict == "ok"
-    assert "Celery itself lost a task in 3 more" in exploration.reason
-
-
-@pytest.mark.parametrize("worker", [{"records_before": True}, {}, {"records_after": True, "extra_key": "charge"}])
-async def test_the_handover_excuses_no_recorded_task_no_worker_that_never_records_and_no_surplus(worker):
-    assert (await explore(celery_worker(**worker), lambda data: data["done"])).verdict == "violation"
+    path.write_text(f"\n{finding.ids[0]} only statistics\n")
+    with pytest.raises(TenfoldError, match="line 2: 'only' is not an id"):
+        read_accepted(path)

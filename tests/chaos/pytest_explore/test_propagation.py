@@ -3,7 +3,7 @@
 import pytest
 
 from tenfold.chaos.gating.plan import Action, PlannedFault, Point, Shape
-from tenfold.chaos.gating.trace import Incident, Request, Trace
+from tenfold.chaos.gating.trace import Incident, IncidentKind, Request, Trace
 from tenfold.chaos.pytest_explore.messages import Ending, Layer, Origin, Raised
 from tenfold.chaos.pytest_explore.propagation import has_failed_openly
 from tenfold.proto.gen.trace_pb2 import TracedRequest
@@ -24,7 +24,9 @@ def is_finding(kind, raised, other=None, operation="GET", retry_result=None):
     trace.hits[fault] = hit
     if retry_result:
         trace.retries[fault] = [Request("test", message, POINT, attempt=2, outcome="ok", result=retry_result)]
-    trace.events = [Incident("test", "stalls", hit), *others, hit] if kind == "stall" else [hit, *others]
+    trace.events = (
+        [Incident("test", IncidentKind.HOLD, "stalls", hit), *others, hit] if kind == "stall" else [hit, *others]
+    )
     origins = {hit: Origin(test_line=1)} | dict.fromkeys(others, Origin(other))
     return not has_failed_openly(Ending(raised), trace, origins.get)
 

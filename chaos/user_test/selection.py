@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import NamedTuple
 
-from tenfold.chaos.gating.housekeeping import is_celery_handover
 from tenfold.chaos.gating.plan import CRASHES, GateFault, PlannedFault
 from tenfold.chaos.gating.trace import Request
 from tenfold.chaos.user_test.experiment import KILL, NODE_NAME, PAUSE, NodeChoice, describe_unknown
@@ -60,7 +59,7 @@ class Selection:
             return False
         if any(choice.names(fault) for choice in self.choices):
             return True
-        if is_celery_handover(request.message):
+        if request.is_handover:
             return False
         if not any(choice.name == DEFAULT and choice.aims_at(fault) for choice in self.choices):
             return False

@@ -1,0 +1,119 @@
+"""What the scheduler is told about a run, and what it asks for in return. Gates and senders are known by number."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
+
+
+class Sender(NamedTuple):
+    """One execution of the command or of a replica. A restart is a new sender with the same name."""
+
+    number: int
+    name: str
+    """Such as `worker.2`."""
+    process: str
+    """Such as `worker`."""
+
+
+@dataclass(frozen=True)
+class Started:
+    """The program has been started. The setup before it may have taken long, which is no idleness."""
+
+
+@dataclass(frozen=True)
+class Arrived:
+    """A request of the program waits at a gate. Those of a setup or a check are not reported."""
+
+    gate: int
+    message: TracedRequest
+    sender: Sender
+    is_ready: bool = True
+    """Whether all readiness probes have succeeded."""
+    has_tasks: bool = False
+    """Whether the sender was seen to have several threads, subprocesses or an event loop."""
+
+
+@dataclass(frozen=True)
+class Replied:
+    """A request has run or was dropped. Its reply has not been written yet."""
+
+    gate: int
+    reply: TracedReply
+
+
+@dataclass(frozen=True)
+class Tick:
+    """Time has passed. `is_busy` says whether a process of the program is computing or waiting for its restart."""
+
+    is_busy: bool = False
+
+
+@dataclass(frozen=True)
+class Died:
+    """A sender has ended by itself with an error, which `ending` describes, as in "exited with code 1"."""
+
+    sender: Sender
+    ending: str
+
+
+@dataclass(frozen=True)
+class Killed:
+    """The answer to `Kill`."""
+
+    sender: Sender
+
+
+@dataclass(frozen=True)
+class Expired:
+    """The answer to `Expire`, with a description of all that was still held."""
+
+    number: int
+    holdings: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class Settling:
+    """The runner is waiting for the background processes, and allows them `extra_s` more than the usual silence."""
+
+    extra_s: float = 0.0
+
+
+@dataclass(frozen=True)
+class Ended:
+    """The runner takes the program's work to be done, and begins to check it. No further fault is injected."""
+
+
+Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended
+
+
+@dataclass(frozen=True)
+class Decide:
+    gate: int
+    decision: GateDecision
+
+
+@dataclass(frozen=True)
+class Kill:
+    """Kill a sender, and keep it from restarting until `Restart`."""
+
+    sender: Sender
+
+
+@dataclass(frozen=True)
+class Restart:
+    sender: Sender
+
+
+@dataclass(frozen=True)
+class Expire:
+    """End what these requests have acquired, as if its timeout had passed."""
+
+    number: int
+    gate: int
+    request_ids: tuple[int, ...]
+
+
+Command = Decide | Kill | Restart | Expire
