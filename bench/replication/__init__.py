@@ -19,7 +19,7 @@ import typer
 
 from tenfold.bench.cluster import VALUE_BYTES
 from tenfold.bench.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
-from tenfold.bench.replication.cases import BASE_REPLICAS, READS, WRITES_BY_SERVICE
+from tenfold.bench.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
 from tenfold.bench.replication.page import build_sections, render_text, write_page
 from tenfold.bench.replication.plan import GRID_CALLERS, Plan
 from tenfold.bench.replication.plots import plot_by_callers, plot_latency_by_throughput
@@ -67,6 +67,7 @@ Replicas = Annotated[str, typer.Option("--replicas", help="Compare these replica
 Rtts = Annotated[str, typer.Option("--rtt", help="Add these round trips between nodes, in milliseconds.")]
 Fsyncs = Annotated[str, typer.Option("--fsync", help="Add these times to each fsync, in milliseconds.")]
 Consistencies = Annotated[str, typer.Option("--consistency", help="Read keys at these consistency levels.")]
+Mixes = Annotated[str, typer.Option("--mix", help="Run these YCSB mixes: a has 50% reads, b 95% and c only reads.")]
 Batches = Annotated[str, typer.Option("--batch", help="Write keys in batches of these sizes.")]
 ValueSizes = Annotated[str, typer.Option("--value-size", help="Write values of these sizes, in bytes or KiB.")]
 Rates = Annotated[str, typer.Option("--rate", help="Send puts in an open loop at two or more rates per second.")]
@@ -105,6 +106,7 @@ async def replication(
     rtt: Rtts = "0,2,40ms",
     fsync: Fsyncs = "0,2,10ms",
     consistency: Consistencies = "linearizable,lease,stale",
+    mix: Mixes = "a,b,c",
     batch: Batches = "1,10,100,1000",
     value_size: ValueSizes = "100,16KiB,256KiB",
     rate: Rates = "200,2000,8000",
@@ -115,9 +117,9 @@ async def replication(
     """Measure what replication costs, and write a page that explains it.
 
     The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
-    fsync time, read consistency, batch size, value size, arrival rate and transport. It shows the results beside the
-    theoretical minimum in replication.html. It also counts what weaker modes lose in a failover. The default run takes
-    about five minutes.
+    fsync time, read consistency, YCSB mix, batch size, value size, arrival rate and transport. It shows the results
+    beside the theoretical minimum in replication.html. It also measures how soon followers return a write, and counts
+    what weaker modes lose in a failover. The default run takes about five minutes.
     """
     if seconds is not None and not 0 < seconds <= 60:
         raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
@@ -139,6 +141,7 @@ async def replication(
         rounds=rounds or (QUICK_ROUNDS if quick else ROUNDS),
         seconds=seconds or (QUICK_SECONDS if quick else SECONDS),
         sampling_s=sampling_seconds or (0 if quick else SAMPLING_S),
+        mixes=tuple(MIXES[name] for name in parse_names("--mix", mix, MIXES)),
     )
     if len(plan.rates_per_s) < 2:
         raise invalid("--rate", "give at least two rates to compare, as in 200,2000")
@@ -195,6 +198,7 @@ def _write_report(output: Output, out: Path, results: Results) -> None:
             for case, counts in results.counts.items()
         ],
         "modes": [result.to_document() for result in results.modes],
+        "freshness": [curve.to_document() for curve in results.freshness],
         "sections": [section.to_document() for section in sections],
         "page": str(out / PAGE),
     }

@@ -30,6 +30,9 @@ class Work(StrEnum):
     GET_LINEARIZABLE = "get, linearizable"
     GET_LEASE = "get, lease"
     GET_STALE = "get, stale"
+    MIX_A = "YCSB A, 50% reads"
+    MIX_B = "YCSB B, 95% reads"
+    MIX_C = "YCSB C, only reads"
 
     @property
     def round_trips(self) -> int:
@@ -56,6 +59,11 @@ WRITES_BY_SERVICE = {
     "postgres": (Work.INSERT,),
 }
 READS = {"linearizable": Work.GET_LINEARIZABLE, "lease": Work.GET_LEASE, "stale": Work.GET_STALE}
+MIXES = {"a": Work.MIX_A, "b": Work.MIX_B, "c": Work.MIX_C}
+READ_SHARES = {Work.MIX_A: 0.5, Work.MIX_B: 0.95, Work.MIX_C: 1.0}
+"""The share of linearizable gets in each mix of the Yahoo! Cloud Serving Benchmark. The rest overwrite a stored key."""
+ZIPF_EXPONENT = 0.99
+"""YCSB's default: the key of rank k is chosen in proportion to 1 / k ** 0.99."""
 
 
 class Followers(StrEnum):
@@ -100,6 +108,8 @@ class Case:
     batch: int = 1
     value_bytes: int = VALUE_BYTES
     rate_per_s: float = 0.0
+    is_zipfian: bool = False
+    """Whether a mix prefers some keys, instead of choosing uniformly."""
 
     @property
     def work_name(self) -> str:

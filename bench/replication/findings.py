@@ -20,17 +20,19 @@ from tenfold.bench.replication.cases import (
     BASE_REPLICAS,
     ERASURE_CODING_NODES_MIN,
     SLOW_FOLLOWER_MS,
+    ZIPF_EXPONENT,
     Case,
     Followers,
     Setup,
     Work,
     erasure_code,
 )
+from tenfold.bench.replication.freshness import WRITES_PER_S
 from tenfold.bench.replication.modes import DATABASES, LEVELS, Tally
 from tenfold.bench.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
 from tenfold.bench.replication.ratios import CONFIDENCE, Ratio
 from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Figure, Results
-from tenfold.bench.replication.testbed import BLOB_BYTES
+from tenfold.bench.replication.testbed import BLOB_BYTES, READ_KEYS
 
 NOISE = "a difference within this run's noise"
 TOLERANCE = f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms"
@@ -65,12 +67,12 @@ def compare_latencies(figure: Figure, baseline: Figure) -> str:
     return f"{format_ms(figure.median)} instead of {format_ms(baseline.median)} ({change})"
 
 
-def compare_rates(figure: Figure, baseline: Figure) -> str:
+def compare_rates(figure: Figure, baseline: Figure, noun: str = "puts") -> str:
     """Return a phrase such as "3,000 puts per second instead of 4,000 (25% fewer)"."""
     if not figure.differs_from(baseline):
-        return f"{figure.median:,.0f} puts per second against {baseline.median:,.0f}, {NOISE}"
+        return f"{figure.median:,.0f} {noun} per second against {baseline.median:,.0f}, {NOISE}"
     change = _describe_change(figure.median / baseline.median, "more", "fewer", "as many")
-    return f"{figure.median:,.0f} puts per second instead of {baseline.median:,.0f} ({change})"
+    return f"{figure.median:,.0f} {noun} per second instead of {baseline.median:,.0f} ({change})"
 
 
 def _describe_change(ratio: float, above: str, below: str, multiple: str) -> str:
@@ -285,6 +287,32 @@ def _findings_on_transport(results: Results) -> list[str]:
     ]
 
 
+def _findings_on_mixes(results: Results) -> list[str]:
+    """Return how Zipfian keys change the throughput of each mix, against uniform keys."""
+    findings = []
+    for work in results.plan.mixes:
+        cases = (Case(work, callers=MANY_CALLERS, is_zipfian=is_zipfian) for is_zipfian in (True, False))
+        zipfian, uniform = (results.figure(case, Metric.THROUGHPUT) for case in cases)
+        rates = compare_rates(zipfian, uniform, "operations")
+        findings.append(f"With Zipfian instead of uniform keys, “{work}” gets {rates}.")
+    return findings
+
+
+def _findings_on_freshness(results: Results) -> list[str]:
+    """Return, for each round trip, how many of the earliest reads were fresh, and when the last stale one was sent."""
+    findings = []
+    for curve in results.freshness:
+        first = next(point for point in curve.points if point.reads)
+        last_stale = "No read was stale."
+        if curve.last_stale_ms is not None:
+            last_stale = f"The last stale read was sent {format_ms(curve.last_stale_ms)} after its write."
+        findings.append(
+            f"With {curve.rtt_ms:g} ms added to the round trip, {first.fresh} of the {first.reads} earliest reads "
+            f"after an acknowledgement were fresh. {last_stale}"
+        )
+    return findings
+
+
 def _findings_on_counts(results: Results) -> list[str]:
     """Return what one put costs with the base replication factor, alone and among many."""
     alone, shared = (results.counts[Case(Work.PUT, callers=callers)] for callers in (1, MANY_CALLERS))
@@ -378,6 +406,20 @@ TOPICS = {
         "For a linearizable read, the leader asks a majority whether it still leads, which takes a round trip but no "
         "fsync. A lease read trusts the clocks instead. A stale read takes whatever one replica has.",
         _findings_on_reads,
+    ),
+    "freshness": Topic(
+        "How soon does a follower return a write?",
+        "A follower returns a write only once it has applied it. It learns of the commit from the leader's next "
+        f"message, and applies it at its next tick. Here {WRITES_PER_S} puts a second arrive at random times, and each "
+        "is followed by stale reads at both followers. A read is fresh if it returns that put's value.",
+        _findings_on_freshness,
+    ),
+    "mixes": Topic(
+        "What do mixed loads and hot keys cost?",
+        f"These are the mixes of gets and puts from YCSB, on {READ_KEYS:,} keys in one shard. With Zipfian keys "
+        f"(exponent {ZIPF_EXPONENT}), a few keys get most of the requests. Two puts of one key cannot share a "
+        "log entry.",
+        _findings_on_mixes,
     ),
     "batches": Topic(
         "What does batching gain?",

@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.bench.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks
+from tenfold.bench.replication.freshness import DELAYS_MS
 from tenfold.bench.replication.plan import Metric, Sweep
 from tenfold.bench.replication.results import Check, Figure, Results
-from tenfold.bench.replication.tables import Table, tabulate_counts, tabulate_modes
+from tenfold.bench.replication.tables import Table, tabulate_counts, tabulate_freshness, tabulate_modes
 from tenfold.bench.report import describe_machine
 from tenfold.chaos.report.markup import Content, Html, badge, details, element, section, table
 from tenfold.chaos.report.page import CurveChart, Heading, Page, Series
@@ -42,6 +43,8 @@ def build_sections(results: Results) -> list[Section]:
         name: [_tabulate(results.for_topic(name), sweep) for sweep in sweeps]
         for name, sweeps in results.plan.sweeps().items()
     }
+    if results.freshness:
+        tables["freshness"] = [tabulate_freshness(results)]
     tables |= {"counts": [tabulate_counts(results)], "modes": [tabulate_modes(results)]}
     return [
         Section(name, TOPICS[name].question, TOPICS[name].find(results.for_topic(name)), tables[name])
@@ -130,7 +133,8 @@ def _render_section(page: Page, results: Results, part: Section, sweeps: Sequenc
     findings = element("ul", (element("li", finding) for finding in part.findings))
     if not sweeps:
         tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables]
-        return section(part.question, TOPICS[part.topic].explanation, findings, tables)
+        chart = page.chart(_build_freshness_chart(results)) if part.topic == "freshness" else None
+        return section(part.question, TOPICS[part.topic].explanation, findings, chart, tables)
     articles = [
         element(
             "article",
@@ -161,6 +165,16 @@ def _build_chart(results: Results, sweep: Sweep) -> CurveChart:
         series.append(Series(label, list(zip(positions, values, strict=True)), "muted", dash))
     ticks = list(zip(positions, sweep.ticks, strict=True))
     return CurveChart(sweep.title, series, ticks, is_latency, sweep.is_logarithmic)
+
+
+def _build_freshness_chart(results: Results) -> CurveChart:
+    """Return the percentage of fresh reads by the time since the write, with a line for each round trip."""
+    series = []
+    for tone, curve in enumerate(results.freshness):
+        percentages = [100 * point.fresh / point.reads if point.reads else None for point in curve.points]
+        series.append(Series(f"% fresh, {curve.label}", list(enumerate(percentages)), tone))
+    ticks: list[tuple[float, str]] = [(position, f"{ms} ms") for position, ms in enumerate(DELAYS_MS)]
+    return CurveChart("Percentage of fresh reads, by the time since the write", series, ticks, is_latency=False)
 
 
 def _render_checks(results: Results) -> Html | None:

@@ -67,6 +67,7 @@ class Plan:
     seconds: float
     sampling_s: float = 0.0
     """The time limit for narrowing the confidence intervals of `factor_series`."""
+    mixes: tuple[Work, ...] = ()
 
     @property
     def zone_layouts(self) -> dict[str, Setup]:
@@ -122,12 +123,13 @@ class Plan:
             "followers": _sweep_followers(self),
             "fsync": _sweep_fsyncs(self),
             "reads": _sweep_reads(self),
+            "mixes": _sweep_mixes(self),
             "batches": _sweep_batches(self),
             "values": _sweep_values(self),
             "open_loop": _sweep_rates(self),
             "transport": _sweep_transports(self),
         }
-        return {topic: sweeps for topic, sweeps in topics.items() if len(sweeps[0].ticks) > 1}
+        return {topic: sweeps for topic, sweeps in topics.items() if len(sweeps[0].ticks) > 1 and sweeps[0].lines}
 
     def cases(self) -> list[Case]:
         """Return every case that the report needs, once."""
@@ -220,6 +222,17 @@ def _sweep_reads(plan: Plan) -> list[Sweep]:
     minimums = {"one round trip": [Case(READS["linearizable"], setup) for setup in setups]}
     title = "Median latency by the round trip between nodes"
     return [Sweep(title, ticks, _lines_by_work(plan.reads, setups), positions=plan.rtts_ms, minimums=minimums)]
+
+
+def _sweep_mixes(plan: Plan) -> list[Sweep]:
+    """Return the throughput and the p99 of each YCSB mix, with uniform and with Zipfian keys."""
+    mixes = {work.value: work for work in plan.mixes}
+    lines = _build_lines(mixes, (False, True), lambda work, skew: Case(work, callers=MANY_CALLERS, is_zipfian=skew))
+    ticks = ["uniform keys", "Zipfian keys"]
+    return [
+        Sweep(f"Operations per second of {MANY_CALLERS} callers", ticks, lines, Metric.THROUGHPUT),
+        Sweep("99th percentile of their latency", ticks, lines, Metric.P99),
+    ]
 
 
 def _sweep_zones(plan: Plan) -> list[Sweep]:

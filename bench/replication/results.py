@@ -11,6 +11,7 @@ from typing import NamedTuple
 from tenfold.bench.load import Phase
 from tenfold.bench.replication.cases import Case, Setup, Work
 from tenfold.bench.replication.counts import Counts
+from tenfold.bench.replication.freshness import FreshnessCurve
 from tenfold.bench.replication.modes import ModeResult
 from tenfold.bench.replication.plan import Metric, Plan
 from tenfold.bench.replication.ratios import Ratio, paired_ratio
@@ -110,6 +111,7 @@ class Results:
     """The rounds of `Plan.factor_series` and `Plan.other_factor_series`."""
     counts: Mapping[Case, Counts] = field(default_factory=dict)
     modes: Sequence[ModeResult] = ()
+    freshness: Sequence[FreshnessCurve] = ()
 
     def figure(self, case: Case, metric: Metric = Metric.P50) -> Figure:
         """Return a latency in milliseconds, or a throughput in operations per second."""
@@ -164,6 +166,7 @@ class Results:
             "callers": None if case.rate_per_s else case.callers,
             "rate_per_s": case.rate_per_s or None,
             "value_bytes": None if is_blob else case.value_bytes,
+            "zipfian": case.is_zipfian,
             **settings,
             **Phase.total(self.rounds[case]).to_document(),
             "rounds_p50_ms": {name: round(value, 3) for name, value in p50._asdict().items()},

@@ -26,6 +26,7 @@ from statistics import median
 from tenfold.bench.load import LoadGenerator, Phase, measure, measure_open_loop
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import count_per_write
+from tenfold.bench.replication.freshness import measure_freshness
 from tenfold.bench.replication.modes import measure_modes
 from tenfold.bench.replication.plan import Metric, Plan, format_callers, format_replicas
 from tenfold.bench.replication.ratios import PAIRS_MIN
@@ -71,6 +72,8 @@ async def run_plan(plan: Plan) -> Results:
         for case in plan.counted_cases():
             testbed = testbeds[case.setup]
             counts[case] = await count_per_write(testbed.cluster, testbed.operation(case), case.callers)
+        note("bench: the share of fresh reads by the time since a write")
+        freshness = [await measure_freshness(testbeds[Setup()], rtt_ms, plan) for rtt_ms in plan.rtts_ms]
         for cases in steps:
             progress = sum(len(case_rounds) for case_rounds in rounds.values()) / total_measurements
             first = cases[0]
@@ -81,7 +84,7 @@ async def run_plan(plan: Plan) -> Results:
                 rounds[case].append(phase)
     modes = await measure_modes(plan.rounds, plan.seconds)
     disk_fsync_ms = min(disk_fsync_ms, measure_disk_fsync_ms())  # A busy disk must not raise the theoretical minimum.
-    return Results(plan, dict(rounds), disk_fsync_ms, factor_rounds, counts, modes)
+    return Results(plan, dict(rounds), disk_fsync_ms, factor_rounds, counts, modes, freshness)
 
 
 async def _sample_factors(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[Case, list[Phase]]:

@@ -1,4 +1,4 @@
-"""The report's tables that belong to no chart: the counts by replication factor, and the weaker modes."""
+"""The report's tables that belong to no sweep: the counts by replication factor, fresh reads, and the weaker modes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tenfold.bench.replication.findings import describe_anomalies, format_ms
+from tenfold.bench.replication.freshness import DELAYS_MS
 from tenfold.bench.replication.modes import LeaderFault
 from tenfold.bench.replication.plan import format_callers, format_replicas
 from tenfold.bench.replication.results import Results
@@ -30,6 +31,13 @@ def tabulate_counts(results: Results) -> Table:
         for case, counts in results.counts.items()
     ]
     return Table("Per put, on all nodes together", ["", "Raft messages", "their bytes", "fsyncs"], rows)
+
+
+def tabulate_freshness(results: Results) -> Table:
+    rows = [
+        [curve.label, *(f"{point.fresh} of {point.reads}" for point in curve.points)] for curve in results.freshness
+    ]
+    return Table("Fresh reads, by the time since the write", ["", *(f"from {ms} ms" for ms in DELAYS_MS)], rows)
 
 
 def tabulate_modes(results: Results) -> Table:

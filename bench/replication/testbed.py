@@ -14,12 +14,23 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
+from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from tenfold.bench.cluster import BenchCluster, Pair, RandomData
 from tenfold.bench.load import Operation
-from tenfold.bench.replication.cases import READS, SLOW_FOLLOWER_MS, Case, Followers, Setup, Work, erasure_code
+from tenfold.bench.replication.cases import (
+    READ_SHARES,
+    READS,
+    SLOW_FOLLOWER_MS,
+    ZIPF_EXPONENT,
+    Case,
+    Followers,
+    Setup,
+    Work,
+    erasure_code,
+)
 from tenfold.client.cli.commands.sql.replication import STATE_KEY, ElectionState
 from tenfold.client.kv import Consistency
 from tenfold.cluster.errors import Code, TenfoldError
@@ -65,13 +76,13 @@ class Testbed:
         self.cluster = cluster
         self._client = cluster.client
         self._data = RandomData(seed=1)
-        self._choose = random.Random(1).choice
+        self._random = random.Random(1)
         self._stored_pairs: list[Pair] = []
         self._postgres: AsyncConnection | None = None
 
     async def prepare(self, works: Collection[Work]) -> None:
         """Create the keys, buckets and table that `works` need."""
-        if not set(READS.values()).isdisjoint(works):
+        if not {*READS.values(), *READ_SHARES}.isdisjoint(works):
             self._stored_pairs = self._data.next_pairs(READ_KEYS)
             await self.cluster.put_all(self._stored_pairs)
         if Work.BLOB_COPIES in works:
@@ -94,6 +105,8 @@ class Testbed:
         """Return the operation that sends one request of `case`."""
         if case.batch > 1:
             return self._data.batch_operation(self.cluster.put_all, case.batch)
+        if case.work in READ_SHARES:
+            return self._mix_operation(case)
         client = self._client
         value = os.urandom(case.value_bytes)
         blob = os.urandom(BLOB_BYTES)
@@ -114,9 +127,24 @@ class Testbed:
 
         return operation
 
+    def _mix_operation(self, case: Case) -> Operation:
+        """Return the operation of a YCSB mix. A put writes the key's value again, so that `_get` can still check it."""
+        exponent = ZIPF_EXPONENT if case.is_zipfian else 0
+        weights = list(accumulate(1 / rank**exponent for rank in range(1, READ_KEYS + 1)))
+
+        async def operation() -> int:
+            ((key, value),) = self._random.choices(self._stored_pairs, cum_weights=weights)
+            if self._random.random() < READ_SHARES[case.work]:
+                await self._client.kv.get(key)
+            else:
+                await self._client.kv.put(key, value)
+            return 1
+
+        return operation
+
     async def _get(self, consistency: Consistency) -> None:
         """Read a random stored key, and check its value."""
-        key, value = self._choose(self._stored_pairs)
+        key, value = self._random.choice(self._stored_pairs)
         entry = await self._client.kv.get(key, consistency=consistency)
         assert entry is not None and entry.value == value, "a loaded key is missing or has the wrong value"
 

@@ -4,7 +4,9 @@ import asyncio
 import json
 import random
 import sys
+from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
 from xml.etree import ElementTree
 
@@ -14,11 +16,14 @@ from tenfold import compose
 from tenfold.bench import manual, replication
 from tenfold.bench.load import Phase
 from tenfold.bench.replication import runner
+from tenfold.bench.replication import testbed as beds
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import Counts
 from tenfold.bench.replication.findings import NOISE, compare_latencies
+from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshness
 from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
-from tenfold.bench.replication.plan import Metric
+from tenfold.bench.replication.page import build_sections, write_page
+from tenfold.bench.replication.plan import Metric, Plan
 from tenfold.bench.replication.ratios import PAIRS_MIN, paired_ratio
 from tenfold.bench.replication.results import Figure, Results, compare_factors
 from tenfold.bench.replication.runner import sample_until_narrow, schedule_steps
@@ -105,6 +110,59 @@ def test_the_sentences_answer_the_three_questions(run):
     assert len(report["checks"]) == 24 and all(check["within"] for check in report["checks"])
 
 
+def test_a_cost_of_hot_keys_is_reported_for_the_mix_that_has_it(run):
+    report = run("--mix=a,c", model=lambda case: 4.0 if case.is_zipfian and case.work is Work.MIX_A else 2.0)
+    first, second = next(section["findings"] for section in report["sections"] if section["topic"] == "mixes")
+    assert "YCSB A, 50% reads” gets 16,000 operations per second instead of 32,000" in first and NOISE in second
+
+
+async def test_a_mix_has_its_share_of_reads_and_zipfian_keys_are_skewed():
+    cluster = AsyncMock()
+    testbed = beds.Testbed(cluster)
+    await testbed.prepare([Work.MIX_B])
+    requests = []
+
+    async def record(key, value=None):
+        requests.append((key, value is None))
+
+    cluster.client.kv = SimpleNamespace(get=record, put=record)
+    # The first of 1,000 ranks has the share 1 / H(1000, 0.99), which is 0.129.
+    for is_zipfian, top_share in ((True, 0.129), (False, 0.003)):
+        requests.clear()
+        operation = testbed.operation(Case(Work.MIX_B, is_zipfian=is_zipfian))
+        for _ in range(4000):
+            await operation()
+        assert sum(is_read for _, is_read in requests) / 4000 == pytest.approx(0.95, abs=0.015)
+        assert max(Counter(key for key, _ in requests).values()) / 4000 == pytest.approx(top_share, abs=0.02)
+
+
+def test_a_read_counts_at_the_time_at_which_it_was_really_sent(run):
+    curve = FreshnessCurve.of(40, [(0.2, False), (0.3, True), (9.9, False), (10.0, True), (999.0, True)])
+    assert [point for point in curve.points if point.reads] == [(0, 1, 2), (5, 0, 1), (10, 1, 1), (400, 1, 1)]
+    run()
+    sections = build_sections(replace(model_results(run.plan, ideal_ms), freshness=[curve]))
+    (finding,) = next(section.findings for section in sections if section.topic == "freshness")
+    assert "1 of the 2 earliest reads" in finding and "last stale read was sent 9.9 ms after" in finding
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_a_far_follower_is_stale_at_first_and_the_mixes_run_on_a_real_cluster(tmp_path):
+    plan = Plan((Work.PUT,), (), (3,), (0, 80), (0,), (1,), (100,), (10, 20), (1,), 1, 0.2, mixes=(Work.MIX_A,))
+    cases = plan.sweeps()["mixes"][0].lines[Work.MIX_A]
+    async with beds.open_testbed(Setup(), plan.mixes) as testbed:
+        near, far = [await measure_freshness(testbed, rtt_ms, plan) for rtt_ms in plan.rtts_ms]
+        phases = await runner.measure_setup(testbed, cases, plan.seconds)
+    # The news of a commit takes 40 ms to reach a far follower.
+    assert sum(point.fresh for point in far.points[:2]) == 0 < sum(point.reads for point in far.points[:2])
+    assert near.points[-1].fresh == near.points[-1].reads > 0
+    assert all(phase.latencies and not phase.failures for phase in phases.values())
+    model = model_results(plan, ideal_ms)
+    results = replace(model, freshness=[near, far], rounds=model.rounds | {case: [phases[case]] for case in cases})
+    write_page(tmp_path / "page.html", results, build_sections(results))
+    assert "% fresh, 80 ms round trip" in (tmp_path / "page.html").read_text()
+
+
 def test_equal_replication_factors_are_not_called_different(run):
     assert f"1.00 to 1.00, from 6 rounds), {NOISE}" in findings(run(model=lambda case: 2.0), "replicas")
 
@@ -179,9 +237,9 @@ def test_a_topic_without_two_values_is_left_out_and_the_baselines_are_added(run)
     lists = {"service": "blobs", "replicas": "3", "rtt": "0", "fsync": "0.1s, 5", "batch": "1", "value-size": "100"}
     report = run(*(f"--{name}={value}" for name, value in lists.items()), "--consistency=stale")
     topics = [section["topic"] for section in report["sections"]]
-    assert topics == ["followers", "fsync", "open_loop", "transport", "counts", "modes"]
+    assert topics == ["followers", "fsync", "mixes", "open_loop", "transport", "counts", "modes"]
     assert run.plan.fsyncs_ms == (0, 5, 100) and run.plan.writes == (Work.BLOB_COPIES, Work.BLOB_CODED)
-    assert len(run("--service=queues", "--replicas=2", "--rtt=7", "--quick")["sections"]) == 12
+    assert len(run("--service=queues", "--replicas=2", "--rtt=7", "--quick")["sections"]) == 13
 
 
 def test_every_case_is_measured_in_every_round_and_a_follower_is_killed_last(run):
@@ -202,6 +260,7 @@ def test_every_case_is_measured_in_every_round_and_a_follower_is_killed_last(run
         ("--replicas=2.5", "not a whole number"),
         ("--value-size=2MiB", "must be from 1 to 1,048,576 B"),
         ("--service=mail", "'mail' is not one of keys"),
+        ("--mix=a,e", "'e' is not one of a, b, c"),
         ("--rate=100", "at least two rates"),
         ("--seconds=nan", "must be above 0"),
     ],
