@@ -134,8 +134,7 @@ class PromiseOracle:
         # If the replica sent no vote in this term, the default makes the comparison pass.
         granted_to = self._votes.get((replica.shard, core.replica, core.term), core.vote)
         if core.vote != granted_to:
-            self._report(
-                f"{prefix} has voted for {core.vote} in term {core.term}, but had granted its vote to {granted_to}"
-            )
+            vote = f"a vote for replica {core.vote}" if core.vote else "no vote"
+            self._report(f"{prefix} has {vote} in term {core.term}, but had granted its vote to replica {granted_to}")
         if core.applied_index < before.applied:
             self._report(f"{prefix} has applied {core.applied_index}, had {before.applied}")

@@ -6,6 +6,7 @@ The cause of an election is the reason for the first of the pre-votes that led t
 
 from __future__ import annotations
 
+from tenfold.chaos.report.markup import format_time
 from tenfold.chaos.sim.replay.steps import Ballot, Election, ReplicaState, ShardSteps
 from tenfold.cluster.types import Role
 
@@ -31,19 +32,29 @@ class Campaigns:
         self.note_cause(cause)
         if (before.role, before.term) == (after.role, after.term):
             return
+        if before.role == Role.LEADER:
+            self.note_leadership(before, f"stepped down at {format_time(now_s)}")
         if after.role == Role.FOLLOWER:
             self.end("lost: saw a later term" if after.term > before.term else "lost")
         elif after.role == Role.PRE_CANDIDATE or after.term > before.term:
             self.end("timed out without a majority")
         if after.term > before.term and after.role in (Role.CANDIDATE, Role.LEADER):
             own_vote = {after.node: Ballot("votes for itself", is_granted=True, is_counted=True)}
-            election = Election(self._steps.count, now_s, after.term, after.node, self._cause, last_fault, own_vote)
+            circumstances = (self._cause, self._steps.last_leader, last_fault)
+            election = Election(self._steps.count, now_s, after.term, after.node, *circumstances, own_vote)
             self._steps.elections.append(election)
             self._steps.election_count += 1
             self._undecided = election
             self._cause = ""
         if after.role == Role.LEADER:
             self.end("won", is_won=True)
+            self.note_leadership(after, "still considered itself the leader")
+
+    def note_leadership(self, leader: ReplicaState, fate: str) -> None:
+        """Remember what has become of a leader, unless a later term has had one."""
+        if leader.term >= self._steps.last_leader_term:
+            self._steps.last_leader_term = leader.term
+            self._steps.last_leader = f"{leader.node}, the leader of term {leader.term}, {fate}"
 
     def end(self, outcome: str, *, is_won: bool = False) -> None:
         """Give the replica's election this outcome, if it has an undecided one."""

@@ -139,7 +139,7 @@ def describe_answer(
     if voter.role is Role.LEADER:
         return "refuses, because it is the leader"
     if reply is None:
-        return "ignores it, because it has heard from a leader within the election timeout"
+        return "ignores it, because it has recently heard from a leader, or has just restarted"
     if is_behind:
         return f"refuses, because {behind}"
     if request.kind == MessageKind.VOTE and voter.vote != NOBODY:

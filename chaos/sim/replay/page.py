@@ -142,13 +142,14 @@ def _render_election(election: Election) -> Html:
         "article.election",
         element("h3", f"Term {election.term}, candidate {election.candidate} ", outcome, button),
         element("p", f"Cause: {election.cause}."),
+        element("p", f"{election.last_leader}.") if election.last_leader else None,
         element("p.muted", f"Latest fault before it: {election.last_fault}.") if election.last_fault else None,
         element("ul", (_render_ballot(voter, ballot) for voter, ballot in election.ballots.items())),
     )
 
 
 def _render_ballot(voter: str, ballot: Ballot) -> Content:
-    answer = ballot.answer.replace("grants it", "grants its vote")
+    answer = ballot.answer.replace("grants it", "grants its vote").replace("ignores it", "ignores the request")
     is_late = ballot.is_granted and not ballot.is_counted
     remark = " (it did not arrive before the election ended)" if is_late else ""
     return element("li", f"{voter} {answer}{remark}")

@@ -171,7 +171,10 @@ class Recorder:
         self._running.pop((steps.shard, watched.core.replica), None)
         if not self._has_ended(steps):
             watched.campaigns.end("stopped before it was decided")
-        steps.states[watched.node] = ReplicaState.of(watched.node, watched.core)._replace(role=DOWN)
+        state = ReplicaState.of(watched.node, watched.core)
+        if state.role == Role.LEADER:
+            watched.campaigns.note_leadership(state, f"went down at {format_time(self._now())}")
+        steps.states[watched.node] = state._replace(role=DOWN)
         self._add(steps, StepKind.FAULT, watched.node, f"{watched.node} {action}", is_landmark=True)
 
     def _on_closing(self, cluster: SimCluster) -> None:

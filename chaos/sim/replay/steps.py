@@ -104,6 +104,7 @@ class Election:
     term: int
     candidate: str
     cause: str
+    last_leader: str
     last_fault: str
     ballots: dict[str, Ballot]
     outcome: str = ""
@@ -120,6 +121,9 @@ class ShardSteps:
     election_count: int = 0
     violation: int | None = None
     """The number of the first step that reports a violation."""
+    last_leader: str = ""
+    """What has become of the leader of the highest term, which is `last_leader_term`."""
+    last_leader_term: int = 0
     states: dict[str, ReplicaState] = field(default_factory=dict)
     elections: deque[Election] = field(default_factory=lambda: deque(maxlen=ELECTIONS_MAX))
     _first: list[Step] = field(default_factory=list)

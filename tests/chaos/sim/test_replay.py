@@ -68,7 +68,9 @@ def test_the_largest_recording_fits_in_two_megabytes_and_keeps_its_violation(tmp
             steps.states["n1"] = STATE._replace(last_index=number)
             is_violation = (shard, number) == (9, 3940)
             steps.add(number, StepKind.VIOLATION if is_violation else StepKind.LOCAL, "n1", text, is_landmark=True)
-            steps.elections.append(Election(number, 0, 1, "n1", text, text, {"n2": Ballot(text, is_granted=True)}))
+            steps.elections.append(
+                Election(number, 0, 1, "n1", text, text, text, {"n2": Ballot(text, is_granted=True)})
+            )
     path = tmp_path / "run.html"
     write_page(path, Case(Options(1)), SeedResult(1, "violation", "", 0, 0, 1.0, 1.0), recorder, "")
     assert 500_000 < path.stat().st_size < 2_000_000
@@ -125,6 +127,9 @@ def test_elections_have_their_cause_and_a_majority_and_messages_follow_their_sen
     assert "the shard is new" in causes
     assert re.search(r"its connection to leader (n\d) broke after (kill|power) \1", causes), causes
     assert re.search(r"it heard nothing from leader (n\d) for .* after pause \1", causes), causes
+
+    fates = "\n".join(election.last_leader for election in won)
+    assert "the leader of term 1, went down at" in fates and "still considered itself the leader" in fates
 
     steps = {step.number: step for step in recorder.shards[1].select(1.0)}
     sent = [step for step in steps.values() if step.kind is StepKind.SEND]
