@@ -25,7 +25,7 @@ LESSONS = {
     "healthy": "Smaller quorums answer sooner. If R + W is at most N, a read can miss an acknowledged write, "
     "but on a healthy network it rarely does.",
     "slow-links": "Raft is as slow as its leader's links. A leaderless write is visible on one replica long before it "
-    "is on the others, so reads can go back and forth, unless they repair what they see.",
+    "is on the others, so reads can go back and forth, unless they read and repair a majority.",
     "partition": "Raft and strict quorums refuse the side that lacks a quorum, and Raft's other side must first elect "
     "a leader. Small and sloppy quorums answer on both sides, from data that diverges.",
     "lost-node": "A write that only the lost replica had is gone. A sloppy quorum also stored it on a stand-in, which "

@@ -67,7 +67,7 @@ def compare_latencies(figure: Figure, baseline: Figure) -> str:
     return f"{format_ms(figure.median)} instead of {format_ms(baseline.median)} ({change})"
 
 
-def compare_rates(figure: Figure, baseline: Figure, noun: str = "puts") -> str:
+def compare_rates(figure: Figure, baseline: Figure, *, noun: str = "puts") -> str:
     """Return a phrase such as "3,000 puts per second instead of 4,000 (25% fewer)"."""
     if not figure.differs_from(baseline):
         return f"{figure.median:,.0f} {noun} per second against {baseline.median:,.0f}, {NOISE}"
@@ -293,7 +293,7 @@ def _findings_on_mixes(results: Results) -> list[str]:
     for work in results.plan.mixes:
         cases = (Case(work, callers=MANY_CALLERS, is_zipfian=is_zipfian) for is_zipfian in (True, False))
         zipfian, uniform = (results.figure(case, Metric.THROUGHPUT) for case in cases)
-        rates = compare_rates(zipfian, uniform, "operations")
+        rates = compare_rates(zipfian, uniform, noun="operations")
         findings.append(f"With Zipfian instead of uniform keys, “{work}” gets {rates}.")
     return findings
 
