@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
 
 from tenfold.chaos.explore.comparison import Baseline, Dump
-from tenfold.chaos.explore.evidence import CleanTraces, has_interleaved_update
+from tenfold.chaos.explore.evidence import CleanTraces, find_interleaving
 from tenfold.chaos.explore.excuses import Excuse, Rule
 from tenfold.chaos.explore.exploration import Ending, Exploration
 from tenfold.chaos.explore.judge import Criteria, Knowledge, find_premature_check
@@ -261,7 +261,7 @@ class CleanRuns:
             run = await self.run(runner, plan, self.pacing)
             if run.violation:
                 failed.append(run)
-            elif run.data is not None and not run.failure and not has_interleaved_update(run.trace):
+            elif run.data is not None and not run.failure and not find_interleaving(run.trace):
                 self._reordered.append(run.data)
                 self._knowledge = None
         return failed

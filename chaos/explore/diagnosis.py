@@ -183,9 +183,12 @@ def _race(case: _Case) -> Diagnosis | None:
     rivals = evidence.lasting_writes(case.overtaking)
     reads = [request for request in case.before if not request.message.is_write or request.is_refused]
     pairs = [(read, rival) for read in reads for rival in rivals if read.conflicts_with(rival)]
-    if write is None or not pairs:
+    if write is not None and pairs:
+        read, rival = max(pairs, key=lambda pair: _overwrites(case.late_write or case.hit, pair[1]))
+    elif interleaving := evidence.find_interleaving(case.trace):  # The hold has moved a request into another's gap.
+        read, rival, write = interleaving
+    else:
         return None
-    read, rival = max(pairs, key=lambda pair: _overwrites(write, pair[1]))
     has_extra_record = any(entry.is_whole_record and entry.is_surplus for entry in case.damage)
     has_lost_entry = any(not entry.is_whole_record and entry.is_shortfall for entry in case.damage)
     is_lost = _overwrites(write, rival) and not has_extra_record and (has_lost_entry or not read.is_miss)

@@ -190,26 +190,33 @@ def _is_undone(effect: Request, handler: Sequence[Request]) -> bool:
     return bool(same_service) and is_touched
 
 
-def has_interleaved_update(trace: Trace) -> bool:
-    """Return whether one connection wrote between another's read of that data and its next write."""
+class Interleaving(NamedTuple):
+    """A connection's read, another's conflicting write, and the first one's next write, in that order."""
+
+    read: Request
+    rival: Request
+    write: Request
+
+
+def find_interleaving(trace: Trace) -> Interleaving | None:
+    """Return the first write whose connection had read data that another connection has changed since."""
     reads: dict[object, list[Request]] = defaultdict(list)  # by connection, since its last lasting write
-    overtaken: set[object] = set()
+    overtaken: dict[object, tuple[Request, Request]] = {}
     for request in trace.requests:
         connection = request.connection
         if not request.message.is_write:
             reads[connection].append(request)
-        elif request.has_changed_data:
-            if connection in overtaken:
-                return True
-            overtaken |= {
-                other for other in reads if other != connection and any(map(request.conflicts_with, reads[other]))
-            }
-            if not request.message.in_transaction:
-                reads.pop(connection, None)
-        else:  # A refused write is followed by a new read.
-            overtaken.discard(connection)
+            continue
+        if request.has_changed_data and connection in overtaken:
+            return Interleaving(*overtaken[connection], request)
+        if request.has_changed_data:
+            for other in reads.keys() - {connection}:
+                if read := next(filter(request.conflicts_with, reads[other]), None):
+                    overtaken[other] = read, request
+        if not request.message.in_transaction:  # A write that was refused is followed by a new read.
+            overtaken.pop(connection, None)
             reads.pop(connection, None)
-    return False
+    return None
 
 
 def count_dropped_jobs(trace: Trace) -> dict[str, int]:

@@ -1,0 +1,96 @@
+"""The cause of a finding, the process at fault and the record that is named."""
+
+import asyncio
+
+import pytest
+
+from tenfold.client.dump import Record
+from tests.chaos.explore import programs
+from tests.chaos.explore.world import Program, explore
+
+
+@pytest.mark.parametrize(
+    ("pair", "cause"),
+    [
+        (programs.credit, "non-idempotent-retry"),
+        (programs.swallowed_update, "ignored-error"),
+        (programs.reliable_queue, "early-acknowledgement"),
+        (programs.counter, "lost-update"),
+        (programs.cache_aside, "stale-cache-fill"),
+        (programs.saga, "forgotten-compensation"),
+        (programs.consumer, "non-idempotent-consumer"),
+    ],
+)
+def test_each_naive_program_has_one_finding_with_its_cause(pair, cause):
+    (finding,) = explore(pair(naive=True), programs.PAIRS[pair]).findings
+    assert finding.cause.key == cause
+    assert finding.story
+
+
+def test_a_story_tells_who_does_what():
+    (finding,) = explore(programs.cache_aside(naive=True), "race").findings
+    assert finding.headline == "Stale cache fill in the command: redis:db0/orders is 30 instead of 31."
+    assert finding.story == [
+        "The command reads with GET orders and finds nothing.",
+        "The command reads with SELECT stock instead.",
+        "Another task of the command sends UPDATE stock.",
+        "Another task of the command sends SET orders to update the cache.",
+        "The command sends SET orders with the old value.",
+    ]
+
+
+def test_a_message_that_is_sent_twice_is_blamed_on_its_consumer():
+    program = programs.consumer(naive=True)
+    program.setup, program.attempts, program.command = None, 3, lambda client: client.send("orders", 1)
+    (finding,) = explore(program, "lose-reply:command").findings
+    assert (finding.cause.key, finding.process) == ("non-idempotent-consumer", "worker")
+    assert finding.plan[0].point.shape.process == "command"
+
+
+def test_a_dual_write_gets_the_remedy_of_an_outbox():
+    async def worker(client):
+        if not await client.select("orders"):
+            await client.insert("orders", {}, "a")
+            await client.write("kafka", "Produce", "events", "placed")
+
+    (finding,) = explore(Program(workers={"worker": worker}), "crash").findings
+    assert (finding.cause.key, "outbox" in finding.remedy) == ("dual-write", True)
+
+
+def test_paging_by_offset_names_the_write_that_moves_the_rows():
+    async def mailer(client):
+        for offset in range(3):
+            page = (await client.select("people", "SELECT name FROM people LIMIT ? OFFSET ?"))[offset : offset + 1]
+            for name in page:
+                await client.insert("mails", name)
+
+    async def leaver(client):
+        await asyncio.sleep(0.2)
+        await client.call("postgres", "DELETE", ["people"], [], lambda data: data.rows.pop(0).key)
+
+    def setup(data):
+        data.rows += [Record("postgres", "people", name, name) for name in ("ana", "ben", "cleo")]
+
+    (finding,) = explore(Program(workers={"mailer": mailer, "leaver": leaver}, setup=setup), "race").findings
+    assert (finding.cause.key, finding.process) == ("paging-by-offset", "mailer")
+    assert finding.story[1] == "Leaver sends DELETE people, which moves the later rows."
+    assert 'lacks "ben"' in finding.headline
+
+
+def test_a_retry_that_is_refused_because_of_its_first_attempt():
+    async def command(client):
+        if await client.set("claim", 1, nx=True):
+            await client.set("done", 1)
+
+    (finding,) = explore(command, "lose-reply").findings
+    assert finding.cause.key == "retry-refused"
+
+
+def test_a_failure_that_fits_no_pattern_says_so():
+    async def command(client):
+        await client.set("a", 1)
+        client.world.data.keys["a"] += len(client.world.run.plan)
+
+    (finding,) = explore(command, "error").findings
+    assert (finding.cause.key, finding.story) == ("unknown", [])
+    assert finding.headline.startswith("Unknown cause in the command")

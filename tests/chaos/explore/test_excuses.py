@@ -1,0 +1,280 @@
+"""Each excuse with a correct program that needs it, and with the nearest real bug, which is still reported."""
+
+import asyncio
+import itertools
+from contextlib import suppress
+
+import pytest
+
+from tenfold.chaos.gating.pacing import Shortcut
+from tests.chaos.explore import programs
+from tests.chaos.explore.world import Program, explore, rules
+
+
+def assert_excused(rule, program, faults, **options):
+    exploration = explore(program, faults, **options)
+    assert exploration.verdict == "ok", [finding.summary for finding in exploration.findings] or exploration.reason
+    assert rule in rules(exploration)
+    assert all(entry.excuse.subject and entry.excuse.evidence for entry in exploration.excused.values())
+    return exploration
+
+
+def assert_reported(program, faults, **options):
+    exploration = explore(program, faults, **options)
+    assert exploration.findings, exploration.reason
+    return exploration.findings[0]
+
+
+# -- varies-without-faults ---------------------------------------------------------------------------------------------
+
+
+def test_a_random_value_is_excused_but_not_a_null_in_its_place():
+    assert_excused("varies-without-faults", programs.swallowed_update(False, is_random=True), "error,all-retries")
+    finding = assert_reported(programs.swallowed_update(True, is_random=True), "error,all-retries")
+    assert "paid of postgres:orders/a is null instead of a string" in finding.summary
+
+
+@pytest.mark.parametrize(("column", "verdict"), [("order_id", "ok"), ("quantity", "differs")])
+def test_a_number_from_a_sequence_is_excused_but_not_one_that_happens_to_equal_it(column, verdict):
+    async def command(client):
+        client.attempts = 1
+        drawn = 1
+        try:
+            await client.insert("orders", {}, "a")
+        except ConnectionError:
+            drawn += 1
+            await client.insert("orders", {}, "a")
+        shift = 1000 * client.world.pacing.shifts_sequences
+        client.attempts = 3
+        await client.set("event", {"order_id": drawn + shift, "quantity": drawn}[column])
+
+    assert explore(command, "error").verdict == verdict
+
+
+# -- depends-on-order --------------------------------------------------------------------------------------------------
+
+
+def seats(naive):
+    def worker(name, delay_s):
+        async def book(client):
+            await asyncio.sleep(delay_s)
+            is_free = await client.get("seat") is None
+            if is_free and await client.set("seat", name, nx=not naive):
+                await client.insert("tickets", {"for": name})
+
+        return book
+
+    return Program(workers={"worker.1": worker("ana", 0), "worker.2": worker("ben", 0.2)})
+
+
+def test_another_winner_is_excused_but_not_a_second_one():
+    assert_excused("depends-on-order", seats(naive=False), "race")
+    assert assert_reported(seats(naive=True), "race").cause.key == "check-then-act"
+
+
+def test_a_late_start_that_loses_an_update_does_not_put_that_into_the_baseline():
+    def worker(delay_s):
+        async def add(client):
+            await asyncio.sleep(delay_s)
+            value = await client.get("n") or 0
+            # The pause is so long that the late starter gets its turn in the middle of it.
+            await asyncio.sleep(3.5 * (client.name == "worker.2"))
+            await client.set("n", value + 1)
+
+        return add
+
+    program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.2)})
+    program.command = lambda client: asyncio.sleep(5)
+    assert assert_reported(program, "race").cause.key == "lost-update"
+
+
+@pytest.mark.parametrize(("writers", "verdict"), [(2, "ok"), (1, "differs")])
+def test_another_order_of_a_list_is_excused_only_if_several_clients_write_it(writers, verdict):
+    async def append(client, values, delay_s=0.0):
+        client.attempts = 1
+        await asyncio.sleep(delay_s)
+        while values:
+            value = values.pop(0)
+            try:
+                await client.push("log", value)
+            except ConnectionError:
+                await asyncio.sleep(0.2)
+                values.append(value)
+
+    two = {"worker.1": lambda client: append(client, [1]), "worker.2": lambda client: append(client, [2], 0.1)}
+    program = Program(workers=two) if writers == 2 else Program(lambda client: append(client, [1, 2]))
+    assert explore(program, "error").verdict == verdict
+
+
+# -- promises of services ----------------------------------------------------------------------------------------------
+
+
+def test_an_identical_message_in_a_queue_is_excused_but_not_one_with_a_new_id():
+    def sender(draws_again):
+        async def command(client):
+            client.attempts, body = 1, client.new_id()
+            for _ in range(2):
+                with suppress(ConnectionError):
+                    return await client.send("jobs", client.new_id() if draws_again else body)
+
+        return command
+
+    assert_excused("at-least-once", sender(False), "lose-reply")
+    assert_reported(sender(True), "lose-reply")
+
+
+def test_a_missing_cache_entry_is_excused_but_not_a_stale_one():
+    async def command(client):
+        await client.insert("prices", 5, "a")
+        with suppress(ConnectionError):
+            await client.set("price", 5, ex=True)
+
+    assert_excused("expires", command, "error,all-retries")
+    assert assert_reported(programs.cache_aside(naive=True), "race").cause.key == "stale-cache-fill"
+
+
+# -- failures ----------------------------------------------------------------------------------------------------------
+
+
+def test_giving_up_is_excused_but_not_if_it_breaks_the_invariant():
+    def shop(keys):
+        async def command(client):
+            for key in keys:
+                await client.set(key, 1)
+
+        return Program(command, invariant=lambda data: "order" in data.keys or "payment" not in data.keys)
+
+    assert_excused("gave-up", shop(["order", "payment"]), "all-retries")
+    assert_reported(shop(["payment", "order"]), "all-retries")
+
+
+def locked_job(*, waits=True, charges_first=False):
+    """A worker whose lock lasts too long to be skipped, so that it is still locked out after its own crash."""
+
+    async def worker(client):
+        if charges_first:
+            await client.incr("charged", 30)
+        while not (is_held := await client.set("lock", 1, nx=True, ex=True)) and waits:
+            await asyncio.sleep(0.05)
+        if is_held:
+            await client.set("done", 1)
+        await asyncio.sleep(1000)
+
+    return Program(
+        workers={"worker": worker}, check=lambda data: "done" in data.keys and data.keys.get("charged", 30) == 30
+    )
+
+
+def test_work_behind_a_polled_lock_is_delayed_but_not_skipped_work_or_a_doubled_number():
+    assert_excused("delayed", locked_job(), "crash,error")
+    assert_reported(locked_job(), "crash", strict=True)
+    assert_reported(locked_job(waits=False), "crash")
+    exploration = explore(locked_job(charges_first=True), "crash")
+    assert "delayed" not in rules(exploration)
+
+
+async def declare_celery(client):
+    await client.call("redis", "SADD", ["_kombu.binding.celery"], [], lambda data: 1)
+
+
+def celery_worker(*, is_celery=True, records_before=False, records_after=False, charges=1):
+    """Return a worker that takes a task, and abandons it if a request of another task fails meanwhile."""
+
+    async def record(client):
+        await client.call("redis", "EXEC", ["unacked_index", "unacked"], [], lambda data: 1, shape="ZADD; HSET")
+
+    async def command(client):
+        client.attempts = 1
+        if is_celery:
+            await declare_celery(client)
+        await client.call("redis", "BRPOP", ["celery", "celery??3"], [], lambda data: "task")
+        if records_before:
+            await record(client)
+        try:
+            await client.set("other", 1)
+        except ConnectionError:
+            client.world.data.keys["charged"] = charges
+            return
+        if records_after:
+            await record(client)
+        client.world.data.keys |= {"done": 1, "charged": 1}
+
+    return Program(command, check=lambda data: "done" in data.keys)
+
+
+def test_a_task_that_celery_loses_after_a_fault_elsewhere_is_no_finding():
+    exploration = explore(celery_worker(records_after=True))
+    assert (exploration.findings, rules(exploration)) == ([], {"job-dropped-by-library"})
+    assert exploration.verdict == "unknown", "no other plan was judged"
+    assert exploration.call_count == 3
+    assert "Celery on Redis loses a task" in exploration.notes["Celery"]
+
+
+@pytest.mark.parametrize(
+    "worker",
+    [{"records_before": True}, {}, {"records_after": True, "charges": 2}, {"records_after": True, "is_celery": False}],
+)
+def test_the_handover_excuses_no_recorded_task_no_doubled_counter_and_no_other_program(worker):
+    assert_reported(celery_worker(**worker), None)
+
+
+@pytest.mark.parametrize(
+    ("is_celery", "key", "verdict"),
+    [(True, "unacked", "ok"), (False, "unacked", "violation"), (True, "jobs:unacked", "violation")],
+)
+def test_only_celerys_own_list_of_parked_tasks_is_delayed_work(is_celery, key, verdict):
+    async def worker(client):
+        if is_celery:
+            await declare_celery(client)
+        await client.get("settings")
+        if await client.move("jobs", key):
+            client.world.data.keys[f"{key}_index"] = 1
+            await client.set("done", 1)
+            del client.world.data.keys[key], client.world.data.keys[f"{key}_index"]
+        await asyncio.sleep(1000)
+
+    def setup(data):
+        data.keys["jobs"] = [1]
+
+    program = Program(workers={"worker": worker}, setup=setup, check=lambda data: "done" in data.keys, attempts=1)
+    assert explore(program, "error").verdict == verdict
+
+
+@pytest.mark.parametrize(("comes_back", "verdict"), [(True, "ok"), (False, "violation")])
+def test_a_check_that_came_before_a_slow_retry_is_excused_but_not_one_after_lost_work(comes_back, verdict):
+    async def worker(client):
+        try:
+            await client.set("done", 1)
+        except ConnectionError:
+            await client.get("settings")
+            await asyncio.sleep(2)
+            if comes_back:
+                await client.set("done", 1)
+        await asyncio.sleep(1000)
+
+    exploration = explore(Program(workers={"worker": worker}, check=lambda data: data.keys, attempts=1), "error")
+    assert (exploration.verdict, "checked-too-early" in rules(exploration)) == (verdict, comes_back)
+
+
+@pytest.mark.parametrize(("failures", "verdict"), [(1000, "ok"), (1, "violation")])
+def test_a_failure_is_blamed_on_a_shortcut_only_if_it_always_comes_with_it_and_never_without(failures, verdict):
+    count = itertools.count()
+
+    async def command(client):
+        await client.set("a", 1)
+        if client.world.run.plan and Shortcut.SNAPSHOT in client.world.pacing.shortcuts and next(count) < failures:
+            await client.set("a", 2)
+
+    exploration = explore(Program(command, check=lambda data: data.keys["a"] == 1), "lose-reply")
+    assert (exploration.verdict, "caused-by-shortcut" in rules(exploration)) == (verdict, verdict == "ok")
+
+
+@pytest.mark.parametrize(("runs", "verdict"), [({0}, "ok"), ({0, 2}, "differs")])
+def test_a_difference_that_comes_once_is_excused_but_not_one_that_comes_again(runs, verdict):
+    count = itertools.count()
+
+    async def command(client):
+        await client.set("a", 2 if client.world.run.plan and next(count) in runs else 1)
+
+    exploration = explore(command, "lose-reply")
+    assert (exploration.verdict, "difference-not-repeated" in rules(exploration)) == (verdict, verdict == "ok")
