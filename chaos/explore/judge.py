@@ -207,6 +207,14 @@ def _expires(difference: Difference, _case: _Case) -> str:
     return "this record expires or may be evicted in any case" if is_allowed else ""
 
 
+def _is_job_queue_state(difference: Difference, case: _Case) -> str:
+    queue = case.run.trace.job_queues.owner_of(difference.record)
+    # Jobs that are still parked are unfinished work, which the rule for delays has to judge.
+    if queue is None or (difference.record.key in case.run.awaited_keys and not case.run.may_catch_up):
+        return ""
+    return f"the trace shows the protocol of {queue.name}, which keeps its own state there"
+
+
 def _depends_on_order(difference: Difference, case: _Case) -> str:
     if difference.is_in_serial_order:
         return "a run in which one process merely started late has the same data"
@@ -229,6 +237,7 @@ def _has_concurrent_writer(writes: Sequence[Request], case: _Case) -> bool:
 
 
 PROMISES: tuple[tuple[Rule, DifferenceRule], ...] = (
+    (Rule.JOB_QUEUE_STATE, _is_job_queue_state),
     (Rule.AT_LEAST_ONCE, _is_redelivery),
     (Rule.EXPIRES, _expires),
     (Rule.DEPENDS_ON_ORDER, _depends_on_order),

@@ -278,3 +278,14 @@ def test_a_difference_that_comes_once_is_excused_but_not_one_that_comes_again(ru
 
     exploration = explore(command, "lose-reply")
     assert (exploration.verdict, "difference-not-repeated" in rules(exploration)) == (verdict, verdict == "ok")
+
+
+@pytest.mark.parametrize(("is_celery", "verdict"), [(True, "ok"), (False, "differs")])
+def test_the_state_of_a_job_queue_is_excused_but_not_a_key_that_is_only_named_like_it(is_celery, verdict):
+    async def command(client):
+        if is_celery:
+            await declare_celery(client)
+        await client.incr("celery-task-meta-1")
+
+    exploration = explore(command, "lose-reply")
+    assert (exploration.verdict, "job-queue-state" in rules(exploration)) == (verdict, is_celery)
