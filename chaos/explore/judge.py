@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from tenfold.chaos.explore import evidence, vocabulary
-from tenfold.chaos.explore.comparison import Baseline, Difference
+from tenfold.chaos.explore.comparison import Baseline, Change, Difference
 from tenfold.chaos.explore.evidence import CleanTraces
 from tenfold.chaos.explore.excuses import Excuse, Rule
 from tenfold.chaos.explore.runs import FINDINGS, Result, Run
@@ -247,6 +247,20 @@ PROMISES: tuple[tuple[Rule, DifferenceRule], ...] = (
 # -- differences that may be intended ----------------------------------------------------------------------------------
 
 
+def _is_compensated(difference: Difference, case: _Case) -> str:
+    """A write failed for good, an error handler undid all that had taken effect, and the other work went on."""
+    compensation, trace, clean = case.compensation, case.run.trace, case.knowledge.clean
+    if compensation is None or compensation.forgotten or difference.change is Change.DOUBLED:
+        return ""
+    if len(trace.hits) > 1 and difference.signature not in case.knowledge.compensated:
+        return ""  # The second fault has made the handler do something else than it does alone.
+    steps = [compensation.failed, *clean.earlier_steps(compensation.failed)]
+    if any(trace.count_of(step.point.shape) != clean.latest.count_of(step.point.shape) for step in steps):
+        return ""
+    handler = ", ".join(dict.fromkeys(map(describe_request, compensation.handler)))
+    return f"after {describe_request(compensation.failed)} had failed, an error handler sent {handler}"
+
+
 def _may_be_a_log_of_attempts(case: _Case, damage: Sequence[Difference]) -> str:
     """An equal second row is an audit trail or a second payment. Nothing observable tells them apart, so it counts."""
     if not damage or not _is_only_appended(case, damage):
@@ -275,4 +289,4 @@ def _is_only_appended(case: _Case, differences: Sequence[Difference]) -> bool:
     return bool(case.repetition) and all(map(is_appended, differences))
 
 
-INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = ()
+INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = ((Rule.COMPENSATED, _is_compensated),)

@@ -289,3 +289,48 @@ def test_the_state_of_a_job_queue_is_excused_but_not_a_key_that_is_only_named_li
 
     exploration = explore(command, "lose-reply")
     assert (exploration.verdict, "job-queue-state" in rules(exploration)) == (verdict, is_celery)
+
+
+# -- differences that may be intended ----------------------------------------------------------------------------------
+
+
+def test_a_complete_compensation_may_be_intended_but_not_one_that_forgets_a_step():
+    faults = programs.PAIRS[programs.saga]
+    assert "may be intended" in assert_excused("compensated", programs.saga(naive=False), faults).reason
+    for program, forgotten in ((programs.saga(True), "POST /charges"), (programs.saga(False, releases=False), "SET")):
+        finding = assert_reported(program, faults)
+        assert (finding.cause.key, finding.harm.startswith(forgotten)) == ("forgotten-compensation", True)
+
+
+@pytest.mark.parametrize("mistake", ["refunds twice", "stops", "confirms anyway"])
+def test_a_handler_that_does_more_harm_is_no_compensation(mistake):
+    async def command(client):
+        for order in ("ana", "ben"):
+            await client.set(f"stock:{order == 'ben':d}", "reserved")
+            try:
+                await client.insert("charges", 30, order)
+            except ConnectionError:
+                await client.delete(f"stock:{order == 'ben':d}")
+                await client.update("charges", order, {"state": "void"})
+                if mistake == "refunds twice":
+                    await client.incr("refunded", 30)
+                state = (
+                    {"state": "confirmed", "charge": "unknown"} if mistake == "confirms anyway" else {"state": "off"}
+                )
+                await client.update("orders", order, state)
+                if mistake == "stops":
+                    return
+            else:
+                await client.update("orders", order, {"state": "confirmed"})
+
+    findings = explore(command, "error,lose-reply,all-retries").findings
+    resource = "refunded" if mistake == "refunds twice" else "charges"
+    assert resource in {finding.plan[-1].point.shape.resource for finding in findings}
+
+
+def test_with_strict_such_a_difference_is_a_finding_that_does_not_end_the_search():
+    program = programs.saga(naive=False)
+    program.attempts = 1
+    exploration = explore(program, "error:payments,lose-reply:payments", strict=True, fail_fast=True)
+    assert (exploration.verdict, exploration.is_complete) == ("differs", True)
+    assert all(finding.doubt for finding in exploration.findings)
