@@ -261,6 +261,17 @@ def _is_compensated(difference: Difference, case: _Case) -> str:
     return f"after {describe_request(compensation.failed)} had failed, an error handler sent {handler}"
 
 
+def _is_orphan(difference: Difference, case: _Case) -> str:
+    """An object that nothing refers to is found only by a listing. A row is also found by queries, so it counts."""
+    record = difference.record
+    if not difference.is_unreferenced or record.service not in vocabulary.OBJECT_STORES:
+        return ""
+    requests = (request for request in case.run.trace.requests if request.message.protocol in vocabulary.OBJECT_STORES)
+    if any("list" in request.message.operation.lower() for request in requests):
+        return ""
+    return "other data refers to every such object of a clean run but not to this one, and the program lists none"
+
+
 def _may_be_a_log_of_attempts(case: _Case, damage: Sequence[Difference]) -> str:
     """An equal second row is an audit trail or a second payment. Nothing observable tells them apart, so it counts."""
     if not damage or not _is_only_appended(case, damage):
@@ -289,4 +300,7 @@ def _is_only_appended(case: _Case, differences: Sequence[Difference]) -> bool:
     return bool(case.repetition) and all(map(is_appended, differences))
 
 
-INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = ((Rule.COMPENSATED, _is_compensated),)
+INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = (
+    (Rule.COMPENSATED, _is_compensated),
+    (Rule.ORPHAN, _is_orphan),
+)

@@ -334,3 +334,26 @@ def test_with_strict_such_a_difference_is_a_finding_that_does_not_end_the_search
     exploration = explore(program, "error:payments,lose-reply:payments", strict=True, fail_fast=True)
     assert (exploration.verdict, exploration.is_complete) == ("differs", True)
     assert all(finding.doubt for finding in exploration.findings)
+
+
+def uploader(service, *, lists=False, is_referenced=True):
+    async def worker(client):
+        if await client.get("manifest") is None:
+            key = f"data/{client.new_id()}"
+            await client.write(service, "PutObject", "lake", "content", key)
+            await client.set("manifest", key if is_referenced else "written")
+        if lists:
+            await client.call(service, "ListObjectsV2", ["lake"], [], lambda data: data.table("lake"))
+
+    return Program(workers={"worker": worker})
+
+
+def test_an_object_that_nothing_refers_to_may_be_intended():
+    assert_excused("orphan-object", uploader("s3"), "crash")
+
+
+@pytest.mark.parametrize(
+    "program", [uploader("postgres"), uploader("s3", lists=True), uploader("s3", is_referenced=False)]
+)
+def test_a_row_is_no_orphan_and_nor_is_an_object_that_is_found_by_listing(program):
+    assert_reported(program, "crash")
