@@ -272,6 +272,17 @@ def _is_orphan(difference: Difference, case: _Case) -> str:
     return "other data refers to every such object of a clean run but not to this one, and the program lists none"
 
 
+def _is_resent(difference: Difference, case: _Case) -> str:
+    """The application has sent a message again with the same id. A producer's own duplicate is no such decision."""
+    trace = case.run.trace
+    has_same_id = difference.is_identical_copy and difference.has_random_value
+    if difference.record.service not in vocabulary.LOGS or not has_same_id or not case.repetition:
+        return ""
+    if any(evidence.is_applied_twice(fault, trace) for fault in trace.hits):
+        return ""
+    return f"{case.repetition}, and the copy has the same random id, by which a consumer can recognise it"
+
+
 def _may_be_a_log_of_attempts(case: _Case, damage: Sequence[Difference]) -> str:
     """An equal second row is an audit trail or a second payment. Nothing observable tells them apart, so it counts."""
     if not damage or not _is_only_appended(case, damage):
@@ -303,4 +314,5 @@ def _is_only_appended(case: _Case, differences: Sequence[Difference]) -> bool:
 INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = (
     (Rule.COMPENSATED, _is_compensated),
     (Rule.ORPHAN, _is_orphan),
+    (Rule.RESENT, _is_resent),
 )

@@ -357,3 +357,19 @@ def test_an_object_that_nothing_refers_to_may_be_intended():
 )
 def test_a_row_is_no_orphan_and_nor_is_an_object_that_is_found_by_listing(program):
     assert_reported(program, "crash")
+
+
+def relay(*, keeps_id=True):
+    async def worker(client):
+        if event := await client.get("outbox"):
+            await client.write("kafka", "Produce", "events", {"id": event if keeps_id else client.new_id()})
+            await client.delete("outbox")
+
+    numbers = itertools.count(10**9)
+    return Program(workers={"worker": worker}, setup=lambda data: data.keys.update(outbox=f"e{next(numbers)}"))
+
+
+def test_a_message_that_a_relay_sends_again_may_be_intended_but_not_under_a_new_id_or_from_the_producer():
+    assert_excused("resent-message", relay(), "crash")
+    assert_reported(relay(keeps_id=False), "crash")
+    assert_reported(relay(), "lose-reply")
