@@ -13,7 +13,7 @@ from functools import cached_property
 from tenfold.chaos.explore import evidence, vocabulary
 from tenfold.chaos.explore.comparison import Baseline, Change, Difference
 from tenfold.chaos.explore.evidence import CleanTraces
-from tenfold.chaos.explore.excuses import Excuse, Rule
+from tenfold.chaos.explore.excuses import MAY_BE_INTENDED, Excuse, Rule
 from tenfold.chaos.explore.runs import FINDINGS, Result, Run
 from tenfold.chaos.explore.sentences import describe_actor, describe_failure, describe_request, describe_shape
 from tenfold.chaos.gating.plan import HOLDS
@@ -283,6 +283,20 @@ def _is_resent(difference: Difference, case: _Case) -> str:
     return f"{case.repetition}, and the copy has the same random id, by which a consumer can recognise it"
 
 
+def _is_record_of_attempt(difference: Difference, case: _Case) -> str:
+    """The program has noticed that it was repeating work, and has left nothing but a record which says so."""
+    if difference.change is not Change.EXTRA or not _is_only_appended(case, case.differences):
+        return ""
+    trace, clean = case.run.trace, case.knowledge.clean
+    for write in evidence.lasting_writes(trace.requests):
+        if vocabulary.touches(write, difference.record) and clean.takes_new_path(write):
+            own = [earlier for earlier in trace.requests_before(write) if earlier.actor == write.actor]
+            guard = next((earlier for earlier in reversed(own) if clean.is_application_write(earlier)), None)
+            if guard is not None and guard.is_refused:
+                return f"{case.repetition}, {describe_request(guard)} was refused, and only this record tells of it"
+    return ""
+
+
 def _may_be_a_log_of_attempts(case: _Case, damage: Sequence[Difference]) -> str:
     """An equal second row is an audit trail or a second payment. Nothing observable tells them apart, so it counts."""
     if not damage or not _is_only_appended(case, damage):
@@ -315,4 +329,6 @@ INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = (
     (Rule.COMPENSATED, _is_compensated),
     (Rule.ORPHAN, _is_orphan),
     (Rule.RESENT, _is_resent),
+    (Rule.ATTEMPT_RECORD, _is_record_of_attempt),
 )
+assert tuple(name for name, _ in INTENTIONS) == MAY_BE_INTENDED

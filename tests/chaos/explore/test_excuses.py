@@ -373,3 +373,24 @@ def test_a_message_that_a_relay_sends_again_may_be_intended_but_not_under_a_new_
     assert_excused("resent-message", relay(), "crash")
     assert_reported(relay(keeps_id=False), "crash")
     assert_reported(relay(), "lose-reply")
+
+
+def audited(*, says_so):
+    async def worker(client):
+        while True:
+            if (job := await client.receive("payouts")) is not None:
+                is_first = await client.set("paid", job, nx=True)
+                await client.insert("audit", {"outcome": "paid" if is_first or not says_so else "repeated"})
+                await client.acknowledge("payouts", job)
+            await asyncio.sleep(0.1)
+
+    return Program(lambda client: client.send("payouts", 1), {"worker": worker})
+
+
+def test_a_record_that_tells_of_a_refused_repetition_may_be_intended_and_an_equal_one_is_a_doubtful_finding():
+    assert_excused("record-of-attempt", audited(says_so=True), "lose-reply:command")
+    exploration = explore(audited(says_so=False), "lose-reply:command,error", fail_fast=True)
+    (finding,) = exploration.findings
+    assert "--ignore postgres:audit" in finding.reservations[0]
+    assert exploration.is_complete
+    assert not assert_reported(programs.consumer(naive=True), "crash").doubt
