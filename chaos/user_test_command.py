@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from tenfold.chaos.user_test.shared_options import Env, Invariant, Out, Setup, StandardPorts, Words
+from tenfold.chaos.user_test.shared_options import AwsFallback, Env, Invariant, Out, Setup, StandardPorts, Words
 from tenfold.client.cli.output import Output
 from tenfold.cluster.faults.kinds import Kind
 
@@ -74,6 +74,7 @@ async def chaos_test(
     ] = False,
     out: Out = None,
     standard_ports: StandardPorts = False,
+    aws_fallback: AwsFallback = "",
 ) -> int:
     """Run your own program under faults, and check its data afterwards.
 
@@ -102,6 +103,7 @@ async def chaos_test(
         shards=shards,
         directory=directory,
         standard_ports=standard_ports,
+        aws_fallback=aws_fallback,
     )
     if is_replay(options):
         return await replay(options, out, minimize, output)

@@ -154,6 +154,8 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
 
     own_user_only: bool | msgspec.UnsetType = msgspec.UNSET
     """Stored only if it is True, which it is in the temporary cluster of a pytest suite's exploration."""
+    aws_fallback: str | msgspec.UnsetType = msgspec.UNSET
+    """The URL of the emulator for other AWS services. It is stored only if there is one."""
 
     @property
     def admits_only_own_user(self) -> bool:
@@ -236,8 +238,9 @@ def update_settings(
     auth: bool | None,
     deduplicate_retries: bool | None = None,
     standard_ports: bool | None = None,
+    aws_fallback: str | None = None,
 ) -> ProtocolSettings:
-    """Return `previous` with other `services`, authentication, deduplication or ports. None changes nothing.
+    """Return `previous` with other `services`, authentication, deduplication, ports or fallback. None changes nothing.
 
     A new cluster has all services and requires authentication. An existing secret is kept, so that the clients'
     environment stays valid.
@@ -261,4 +264,5 @@ def update_settings(
         {} if had_standard_ports and not standard_ports else previous.ports,
         msgspec.UNSET if deduplicate_retries else False,
         standard_ports or msgspec.UNSET,
+        aws_fallback=previous.aws_fallback if aws_fallback is None else aws_fallback or msgspec.UNSET,
     )

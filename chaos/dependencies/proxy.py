@@ -20,6 +20,7 @@ from tenfold.client.dump import Record
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.formats.http_origin import is_foreign
+from tenfold.cluster.local.cluster_file import HOST
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.table import FaultTable
 from tenfold.node.faults.ticket import Origin, Ticket
@@ -51,7 +52,7 @@ class Proxy(ABC):
 
     def _is_foreign(self, header: Callable[[str], str | None]) -> bool:
         """Return whether an HTTP request names another host than loopback or the upstream, or comes from its page."""
-        return is_foreign(header, [self.dependency.url.hostname])
+        return is_foreign(header, [self.dependency.url.hostname or HOST])
 
     @contextmanager
     def _handling(self) -> Iterator[None]:

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from tenfold.chaos.user_test.shared_options import Env, Invariant, Out, Setup, StandardPorts, Words
+from tenfold.chaos.user_test.shared_options import AwsFallback, Env, Invariant, Out, Setup, StandardPorts, Words
 from tenfold.client.cli.output import Output
 
 INTERRUPTED_MESSAGE = "interrupted; reporting the findings so far"
@@ -111,6 +111,7 @@ async def chaos_explore(
     ] = None,
     out: Out = None,
     standard_ports: StandardPorts = False,
+    aws_fallback: AwsFallback = "",
 ) -> int:
     """Try every fault at every kind of request of your program, and explain what broke.
 
@@ -132,6 +133,7 @@ async def chaos_explore(
         invariant=invariant,
         env=env or (),
         standard_ports=standard_ports,
+        aws_fallback=aws_fallback,
     )
     modules = tuple(module.strip() for module in preload.split(",")) if preload is not None else ()
     rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload)

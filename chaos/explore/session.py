@@ -159,6 +159,8 @@ def build_explored_experiment(options: ExploreOptions) -> Experiment:
         raise invalid("rerun", "applies to the `command`, and this experiment has none; processes always restart")
     if experiment.standard_ports and options.jobs > 1:
         raise invalid("jobs", "must be 1 with --standard-ports, because only one cluster can have those ports")
+    if experiment.aws_fallback and options.jobs > 1:
+        raise invalid("jobs", "must be 1 with --aws-fallback, because the runs would share the emulator")
     # Python orders sets of text differently in each process, unless its hashes are fixed.
     variables = {"PYTHONHASHSEED": "0", **experiment.env}
     return replace(experiment, explore=rules, env=variables, nodes=1, shards=1, replicas=None)

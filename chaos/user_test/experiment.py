@@ -264,6 +264,7 @@ class Experiment:
     plan: Plan = ()
     """The faults of a finding, which `chaos test` replays."""
     standard_ports: bool = False
+    aws_fallback: str = ""
     dependencies: Dependencies = field(default_factory=dict)
 
     @property

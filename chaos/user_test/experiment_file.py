@@ -45,6 +45,7 @@ from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction
 from tenfold.cluster.faults.parameters import REQUEST_CHOICE, Parameter, ValueType
 from tenfold.cluster.faults.rule import INTEGER_MAX
+from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.cluster_file import check_settings
 
 SUFFIXES = (".yaml", ".yml")
@@ -52,6 +53,7 @@ STEP_KEYS = ("setup", "command", "drain", "check")
 EXPERIMENT_KEYS = (
     *("name", "cluster", "env", "arguments", "directory", *STEP_KEYS, "invariant", "processes", "dependencies"),
     *("faults", "timeline", "seed", "duration", "until", "timeout", "explore", "plan", "standard_ports"),
+    "aws_fallback",
 )
 PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait")
 TIMING_KEYS = ("at", "every")
@@ -112,6 +114,9 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
         timeout_s=_read_duration(fields["timeout"]) if "timeout" in fields else DEFAULT_TIMEOUT_S,
         standard_ports="standard_ports" in fields and fields["standard_ports"].boolean(),
     )
+    if "aws_fallback" in fields:
+        with fields["aws_fallback"].locating_errors():
+            experiment = replace(experiment, aws_fallback=parse_aws_fallback(fields["aws_fallback"].text()))
     if "cluster" in fields:
         experiment = _read_cluster(fields["cluster"], experiment)
     if overrides.nodes is not None:
@@ -325,6 +330,7 @@ def format_experiment(experiment: Experiment, location: Path) -> str:
             }
         ),
         "standard_ports": experiment.standard_ports or None,
+        "aws_fallback": experiment.aws_fallback or None,
         "env": dict(experiment.env),
         "arguments": list(experiment.arguments),
         "dependencies": dependencies_document(experiment),

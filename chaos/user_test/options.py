@@ -30,6 +30,7 @@ from tenfold.chaos.user_test.experiment_file import DEFAULT_REPLICAS, SUFFIXES, 
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.cluster_file import check_settings
 
 DEFAULT_FAULTS = (Fault(KILL), Fault(Kind.PARTITION.value), Fault(Kind.LOSE_REPLY.value))
@@ -61,6 +62,7 @@ class Options:
     """The value of `--dir`: the directory of a running cluster to use."""
     invariant: str | None = None
     standard_ports: bool = False
+    aws_fallback: str = ""
 
     @property
     def file(self) -> Path | None:
@@ -80,6 +82,7 @@ class Options:
             ("--nodes", self.nodes),
             ("--shards", self.shards),
             ("--dir", self.directory),
+            ("--aws-fallback", self.aws_fallback or None),
             ("--seed", seed),
         ]
         command = ["tenfold", "chaos", "test"]
@@ -177,6 +180,7 @@ def _with_options(experiment: Experiment, options: Options) -> Experiment:
         experiment,
         env=variables,
         standard_ports=options.standard_ports or experiment.standard_ports,
+        aws_fallback=parse_aws_fallback(options.aws_fallback) if options.aws_fallback else experiment.aws_fallback,
         seed=experiment.seed if options.seed is None else options.seed,
         shards=options.shards or experiment.shards,
         setup=options.setup or experiment.setup,

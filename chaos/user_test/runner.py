@@ -27,10 +27,12 @@ from tenfold.chaos.user_test.program import SCRATCH, Program, Progress, prepare_
 from tenfold.chaos.user_test.sampling import SampleLog, Traffic, count_traffic, sampling
 from tenfold.chaos.user_test.work import watching_work
 from tenfold.client.cli.cluster.status_view import unavailable_text
+from tenfold.client.cli.output import note
 from tenfold.client.clusters import create_client
 from tenfold.client.dump import dump
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.aws_fallback import empty_fallback
 from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.process import descendants, is_alive
@@ -49,7 +51,10 @@ async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator
         zones=experiment.zones,
         deduplicate_retries=False,
         standard_ports=experiment.standard_ports,
+        aws_fallback=experiment.aws_fallback,
     )
+    if experiment.aws_fallback:
+        note(f"{await empty_fallback(experiment.aws_fallback)}; only your own checks see its data")
     with janitor(
         CleanupAction.DELETE, cluster.layout.root
     ):  # Another process deletes the directory if this one is killed.

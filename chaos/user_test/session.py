@@ -96,10 +96,12 @@ def _refuse_options_for_fresh_clusters(options: Options, minimize: bool) -> None
 
 
 def _check_ports(experiment: Experiment, cluster: ClusterHandle) -> None:
-    """Raise InvalidArgument if the program expects standard ports, where it would not reach this cluster."""
+    """Raise InvalidArgument if the program expects standard ports or an AWS fallback, and this cluster lacks them."""
     protocols = cluster.settings.protocols
     if experiment.standard_ports and not (protocols and protocols.has_standard_ports):
         raise invalid("standard_ports", "the running cluster was not started with `tenfold up --standard-ports`")
+    if experiment.aws_fallback and not (protocols and protocols.aws_fallback == experiment.aws_fallback):
+        raise invalid("aws_fallback", "the running cluster was not started with this `--aws-fallback`")
 
 
 def _require_running(cluster: ClusterHandle) -> None:

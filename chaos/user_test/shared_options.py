@@ -35,3 +35,11 @@ StandardPorts = Annotated[
         help="Serve Redis on 6379, Postgres on 5432 and so on, without a password, for a program with fixed addresses.",
     ),
 ]
+AwsFallback = Annotated[
+    str,
+    typer.Option(
+        metavar="URL",
+        show_default=False,
+        help="Forward the AWS services that Tenfold lacks to this emulator on loopback. Moto is emptied first.",
+    ),
+]

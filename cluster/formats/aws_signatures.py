@@ -34,6 +34,7 @@ SIGNATURE_ERROR_MESSAGES = {
     "Signature, and the credential must be KEY/DATE/REGION/SERVICE/aws4_request with the date of the request.",
     "AuthorizationQueryParametersError": "A presigned URL needs valid X-Amz-Algorithm, X-Amz-Credential, X-Amz-Date "
     f"and X-Amz-SignedHeaders parameters, and X-Amz-Expires from 1 to {EXPIRES_S_MAX} seconds.",
+    "ExpiredToken": "The temporary credentials have expired. Call AssumeRole again.",
     "InvalidAccessKeyId": "The access key does not belong to this cluster. `tenfold env` prints the right one.",
     "RequestTimeTooSkewed": "The request's time differs from the server's by more than 15 minutes.",
     "SignatureDoesNotMatch": "The signature does not match the request and the secret that `tenfold env` prints.",

@@ -286,6 +286,10 @@ class Launcher:
                     "protocols",
                     "the running nodes use other protocols or authentication; stop them first with `tenfold down`",
                 )
+            if settings.aws_fallback != stored.aws_fallback:
+                raise invalid(
+                    "aws_fallback", "cannot be changed while nodes are running; stop them first with `tenfold down`"
+                )
             if settings.deduplicates_retries != stored.deduplicates_retries:
                 raise invalid(
                     "deduplicate_retries",

@@ -15,6 +15,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import READY_TIMEOUT_S as READY_TIMEOUT_S  # first released in this module
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.handle import NodeStatus as NodeStatus
+from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster, parse_transport
 from tenfold.cluster.local.durable_files import make_directory
@@ -64,6 +65,8 @@ class LocalCluster(MemberOperations, ClusterHandle):
     - `deduplicate_retries=False` applies each attempt of an AWS SDK's call, as AWS does. It is kept for later starts.
     - `standard_ports=True` serves Redis on 6379, Postgres on 5432 and so on, without a password and only to the
       operating-system user who runs the cluster. It is kept for later starts.
+    - `aws_fallback` is the URL of an emulator on loopback, such as moto's server, which gets the requests for AWS
+      services that Tenfold lacks. It is kept for later starts, and "" removes it.
     - `transport` is how the nodes talk to each other: "grpc", as on several hosts, or the faster "socket". It is kept
       for later starts, and is "grpc" in a new cluster.
 
@@ -94,6 +97,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         standard_ports: bool | None = None,
         doors: Iterable[str] | None = None,
         closed: bool | None = None,
+        aws_fallback: str | None = None,
     ) -> None:
         require_linux()
         self._node_count = nodes
@@ -112,8 +116,9 @@ class LocalCluster(MemberOperations, ClusterHandle):
         _, protocols = resolve_argument("protocols", protocols, doors)
         _, auth = resolve_argument("auth", auth, closed)
         services = None if protocols is None else parse_service_names(protocols)
+        aws_fallback = aws_fallback and parse_aws_fallback(aws_fallback)
         self.launcher.choose_settings = lambda stored: update_settings(
-            stored, services, auth, deduplicate_retries, standard_ports
+            stored, services, auth, deduplicate_retries, standard_ports, aws_fallback
         )
         self.launcher.tls = tls
         self.launcher.transport = None if transport is None else parse_transport(transport)

@@ -337,6 +337,7 @@ WITHOUT_DATA = {
     "engines/access",
     "engines/reset",
     "protocols/aws",
+    "protocols/aws_fallback",
     "protocols/typed_grpc",
     "protocols/endpoints",
     "protocols/http",

@@ -21,6 +21,9 @@ from tests.process.protocol_drivers import DRIVERS
 pytestmark = pytest.mark.long
 
 
+SERVED = [name for name in PROTOCOL_NAMES if name != "aws-fallback"]  # Its data is not the cluster's.
+
+
 @pytest.fixture(scope="module")
 def cluster():
     with SyncLocalCluster(nodes=1, shards=1) as cluster:
@@ -29,7 +32,7 @@ def cluster():
     assert "cannot describe" not in log
 
 
-@pytest.fixture(scope="module", params=PROTOCOL_NAMES)
+@pytest.fixture(scope="module", params=SERVED)
 def protocol(request):
     return request.param
 
@@ -270,7 +273,7 @@ async def test_the_gate_injects_a_fault_that_it_was_offered(cluster, reader, wri
 def test_all_protocols_count_once_survive_a_restart_and_are_reset():
     def connect_all(stack):
         env = cluster.env()
-        names = [name for name in PROTOCOL_NAMES if name != "postgres" or "DATABASE_URL" in env]
+        names = [name for name in SERVED if name != "postgres" or "DATABASE_URL" in env]
         return {name: stack.enter_context(DRIVERS[name](cluster, env)) for name in names}
 
     with SyncLocalCluster(nodes=1, shards=1) as cluster, ExitStack() as stack:

@@ -25,4 +25,4 @@ def test_the_kubernetes_service_has_every_port():
 def test_chaos_run_all_loads_every_protocol_but_sns_dynamodb_and_gcs():
     workloads = {"native": "kv", "elasticsearch": "elastic"}
     omitted = {name for name in CATALOGUES if workloads.get(name, name) not in ALL_SERVICES.split(",")}
-    assert omitted == {"sns", "dynamodb", "gcs"}
+    assert omitted == {"sns", "dynamodb", "gcs", "aws-fallback"}

@@ -105,6 +105,14 @@ StandardPorts = Annotated[
         "Default: the previous choice, or off for a new cluster.",
     ),
 ]
+AwsFallback = Annotated[
+    str | None,
+    typer.Option(
+        metavar="URL",
+        help="Forward the AWS services that Tenfold lacks to this emulator on loopback, such as moto's server. "
+        "`tenfold reset` empties only moto. Default: the previous choice; '' removes it.",
+    ),
+]
 NoAuth = Annotated[
     bool,
     typer.Option("--no-auth", help="Turn off authentication. Use this only if no one else can reach this host."),
@@ -134,6 +142,7 @@ async def up(
     tls: Tls = None,
     deduplicate_retries: DeduplicateRetries = None,
     standard_ports: StandardPorts = None,
+    aws_fallback: AwsFallback = None,
     timeout: Annotated[
         float, typer.Option(help="Wait at most this many seconds for every shard to have a leader.", min=1)
     ] = 60.0,
@@ -163,6 +172,7 @@ async def up(
             tls=tls,
             deduplicate_retries=deduplicate_retries,
             standard_ports=standard_ports,
+            aws_fallback=aws_fallback,
         )
         # `tenfold.main` has started this process early, so that nodes can be forked from it with their imports done.
         cluster.launcher.fork_server = context.obj

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.cli.output import Exit, Output, fail, note
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.aws_fallback import empty_fallback
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -34,8 +36,19 @@ async def reset(
         if not _confirm(f"Delete all data of the cluster {cluster.location}?"):
             fail(Exit.FAILED, "nothing was deleted")
     await cluster.reset()
+    await _report_fallback(cluster)
     directory = str(cluster.directory) if cluster.directory else None  # None if the cluster was found by its address.
     output.result({"dir": directory, "reset": True}, "all services are empty")
+
+
+async def _report_fallback(cluster: ClusterHandle) -> None:
+    """Say whether the AWS fallback is empty too. The nodes only log that, so this resets it once more to find out."""
+    protocols = cluster.settings.protocols if cluster.is_local else None
+    if protocols is not None and protocols.aws_fallback:
+        try:
+            note(await empty_fallback(protocols.aws_fallback))
+        except TenfoldError as error:
+            note(error.message)
 
 
 def _confirm(question: str) -> bool:

@@ -3,7 +3,7 @@
 A request of a JSON protocol names its service in the `X-Amz-Target` header. SNS and STS, which use the Query protocol,
 are recognised by the service that the request was signed for. Other requests are for S3. Each service that can be
 disabled is the module `node/protocols/NAME/service.py`, which defines `open_service`. It is imported on the service's
-first request.
+first request. Requests for any other AWS service go to the emulator that `--aws-fallback` names, if there is one.
 
 The JSON protocols are also served over HTTP/2, which the JavaScript SDK uses for Kinesis.
 
@@ -20,9 +20,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import sha256
+from http import HTTPStatus
+from urllib.parse import quote
 
 from tenfold.cluster.errors import Unavailable
 from tenfold.cluster.formats.aws_signatures import SIGNATURE_ERROR_MESSAGES, verify_request
+from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.protocols import PROTOCOLS, TESTED_PROGRAM_APP_ID
 from tenfold.node.late_imports import load_module
 from tenfold.node.protocols.aws.cross_origin import allows_any_origin
@@ -30,6 +33,9 @@ from tenfold.node.protocols.aws.errors import AwsError
 from tenfold.node.protocols.aws.query import FORM_BYTES_MAX, error_response
 from tenfold.node.protocols.aws.regions import signed_scope
 from tenfold.node.protocols.aws.signing_keys import SigningKeys
+from tenfold.node.protocols.aws_fallback.calls import FallbackCall
+from tenfold.node.protocols.aws_fallback.service import PROTOCOL as FALLBACK_PROTOCOL
+from tenfold.node.protocols.aws_fallback.service import FallbackService
 from tenfold.node.protocols.endpoints.listeners import tls_of
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import HTTP_REFUSAL, EndpointTls
@@ -51,6 +57,7 @@ TARGETS = {
     "kinesis": ("Kinesis_20131202",),
 }
 """The keys under which `_Router.services` lists each service."""
+OWN_SERVICES = (*TARGETS, "sts")
 QUOTED_NAME_MAX = 64
 """The most characters of a service's name, which the client chooses, that an error message repeats."""
 S3_CONTROL_HEADER = "x-amz-account-id"
@@ -67,7 +74,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     await endpoints.client()  # No connection is accepted until the cluster answers.
     keys = SigningKeys(endpoints.settings, endpoints.node.access)
     enabled = [name for name in PROTOCOLS["aws"].serves if endpoints.settings.serves(name)]
-    services: dict[str, Service] = {"sts": sts.handle_request}
+    services: dict[str, Service] = {"sts": partial(sts.handle_request, keys)}
     for name in enabled:
         service = _LazyService(name, endpoints)
         services |= dict.fromkeys(TARGETS[name], service.handle)
@@ -79,7 +86,9 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         # Without a secret no signature is checked, so nothing would limit what a web page can do.
         return keys.are_required and allows_any_origin(request)
 
-    router = _Router(services, enabled, keys, endpoints.settings.deduplicates_retries)
+    url = endpoints.settings.aws_fallback
+    fallback = FallbackService(parse_aws_fallback(url), endpoints.hook(FALLBACK_PROTOCOL)) if url else None
+    router = _Router(services, enabled, keys, endpoints.settings.deduplicates_retries, fallback)
 
     def open_http2(host_names: frozenset[str]) -> Http2Server:
         """Return the HTTP/2 server, which accepts requests for `host_names`."""
@@ -130,6 +139,7 @@ class _Router:
     """The names of the enabled services, for error messages."""
     keys: SigningKeys
     deduplicates_retries: bool
+    fallback: FallbackService | None
 
     async def handle(self, request: Request) -> Response:
         """Route a request by its target header or, without one, by the service that it was signed for.
@@ -142,6 +152,8 @@ class _Router:
         target = request.headers.get("x-amz-target", "")
         prefix = target.partition(".")[0]
         signed_for = signed_scope(request).service
+        if self.fallback is not None and _is_for_other_service(signed_for, prefix):
+            return await self._forward(self.fallback, request, signed_for or prefix)
         if not target and signed_for in QUERY_SERVICES and signed_for in self.services:
             return await self._handle_query(self.services[signed_for], request)
         if S3_CONTROL_HEADER in request.headers:
@@ -190,8 +202,17 @@ class _Router:
             return error_response(error, FORM_NAMESPACE)
         return await service(request)
 
-    async def _read_and_verify(self, request: Request, bytes_max: int) -> AwsError | None:
-        """Read the body of a request and, if authentication is on, verify its signature.
+    async def _forward(self, fallback: FallbackService, request: Request, service: str) -> Response:
+        """Verify the signature of a request for a service that Tenfold lacks, and pass the request on."""
+        # Every service but S3 signs its path with the percent-encoding applied twice.
+        error = await self._read_and_verify(request, BODY_BYTES_MAX, signed_path=quote(request.path))
+        if error and error.status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            return _json_error(error.code, str(error), error.status)
+        call = await FallbackCall.of(request, service)
+        return call.encode_error(error) if error else await fallback.handle(call)
+
+    async def _read_and_verify(self, request: Request, bytes_max: int, signed_path: str = "") -> AwsError | None:
+        """Read the body of a request and, if authentication is on, verify its signature over its path or `signed_path`.
 
         Return None if the request may be served. Otherwise return the error: the body is longer than `bytes_max`,
         the signature is not valid, or the credentials cannot be read.
@@ -203,7 +224,7 @@ class _Router:
         if not self.keys.are_required:
             return None
         try:
-            code = await _verify_with_body(request, self.keys)
+            code = await _verify_with_body(request, self.keys, signed_path or request.path)
         except Unavailable as error:
             return AwsError("ServiceUnavailable", error.message, 503)
         return AwsError(code, SIGNATURE_ERROR_MESSAGES.get(code, code)) if code else None
@@ -214,11 +235,18 @@ class _Router:
         message = (
             f"Tenfold {problem} the AWS service {name[:QUOTED_NAME_MAX]!r}. "
             f"This endpoint serves {', '.join(self.enabled_names)}. "
-            "Set AWS_ENDPOINT_URL_<SERVICE> to send another service elsewhere."
+            "Use --aws-fallback, or set AWS_ENDPOINT_URL_<SERVICE>, to send another service elsewhere."
         )
         if _is_form_encoded(request):
             return _form_error("InvalidAction", message)
         return _json_error("UnknownOperationException", message)
+
+
+def _is_for_other_service(signed_for: str, target_prefix: str) -> bool:
+    """Return whether a request is for an AWS service that Tenfold lacks. One that is only disabled does not count."""
+    if target_prefix:
+        return signed_for not in OWN_SERVICES and not any(target_prefix in prefixes for prefixes in TARGETS.values())
+    return signed_for not in ("", *OWN_SERVICES) and not signed_for.startswith("s3")
 
 
 def _is_form_encoded(request: Request) -> bool:
@@ -227,7 +255,7 @@ def _is_form_encoded(request: Request) -> bool:
     return "Action" in request.arguments or (request.method == "POST" and has_form_body and not request.query)
 
 
-async def _verify_with_body(request: Request, keys: SigningKeys) -> str:
+async def _verify_with_body(request: Request, keys: SigningKeys, path: str) -> str:
     """Verify a request's signature against the hash of the received body. Return an AWS error code, or "" if valid.
 
     Signature Version 2 is refused. If a named credential has signed the request, the request is logged in as that
@@ -237,7 +265,7 @@ async def _verify_with_body(request: Request, keys: SigningKeys) -> str:
         return "AccessDenied"  # Signature Version 2 does not sign the body.
     try:
         headers = request.headers | {"x-amz-content-sha256": sha256(await request.read_body()).hexdigest()}
-        verify = partial(verify_request, request.method, request.path, request.query, headers, now_s=time.time())
+        verify = partial(verify_request, request.method, path, request.query, headers, now_s=time.time())
         return await keys.authenticate(request, verify)
     except (KeyError, ValueError):  # The signature is malformed.
         return "AccessDenied"

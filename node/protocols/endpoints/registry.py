@@ -38,6 +38,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.free_ports import reserve_on_ipv6
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Channel, Spawn
@@ -56,6 +57,7 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.late_imports import load_module
 from tenfold.node.metrics.requests import RequestCounters
+from tenfold.node.protocols.aws_fallback.reset import FallbackReset
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
@@ -151,6 +153,8 @@ class Endpoints:
             for name in engines.engines_with("background")
         }
         self.reset_hooks: dict[str, ResetHook] = dict(self._backgrounds)
+        if settings.aws_fallback:  # The emulator may have data before this node has had an AWS request.
+            self.reset_hooks["aws-fallback"] = FallbackReset(parse_aws_fallback(settings.aws_fallback))
         self.parts = Parts(self._backgrounds.values())
         self._start_ended = {name: asyncio.Event() for name in self._sockets}
         """For each protocol: set once the attempt to start it has ended, whether or not it succeeded."""

@@ -85,6 +85,8 @@ class Request:
         """The mode of the `cut-reply` fault that has hit the request, if one has."""
         self.credential: Credential | None = None
         """The named credential that has sent the request, once it is authenticated. None for the cluster's owner."""
+        self.temporary_secret = ""
+        """The secret key of the temporary AWS credentials that have signed the request, once it is authenticated."""
         self.log_out: Callable[[], object] = lambda: None
         """Removes the revocation listener that `log_in` adds. The server calls this when the request has ended."""
         self._body: bytes | None = None

@@ -85,12 +85,12 @@ class Call:
         """Run a linearizable BlobQuery with these fields on the request's bucket."""
         return await self.blob.run_query(kind, self.bucket, **fields)
 
-    async def authenticate(self, verify: Verify) -> None:
+    async def authenticate(self, verify: Verify, form_token: str = "") -> None:
         """Verify the signature, and record the sender in `request.credential` and `is_anonymous`. Raises S3Error.
 
         `verify` checks the kind of signature that the request has, such as that of a form upload.
         """
-        if code := await self.signing_keys.authenticate(self.request, verify):
+        if code := await self.signing_keys.authenticate(self.request, verify, form_token):
             raise S3Error(code)
         self.is_anonymous = False
 

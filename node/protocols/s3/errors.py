@@ -17,7 +17,7 @@ LONG_QUOTED_VALUE_MAX = 200
 
 ERRORS = {
     **{
-        code: (400 if code.startswith("Authorization") else 403, message)
+        code: (400 if code.startswith(("Authorization", "Expired")) else 403, message)
         for code, message in SIGNATURE_ERROR_MESSAGES.items()
     },
     "AccessForbidden": (403, ""),

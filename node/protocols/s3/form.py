@@ -18,6 +18,7 @@ from tenfold.client.blob.state import from_pairs
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.formats.aws_signatures import verify_form
 from tenfold.node.protocols.aws.documents import xml_response
+from tenfold.node.protocols.aws.role_sessions import TOKEN_FIELD
 from tenfold.node.protocols.http.server import Request, Response
 from tenfold.node.protocols.s3 import access, checksums, parameters, policy, tags
 from tenfold.node.protocols.s3.call import Call, check_key
@@ -62,7 +63,7 @@ async def post_object(call: Call) -> Response:
     if not sent_fields.get("key"):
         raise S3Error("InvalidArgument", "The form needs a field named key, before the file.")
     if call.signing_keys.are_required and not SIGNATURE_FIELDS.isdisjoint(sent_fields):
-        await call.authenticate(partial(verify_form, sent_fields))
+        await call.authenticate(partial(verify_form, sent_fields), sent_fields.get(TOKEN_FIELD, ""))
     fields = _substitute_filename(sent_fields, file)
     allowed_size = policy.SizeRange(0, BYTES_MAX)
     if "policy" in fields:

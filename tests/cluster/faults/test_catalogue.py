@@ -35,7 +35,8 @@ REDIS_COMMANDS_WITHOUT_FAULTS = """AUTH CACHE CLIENT COMMAND CONFIG DISCARD HELL
 
 
 def test_every_protocol_is_a_target_and_its_special_faults_name_its_operations():
-    assert set(TARGETS) == {Rule(Kind.ERROR, protocol=name).protocol for name in (*SERVICE_NAMES, "native")}
+    names = (*SERVICE_NAMES, "native", "aws-fallback")
+    assert set(TARGETS) == {Rule(Kind.ERROR, protocol=name).protocol for name in names}
     for protocol, target in TARGETS.items():
         for behaviour in behaviours_of(protocol):
             assert set() < set(behaviour.operations) <= set(target.operations)

@@ -28,13 +28,13 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 
 
 @asynccontextmanager
-async def running_endpoint(secret):
+async def running_endpoint(secret, hook=RequestHook, **settings):
     listener = socket.create_server(("127.0.0.1", 0))
     endpoints = SimpleNamespace(
         node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
         client=AsyncMock(),
-        settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret),
-        hook=RequestHook,
+        settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret, **settings),
+        hook=hook,
         is_in_use=lambda protocol: False,
     )
     close = await open_endpoint(endpoints, [listener])

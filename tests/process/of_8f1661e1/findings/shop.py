@@ -35,11 +35,18 @@ def order():
         store.set("shipment", "due")
 
 
+class Customer:
+    """Arrives after a delay."""
+
+    def __init__(self, delay_s):
+        time.sleep(delay_s)
+
+
 def deposit():
     """One of two concurrent deposits can be lost."""
 
     def add(delay_s):
-        time.sleep(delay_s)
+        Customer(delay_s)
         store = connect()
         store.set("balance", int(store.get("balance") or 0) + 1)
 

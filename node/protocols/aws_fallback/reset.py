@@ -1,0 +1,26 @@
+"""Empties the emulator along with the cluster."""
+
+from __future__ import annotations
+
+import structlog
+
+from tenfold.cluster.local.aws_fallback import CANNOT_RESET, reset_fallback
+from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
+
+log = structlog.get_logger("aws")
+
+
+class FallbackReset(ResetHook):
+    """A cluster with this hook takes no snapshots, because they could not hold the emulator's data."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+
+    async def wipe_own_data(self, reset: int) -> None:
+        try:
+            if not await reset_fallback(self._url):
+                log.warning(f"the AWS fallback {CANNOT_RESET}", url=self._url)
+        except ConnectionRefusedError:
+            log.warning("the AWS fallback is not running, so it was not reset", url=self._url)
+        except OSError as error:
+            raise WipeBlocked(f"the AWS fallback at {self._url} does not answer: {error}") from None
