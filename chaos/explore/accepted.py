@@ -6,7 +6,7 @@ import hashlib
 import re
 from pathlib import Path, PurePath
 
-from tenfold.chaos.gating.plan import CRASHES, HOLDS, GateFault
+from tenfold.chaos.gating.plan import CRASHES, HOLDS, GateFault, PlannedFault
 from tenfold.chaos.gating.trace import Trace
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.kinds import Kind
@@ -21,17 +21,20 @@ def finding_id(trace: Trace) -> str:
     Lines, values, occurrences and error codes are left out, because they change while the defect stays.
     """
     fault, request = list(trace.hits.items())[-1]
-    shape, kind = fault.point.shape, fault.action.kind
-    if kind in HOLDS or kind in CRASHES:
-        family = "hold" if kind in HOLDS else "crash"
-    elif fault.action.hides_success:
-        family = "unknown outcome"
-    else:
-        family = "failure" if kind in (Kind.ERROR, Kind.THROTTLE, GateFault.LOSE_REQUEST) else kind
+    shape = fault.point.shape
     site = request.call_site
     sender = (PurePath(site.path).name, site.function, site.context) if site else (shape.process, shape.resource)
-    text = "\n".join((*sender, shape.protocol, shape.operation, shape.form, family))
+    text = "\n".join((*sender, shape.protocol, shape.operation, shape.form, fault_family(fault)))
     return hashlib.sha256(text.encode()).hexdigest()[:ID_DIGITS]
+
+
+def fault_family(fault: PlannedFault) -> str:
+    kind = fault.action.kind
+    if kind in HOLDS or kind in CRASHES:
+        return "hold" if kind in HOLDS else "crash"
+    if fault.action.hides_success:
+        return "unknown outcome"
+    return "failure" if kind in (Kind.ERROR, Kind.THROTTLE, GateFault.LOSE_REQUEST) else kind
 
 
 def read_accepted(path: Path | None) -> frozenset[str]:

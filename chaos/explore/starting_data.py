@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -34,7 +35,7 @@ class StartingData:
         """Return True if the data is that after the setup, and False if the setup has to run."""
         if not self._is_used:
             self._is_used = True
-            await self._warm_up()
+            await warm_up(self._cluster, mentioned_protocols(self._experiment))
             return False
         if may_restore and self._snapshot is not None:
             try:
@@ -60,18 +61,19 @@ class StartingData:
             async with await psycopg.AsyncConnection.connect(url, autocommit=True) as connection:
                 await connection.execute(SHIFT_SEQUENCES)
 
-    async def _warm_up(self) -> None:
-        """Start the protocols that the program seems to use, so that its first requests are as fast as later ones."""
-        addresses, _ = self._cluster.endpoints()
-        wanted = mentioned_protocols(self._experiment) & addresses.keys()
-        with suppress(OSError, TimeoutError):
-            async with asyncio.timeout(WARM_UP_S_MAX):
-                for name in wanted:
-                    host, _, port = addresses[name].rpartition(":")
-                    _, writer = await asyncio.open_connection(host, int(port))
-                    writer.close()
-                while not wanted <= started_protocols(self._cluster):
-                    await asyncio.sleep(WARM_UP_POLL_S)
+
+async def warm_up(cluster: LocalCluster, protocols: Iterable[str]) -> None:
+    """Start the protocols that a program seems to use, so that its first requests are as fast as later ones."""
+    addresses, _ = cluster.endpoints()
+    wanted = addresses.keys() & protocols
+    with suppress(OSError, TimeoutError):
+        async with asyncio.timeout(WARM_UP_S_MAX):
+            for name in wanted:
+                host, _, port = addresses[name].rpartition(":")
+                _, writer = await asyncio.open_connection(host, int(port))
+                writer.close()
+            while not wanted <= started_protocols(cluster):
+                await asyncio.sleep(WARM_UP_POLL_S)
 
 
 def started_protocols(cluster: LocalCluster) -> set[str]:

@@ -9,7 +9,8 @@ from typing import NamedTuple
 import yaml
 
 from tenfold.chaos.gating.plan import CRASHES, Plan
-from tenfold.chaos.pytest_explore.messages import PROCESS, Case
+from tenfold.chaos.in_process.pytest_plugin.messages import Case
+from tenfold.chaos.pytest_explore.recording import PROCESS
 from tenfold.chaos.user_test.plan_file import planned_fault_document, read_planned_fault
 from tenfold.chaos.user_test.yaml_fields import read_yaml
 
@@ -21,9 +22,9 @@ class ReplayFile(NamedTuple):
     standard_ports: bool
 
 
-def write_replay(path: Path, case: Case, plan: Plan) -> None:
+def write_replay(path: Path, case: Case, plan: Plan, *, standard_ports: bool) -> None:
     test = f"{os.path.relpath(case.path, path.parent)}::{case.node_id.partition('::')[2]}"
-    document = {"test": test, "standard_ports": case.standard_ports, "plan": list(map(planned_fault_document, plan))}
+    document = {"test": test, "standard_ports": standard_ports, "plan": list(map(planned_fault_document, plan))}
     path.write_text(yaml.safe_dump(document, sort_keys=False), encoding="utf-8")
 
 

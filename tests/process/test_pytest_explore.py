@@ -120,12 +120,12 @@ def test_a_wrong_option_is_refused_before_anything_starts(project):
 @pytest.mark.long
 def test_standard_ports_serve_a_fixed_address_and_never_reach_another_server(project):
     ports = dict(zip(STANDARD_PORTS, free_ports(len(STANDARD_PORTS)), strict=True))  # The real ones may be in use.
-    (project.root / "ports.py").write_text(
+    (project.root / "site/sitecustomize.py").write_text(
         f"from tenfold.cluster.local import free_ports\nfree_ports.STANDARD_PORTS = {ports}\n"
     )
     (project.root / "conftest.py").write_text("open('imported', 'w').close()\n")
     project.write(f"import redis\ndef test_n():\n    assert redis.Redis(port={ports['redis']}).incr('n') == 1\n")
-    options = ("-p", "ports", "--tenfold-standard-ports")
+    options = ("--tenfold-standard-ports",)
     assert "needs --tenfold-explore" in project.run(*options)
     assert "cannot share ports" in project.run(*options, *EXPLORE, "-n", "2")
     with socket.create_server(("127.0.0.1", ports["redis"])):

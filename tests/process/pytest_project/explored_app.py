@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from http import HTTPStatus
 
 import boto3
 import psycopg
@@ -43,8 +44,8 @@ def post():
     try:
         save()
     except RuntimeError:
-        return 503
-    return 200
+        return HTTPStatus.SERVICE_UNAVAILABLE
+    return HTTPStatus.OK
 
 
 def lock():

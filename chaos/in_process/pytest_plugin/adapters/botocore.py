@@ -1,0 +1,32 @@
+"""Give the cluster's address to clients that would call AWS: old ones, and those of a test that clears the variables.
+
+botocore reads AWS_ENDPOINT_URL from version 1.31 on.
+"""
+
+from __future__ import annotations
+
+import os
+from functools import wraps
+from types import MappingProxyType
+from typing import Any
+
+from .context import Context, Patches
+
+ENDPOINT_VARIABLE = "AWS_ENDPOINT_URL"
+
+
+def _patch_endpoints(module: Any, context: Context) -> None:
+    creator = module.ClientCreator
+    get_client_args = creator._get_client_args
+
+    @wraps(get_client_args)
+    def with_endpoint(self: Any, model: Any, region: Any, is_secure: Any, url: Any, *rest: Any, **named: Any) -> Any:
+        context.aws_hosts[str(model.metadata.get("serviceId", "")).lower().replace(" ", "-")] = model.endpoint_prefix
+        if url is None:
+            url = os.environ.get(ENDPOINT_VARIABLE) or context.cluster.variables[ENDPOINT_VARIABLE]
+        return get_client_args(self, model, region, is_secure, url, *rest, **named)
+
+    creator._get_client_args = with_endpoint
+
+
+PATCHES: Patches = MappingProxyType({"botocore.client": _patch_endpoints})

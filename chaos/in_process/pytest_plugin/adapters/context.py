@@ -1,0 +1,24 @@
+"""What all adapters share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from ..messages import Cluster
+
+HOST = "127.0.0.1"
+LOOPBACK_NAMES = ("", "localhost", HOST, "0.0.0.0", "::1")
+
+
+@dataclass
+class Context:
+    cluster: Cluster
+    in_use: set[str] = field(default_factory=set)
+    aws_hosts: dict[str, str] = field(default_factory=dict)
+    """The first label of each AWS service's host name, by its id in botocore's events."""
+
+
+Patches = Mapping[str, Callable[[Any, Context], None]]
+"""The function that patches each module."""

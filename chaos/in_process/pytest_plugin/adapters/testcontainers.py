@@ -1,0 +1,100 @@
+"""A container of a service that the cluster serves starts nothing, and returns the cluster's address."""
+
+from __future__ import annotations
+
+from functools import wraps
+from types import MappingProxyType
+from typing import Any
+
+import pytest
+
+from .context import HOST, Context, Patches
+
+PROTOCOLS = MappingProxyType(
+    {
+        **dict.fromkeys(("dynamodb-local", "localstack", "minio"), "aws"),
+        **dict.fromkeys(("cp-kafka", "kafka", "redpanda"), "kafka"),
+        **dict.fromkeys(("postgres", "postgresql"), "postgres"),
+        **dict.fromkeys(("redis", "valkey"), "redis"),
+        **dict.fromkeys(("mongo", "mongodb"), "mongodb"),
+        **{name: name for name in ("cassandra", "elasticsearch", "memcached", "zookeeper")},
+        "neo4j": "bolt",
+    }
+)
+"""By the name of the image, without its registry and its tag."""
+DATABASE = "tenfold"
+DATABASE_ATTRIBUTES = ("dbname", "POSTGRES_DB")
+"""Those of a Postgres container in versions 4 and 3."""
+INIT_SCRIPTS = "/docker-entrypoint-initdb.d"
+
+
+class _NoDocker:
+    def __init__(self, *_: object, **__: object) -> None:
+        pass
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(f"Tenfold stands in for this container, so Docker's `{name}` is not available")
+
+
+class _StandIn:
+    """Replaces the methods of a container's class that need Docker."""
+
+    tenfold_protocol: str
+    tenfold_port: int
+
+    def start(self, *_: object, **__: object) -> Any:
+        if INIT_SCRIPTS in str(vars(self).get("volumes")):
+            raise RuntimeError(f"Tenfold stands in for this container; run the scripts of {INIT_SCRIPTS} with --setup")
+        if self.tenfold_protocol == "postgres":
+            vars(self).update({name: DATABASE for name in DATABASE_ATTRIBUTES if hasattr(self, name)})
+        return self
+
+    def stop(self, *_: object, **__: object) -> None:
+        pass
+
+    def get_container_host_ip(self) -> str:
+        return HOST
+
+    def get_exposed_port(self, port: object) -> int:
+        return self.tenfold_port
+
+    def _create_connection_url(self, *arguments: Any, **keywords: Any) -> Any:
+        if self.tenfold_protocol == "mongodb":  # It is the only protocol that refuses a made-up login.
+            return f"mongodb://{HOST}:{self.tenfold_port}"
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self, "_container", self, raising=False)  # This only has to show that it has started.
+            return super()._create_connection_url(*arguments, **keywords)  # type: ignore[misc]  # a mixin
+
+
+def _patch_containers(module: Any, context: Context) -> None:
+    initialize = module.DockerContainer.__init__
+
+    @wraps(initialize)
+    def initialize_stand_in(container: Any, image: Any, *arguments: Any, **keywords: Any) -> None:
+        protocol = PROTOCOLS.get(str(image).partition("@")[0].rpartition("/")[2].partition(":")[0], "")
+        if protocol not in context.cluster.ports:
+            initialize(container, image, *arguments, **keywords)
+            return
+        context.in_use.add("testcontainers")
+        container.__class__ = type(type(container).__name__, (_StandIn, type(container)), {})
+        container.tenfold_protocol, container.tenfold_port = protocol, context.cluster.ports[protocol]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(module, "DockerClient", _NoDocker)
+            initialize(container, image, *arguments, **keywords)
+
+    module.DockerContainer.__init__ = initialize_stand_in
+
+
+def _patch_waiting(module: Any, _context: Context) -> None:
+    wait_for_logs = module.wait_for_logs
+
+    @wraps(wait_for_logs)
+    def wait_unless_stand_in(container: Any, *arguments: Any, **keywords: Any) -> Any:
+        return 0.0 if isinstance(container, _StandIn) else wait_for_logs(container, *arguments, **keywords)
+
+    module.wait_for_logs = wait_unless_stand_in
+
+
+PATCHES: Patches = MappingProxyType(
+    {"testcontainers.core.container": _patch_containers, "testcontainers.core.waiting_utils": _patch_waiting}
+)

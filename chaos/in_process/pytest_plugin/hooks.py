@@ -1,0 +1,237 @@
+"""The hooks that explore a suite. The plugin registers them once an option or a marker asks for that.
+
+Every test first gets its ordinary run, in pytest's order. The reports of a test that is worth exploring are held back
+until the end of the session, when the explorer has spent the budget on all such tests together.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from argparse import Namespace
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from .adapters import Adapters
+from .item_run import ItemRun
+from .item_runner import ItemRunner, release
+from .link import ExplorerLink
+from .marker import Marker, marker_error, read_marker
+from .messages import (
+    LAUNCH_VARIABLE,
+    Case,
+    CaseResult,
+    CheckFaults,
+    Cluster,
+    Explore,
+    Launch,
+    Leave,
+    Refused,
+    Start,
+    WarmUp,
+)
+from .stacks import DRIVERS
+from .variables import variables_applied
+
+SETUP_OUTPUT_CHARACTERS_MAX = 4000
+
+
+class ExploreHooks:
+    def __init__(self, arguments: Namespace, directory: Callable[[], Path]) -> None:
+        self.is_enabled = bool(arguments.tenfold_explore or arguments.tenfold_replay)
+        """Whether the whole session is explored, and not only the marked tests."""
+        self.has_own_faults = False
+        """The fixture `tenfold` sets this when it stops a test that injects faults itself."""
+        self._arguments = arguments
+        self._directory = directory
+        self._resources = ExitStack()
+        self._pid = os.getpid()
+        self._initial_variables: set[str] = set()
+        self._waiting: dict[str, ItemRun] = {}
+        self._adapters: Adapters | None = None
+        installed = [sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest"]]
+        self._launch = Launch(*json.loads(os.environ.get(LAUNCH_VARIABLE) or json.dumps(installed)))
+        self._link = ExplorerLink(self._launch)
+        self._resources.callback(self._link.close)
+        self.runner = ItemRunner(self._link, self._run_setup)
+
+    def start(self) -> None:
+        """Start the cluster. If the whole session is explored, point it at the cluster. Raises UsageError."""
+        options = vars(self._arguments)
+        names = ("budget", "timeout", "faults", "accepted", "replay", "aws_fallback", "standard_ports")
+        has_workers = bool(options.get("numprocesses") or options.get("tx"))
+        typed = {name: options[f"tenfold_{name}"] for name in names}
+        for_replay = {"--tenfold-setup": options["tenfold_setup"], "--tenfold-aws-fallback": typed["aws_fallback"]}
+        command = [*self._launch.command, *(f"{name}={value}" for name, value in for_replay.items() if value)]
+        answer = self._link.exchange(Start(**typed, has_workers=has_workers, pytest_command=command))
+        if isinstance(answer, Refused):
+            raise pytest.UsageError(answer.reason)
+        self.cluster = Cluster(**answer.result)
+        if self.is_enabled:
+            self._resources.enter_context(variables_applied(self.cluster.variables))
+            self._initial_variables = set(os.environ)
+            self._adapters = Adapters(self.cluster)
+        self._run_setup()
+
+    def _run_setup(self) -> None:
+        command = self._arguments.tenfold_setup
+        if not command:
+            return
+        with self._cluster_variables():
+            process = subprocess.run(
+                command, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+            )
+        if process.returncode:
+            output = process.stdout.decode(errors="replace")[-SETUP_OUTPUT_CHARACTERS_MAX:]
+            raise pytest.UsageError(f"the setup `{command}` exited with code {process.returncode}:\n{output}")
+
+    @contextmanager
+    def _cluster_variables(self) -> Iterator[None]:
+        with nullcontext() if self.is_enabled else variables_applied(self.cluster.variables):
+            yield
+
+    def close(self) -> None:
+        if os.getpid() == self._pid:  # A test may have forked.
+            self._resources.close()
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_setupnodes(self) -> None:
+        """Keep workers from inheriting the variables that a conftest.py has derived from this cluster's.
+
+        Each worker has its own cluster and imports that file again, but `setdefault` would keep the inherited value.
+        """
+        for name in os.environ.keys() - self._initial_variables:
+            if any(str(port) in os.environ[name] for port in self.cluster.own_ports):
+                del os.environ[name]
+
+    def pytest_sessionstart(self, session: pytest.Session) -> None:
+        if self.cluster.replayed_test:
+            session.config.args = [self.cluster.replayed_test]
+
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        self._link.exchange(WarmUp([name for name, packages in DRIVERS.items() if sys.modules.keys() & packages]))
+        for item in session.items:
+            marker = read_marker(item)
+            if marker and marker.faults is not None:
+                answer = self._link.exchange(CheckFaults(marker.faults))
+                if isinstance(answer, Refused):
+                    raise marker_error(item, answer.reason)
+
+    def pytest_report_collectionfinish(self) -> list[str]:
+        return [f"Tenfold: {text}" for text in self._adapters.advice()] if self._adapters else []
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+        if self.runner.current is not None:
+            self.runner.perform_rerun()
+            return True
+        marker = read_marker(item)
+        if not (self.is_enabled or (marker and marker.enabled)) or not isinstance(item, pytest.Function):
+            return None
+        if item.get_closest_marker("tenfold"):
+            return self._run_on_own_cluster(item)
+        if not self.is_enabled:  # The present fixtures were set up without the cluster's variables.
+            release(item.session, None)
+        # The session's fixtures outlive its last test, because the reruns need them.
+        self.runner.add(item, (nextitem or item.session) if self.is_enabled else None)
+        with self._cluster_variables():
+            result = self.runner.request(self._case(item, marker), item.session)
+        run = self.runner.first_runs.pop(item.nodeid)
+        if self.has_own_faults:
+            self.has_own_faults = False
+            return self._run_on_own_cluster(item)
+        if result is None:
+            self._waiting[item.nodeid] = run
+        else:
+            self._publish(run, CaseResult(**result))
+        return True
+
+    def _case(self, item: pytest.Item, marker: Marker | None) -> Case:
+        choices = marker or Marker()
+        return Case(
+            item.nodeid,
+            str(item.path),
+            str(self._directory()),
+            is_enabled=choices.enabled,
+            is_marked=marker is not None,
+            faults=choices.faults or self._arguments.tenfold_faults,
+            strict=self._arguments.tenfold_strict if choices.strict is None else choices.strict,
+        )
+
+    def _run_on_own_cluster(self, item: pytest.Function) -> bool:
+        """Run a test once, without sharing any fixture with the explored tests."""
+        self.runner.request(Leave(), item.session)
+        run = ItemRun(item)
+        run.perform(None)
+        self._publish(run, CaseResult(item.nodeid, "excluded"))
+        return True
+
+    @pytest.hookimpl(hookwrapper=True, trylast=True)
+    def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, Any, None]:
+        outcome = yield
+        if isinstance((outcome.excinfo or [None, None])[1], (KeyboardInterrupt, pytest.exit.Exception)):
+            for test, run in self._waiting.items():  # The explorer may be in the middle of a request.
+                self._publish(run, CaseResult(test, "no_time", complete=False))
+        elif self._waiting:
+            self._explore(session, has_time=outcome.excinfo is None and not (session.shouldfail or session.shouldstop))
+        elif error := release(session, None):
+            _fail_last_teardown(session, error)
+
+    def _explore(self, session: pytest.Session, *, has_time: bool) -> None:
+        with self._cluster_variables():
+            try:
+                results = self.runner.request(Explore(has_time), session)
+            except KeyboardInterrupt:
+                results = self.runner.stop()
+                session.shouldstop = "the exploration was interrupted"
+            release(session, None)
+        for result in results:
+            self._publish(self._waiting[result["test"]], CaseResult(**result))
+
+    def _publish(self, run: ItemRun, result: CaseResult) -> None:
+        """Report a test's ordinary run, as a failure if there are findings."""
+        item, reports = run.item, run.reports
+        if result.failure:
+            call = next(report for report in reversed(reports) if report.when == "call")
+            failure = pytest.CallInfo.from_call(lambda: pytest.fail(result.failure, pytrace=False), "call")
+            assert failure.excinfo is not None
+            call.outcome, call.longrepr = "failed", item._repr_failure_py(failure.excinfo)
+            vars(call).pop("wasxfail", None)  # With it, neither the exit code nor JUnit would count the failure.
+        session = {"adapters": self._adapters.in_use, "advice": self._adapters.advice()} if self._adapters else {}
+        vars(reports[-1])["tenfold_exploration"] = json.dumps({"result": asdict(result), **session})
+        reports[-1].user_properties += [("tenfold_status", result.status), ("tenfold_plans_tried", result.tried)]
+        with _as_current_item(item):
+            item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+            for report in reports:
+                item.ihook.pytest_runtest_logreport(report=report)
+            item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+
+
+@contextmanager
+def _as_current_item(item: pytest.Item) -> Iterator[None]:
+    """A worker of xdist passes on only the reports of the test that it believes to be running."""
+    with pytest.MonkeyPatch.context() as patch:
+        if hasattr(item.config, "workerinput"):
+            for plugin in item.config.pluginmanager.get_plugins():
+                if type(plugin).__name__ == "WorkerInteractor":
+                    patch.setattr(plugin, "item_index", item.session.items.index(item))
+        yield
+
+
+def _fail_last_teardown(session: pytest.Session, error: BaseException) -> None:
+    """Report the error of a session's fixture as pytest does: in the teardown of the last test."""
+
+    def raise_again() -> None:
+        raise error
+
+    item = session.items[-1]
+    report = pytest.TestReport.from_item_and_call(item, pytest.CallInfo.from_call(raise_again, "teardown"))
+    with _as_current_item(item):
+        item.ihook.pytest_runtest_logreport(report=report)

@@ -1,0 +1,86 @@
+"""Run a test with its fixtures once more, and keep its reports from the terminal, JUnit and xdist."""
+
+from __future__ import annotations
+
+import threading
+import warnings
+from collections.abc import Callable, Collection
+from typing import Any
+
+import pytest
+from _pytest.runner import runtestprotocol
+
+from .messages import Ending, Raised
+from .observer import Observer
+from .stacks import Stacks
+
+
+class _Hooks:
+    """Stands in for a node's hooks, and replaces some of them."""
+
+    def __init__(self, hooks: object, **replaced: Callable[..., object]) -> None:
+        self._hooks = hooks
+        vars(self).update(replaced)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._hooks, name)
+
+
+class ItemRun:
+    """One run. `checkpoints` and `on_checkpoint` are for its `Observer`."""
+
+    def __init__(
+        self,
+        item: pytest.Function,
+        *,
+        is_rerun: bool = False,
+        checkpoints: Collection[int] = (),
+        on_checkpoint: Callable[[int], object] = id,
+    ) -> None:
+        self.item = item
+        self.is_rerun = is_rerun
+        self.reports: list[pytest.TestReport] = []
+        self._stacks = Stacks(item)
+        self.observer = Observer(self._stacks, checkpoints, on_checkpoint)
+        self._hooks = item.ihook
+        self._raised: Raised | None = None
+
+    @property
+    def ending(self) -> Ending:
+        output = next((report.longreprtext for report in self.reports if report.failed), "")
+        is_skipped = any(report.skipped for report in self.reports if type(report) is pytest.TestReport)  # no subtest
+        return self.observer.complete(Ending(self._raised, is_skipped, output))
+
+    def perform(self, next_node: Any) -> None:
+        """Run the test, and tear down the fixtures that the item or collector `next_node` does not share."""
+        item = self.item
+        replaced: dict[str, Callable[..., object]] = {
+            "pytest_runtest_logreport": lambda report: self.reports.append(report),
+            "pytest_runtest_makereport": self._make_report,
+        }
+        with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(record=self.is_rerun):
+            if self.is_rerun:
+                replaced["pytest_exception_interact"] = lambda **_: None
+                patch.setattr(item, "user_properties", [])
+                patch.setattr(item, "repr_failure", lambda failure: self._stacks.format_failure(failure.value))
+                patch.setattr(threading, "excepthook", self.observer.note_lost_thread)
+            hooks_for = item.session.gethookproxy
+            patch.setattr(item.session, "gethookproxy", lambda path: _Hooks(hooks_for(path), **replaced))
+            self._stacks.watch_sockets(patch)
+            runtestprotocol(item, nextitem=next_node)
+        _forget_run(item)
+
+    def _make_report(self, item: pytest.Item, call: pytest.CallInfo[None]) -> pytest.TestReport:
+        report: pytest.TestReport = self._hooks.pytest_runtest_makereport(item=item, call=call)
+        if report.failed and self._raised is None:
+            self._raised = self.observer.describe(call.excinfo.value) if call.excinfo else Raised(report.longreprtext)
+        return report
+
+
+def _forget_run(item: pytest.Function) -> None:
+    """Drop what pytest keeps from a run: its output, unittest's further errors, and the instance of its class."""
+    item._report_sections.clear()
+    vars(item).pop("_excinfo", None)
+    vars(item).pop("_instance", None)
+    if isinstance(item.parent, pytest.Class):
+        item._obj = None

@@ -1,0 +1,348 @@
+"""What pytest's process and the explorer's process send to each other, as lines of JSON.
+
+On the control connection, pytest sends a request. The explorer answers with any number of commands, and then with
+`Done` or `Refused`. On the probe connection, the explorer sends a `Probe` and gets an `Origin`, or sends `Interrupt`.
+
+An observation gives its time as `after_request`: the number of requests that the test's body had sent by then. A `step`
+counts the lines that the test function has begun. Both count from 1, and steps are known only in reruns.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass, field
+from enum import Enum
+from typing import Any, NamedTuple
+
+LAUNCH_VARIABLE = "TENFOLD_LAUNCH"
+
+
+class Launch(NamedTuple):
+    """What `tenfold pytest` passes to pytest's process in `LAUNCH_VARIABLE`."""
+
+    python: str
+    """Tenfold's own interpreter."""
+    python_path: str
+    command: list[str]
+    """The words that start pytest in the same way again."""
+
+
+# -- pytest's requests -------------------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Start:
+    """Validate the options, which are as they were typed, and start a cluster. The result is a `Cluster`."""
+
+    budget: str | None
+    timeout: str | None
+    faults: str | None
+    accepted: str | None
+    replay: str | None
+    aws_fallback: str | None
+    standard_ports: bool
+    has_workers: bool
+    pytest_command: list[str]
+    """The start of the command that replays a finding."""
+
+
+@dataclass(frozen=True)
+class CheckFaults:
+    """Validate the faults that a marker names."""
+
+    faults: str
+
+
+@dataclass(frozen=True)
+class WarmUp:
+    """Start these protocols, so that the first test is as fast as the others."""
+
+    protocols: list[str]
+
+
+@dataclass(frozen=True)
+class Case:
+    """Give this test its ordinary run. The result is its `CaseResult`, or None if it is explored later."""
+
+    node_id: str
+    path: str
+    directory: str
+    """For the results of all tests."""
+    is_enabled: bool
+    is_marked: bool
+    faults: str | None
+    strict: bool
+
+
+@dataclass(frozen=True)
+class Leave:
+    """Tear down all fixtures and restore the initial data, because a test is about to run without the explorer."""
+
+
+@dataclass(frozen=True)
+class Explore:
+    """Explore the tests that have no result yet. The result lists their `CaseResult`s."""
+
+    has_time: bool
+
+
+@dataclass(frozen=True)
+class Stop:
+    """End an `Explore` early. It may be sent in place of any answer."""
+
+
+# -- the explorer's commands and answers -------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Release:
+    """Tear down the fixtures that `test` does not share, and all up to `scope`. The answer is `Released`."""
+
+    test: str | None
+    scope: str
+
+
+@dataclass(frozen=True)
+class RunTest:
+    """Run a test. pytest sends each `PhaseChange` and `Checkpoint` and waits for `Continue`, then the `Ending`."""
+
+    test: str
+    is_rerun: bool
+    has_short_backoff: bool
+    checkpoints: list[int]
+    """The steps to announce."""
+
+
+@dataclass(frozen=True)
+class RepeatSetup:
+    """Run the setup command again, because its data could not be saved. The answer is `Continue`."""
+
+
+@dataclass(frozen=True)
+class Continue:
+    pass
+
+
+@dataclass(frozen=True)
+class Progress:
+    """A line for the terminal. It has no answer."""
+
+    text: str
+
+
+@dataclass(frozen=True)
+class Done:
+    result: Any = None
+
+
+@dataclass(frozen=True)
+class Refused:
+    reason: str
+
+
+@dataclass(frozen=True)
+class Cluster:
+    directory: str
+    variables: dict[str, str | None]
+    """The changes to the environment. None removes a variable."""
+    ports: dict[str, int]
+    """By protocol, for those that are served."""
+    standard_ports: dict[str, int]
+    own_ports: list[int]
+    """Those of the protocols and of the node."""
+    aws_services: list[str]
+    replayed_test: str | None
+    notes: list[str]
+
+
+@dataclass
+class CaseResult:
+    """The result for one test. It travels as JSON in a report of the test, which xdist passes on."""
+
+    test: str
+    status: str
+    """One of the `STATUSES` in `summary`."""
+    reason: str = ""
+    runs: int = 1
+    planned: int = 0
+    tried: int = 0
+    gave_up: int = 0
+    judged: int = 0
+    complete: bool = True
+    findings: list[dict[str, Any]] = field(default_factory=list)
+    accepted: dict[str, str] = field(default_factory=dict)
+    excused: list[dict[str, Any]] = field(default_factory=list)
+    half_done: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    sites: dict[str, bool] = field(default_factory=dict)
+    """Whether a plan of this test has disturbed each of its request sites."""
+    hides_commits: bool = False
+    report: str = ""
+    failure: str = ""
+    """The text with which the test fails."""
+
+
+# -- pytest's answers --------------------------------------------------------------------------------------------------
+
+SCOPES = ("function", "class", "module", "package", "session")
+
+
+@dataclass(frozen=True)
+class Released:
+    fixtures: list[int]
+    """The numbers of the shared fixtures that are still set up. A shared fixture has a wider scope than a function."""
+
+
+class Phase(str, Enum):
+    FIXTURE = "fixture"
+    SHARED_FIXTURE = "shared fixture"
+    BODY = "body"
+    TEARDOWN = "teardown"
+
+
+@dataclass(frozen=True)
+class PhaseChange:
+    phase: Phase
+    finished_fixture: int = 0
+    """The number of the shared fixture whose setup has just ended, if any."""
+
+
+@dataclass(frozen=True)
+class Checkpoint:
+    step: int
+    """The step that is about to begin."""
+
+
+class Site(NamedTuple):
+    path: str
+    line: int
+    function: str
+
+
+class Layer(str, Enum):
+    """The kind of code that called the client library."""
+
+    TEST = "test"
+    HELPER = "helper"
+    """Another function in a file of tests."""
+    APPLICATION = "application"
+
+
+@dataclass(frozen=True)
+class Probe:
+    """Ask who has sent the request that is waiting at the gate."""
+
+    port: int
+    number: int
+
+
+@dataclass(frozen=True)
+class Interrupt:
+    pass
+
+
+@dataclass(frozen=True)
+class Origin:
+    """Where a request came from. The defaults stand for an unknown place."""
+
+    layer: Layer = Layer.APPLICATION
+    site: Site | None = None
+    """The innermost of the callers that belongs to the project."""
+    context: str = ""
+    """The text of its line and the names of its callers."""
+    callers: tuple[Site, ...] = ()
+    """The stack within the layer, from the inside out."""
+    thread: int = 0
+    number: int = 0
+    step: int = 0
+
+
+@dataclass(frozen=True)
+class ClientError:
+    """An exception that came out of a client library."""
+
+    text: str
+    """Its type and its whole message."""
+    site: Site | None
+    """The line that had called the library."""
+    after_request: int
+    step: int
+    has_reached_test: bool = False
+    """Whether it, or an exception that it caused, came to the test function."""
+    has_ended_thread: bool = False
+
+
+class Value(str, Enum):
+    """The kind of value that a call returned."""
+
+    ERROR_RESPONSE = "error response"
+    """An HTTP response with a status of 429 or 5xx, or a process that has exited with an error."""
+    ERROR = "error"
+    """Data that contains a client's error or its whole message."""
+    FALSE = "False"
+    EMPTY = "nothing"
+    OTHER = "other"
+
+
+@dataclass(frozen=True)
+class Return:
+    """A call from the tests that sent requests and then returned."""
+
+    function: str
+    is_application: bool
+    first_request: int
+    after_request: int
+    step: int
+    value: Value
+    detail: str = ""
+    """The status or the exit code, or the `text` of the error."""
+
+
+class Failed(str, Enum):
+    """How a test failed."""
+
+    CHECK = "check"
+    """An assertion failed, or a line of the test function raised the exception itself."""
+    CLIENT = "client"
+    RAISED = "raised"
+    """The code under test raised the exception on purpose."""
+    CRASH = "crash"
+    """Any other exception, such as a TypeError."""
+    TIMEOUT = "timeout"
+
+
+@dataclass(frozen=True)
+class Raised:
+    """The exception that failed a test."""
+
+    message: str
+    how: Failed = Failed.CHECK
+    client_errors: tuple[str, ...] = ()
+    """The `text` of each client's error among it and its causes."""
+    test_line: int = 0
+    after_request: int = 0
+    step: int = 0
+    """0 if the body did not raise it."""
+
+
+@dataclass(frozen=True)
+class Ending:
+    """How a run ended, and what was observed in its body."""
+
+    raised: Raised | None = None
+    is_skipped: bool = False
+    output: str = ""
+    client_errors: tuple[ClientError, ...] = ()
+    returns: tuple[Return, ...] = ()
+    counts: tuple[Site, ...] = ()
+    """The lines that returned an integer from a function that had sent requests."""
+
+
+def encode(message: Any) -> bytes:
+    return json.dumps([type(message).__name__, asdict(message)]).encode() + b"\n"
+
+
+def parse(line: bytes) -> tuple[type[Any], dict[str, Any]]:
+    """Return the class of an encoded message and its fields. Nested values are left as JSON has them."""
+    name, fields = json.loads(line)
+    return globals()[name], fields

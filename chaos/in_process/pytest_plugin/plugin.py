@@ -1,0 +1,134 @@
+"""The options of docs/explore-tests.md, and the verdict of the session.
+
+`tenfold pytest` loads this module with `-p`, and so does Tenfold's installed plugin in every run of pytest. It
+therefore imports the rest only when something is to be explored.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from argparse import Namespace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from .hooks import ExploreHooks
+
+HOOKS_NAME = "tenfold-explore"
+RESULTS_NAME = "tenfold-results"
+PYTEST_MAJOR_MIN = 7
+
+FLAGS = {
+    "explore": "Run each test that uses the cluster again for each fault that could happen at one of its requests.",
+    "standard-ports": "Serve the usual ports, such as 6379 and 5432, without a password. Needs --tenfold-explore.",
+    "strict": "Report a finding also if an injected error reaches the test.",
+}
+OPTIONS = {
+    "budget": ("DURATION", "Start no further plan once the reruns have taken this long. Default: 10m."),
+    "timeout": ("DURATION", "Report a rerun that takes this much longer than the first run. Default: 30s."),
+    "faults": ("NAMES", "Try only these comma-separated faults, such as lose-reply:sqs. Default: default."),
+    "setup": ("CMD", "Run this shell command once before the tests, for example to migrate a database."),
+    "aws-fallback": ("URL", "Forward the AWS services that Tenfold lacks to the local emulator at this address."),
+    "accepted": ("FILE", "Do not count the findings whose ids this file lists."),
+    "out": ("DIR", "Write the reports to a new directory in this one. Default: build/chaos."),
+    "replay": ("FILE", "Run the test of a finding once, with its faults. Add --pdb to debug it."),
+}
+
+
+class ExplorationResults:
+    """Collects the results of explored tests, also from the workers of xdist, and gives the session's verdict."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        parent = config.option.tenfold_out or "build/chaos"
+        own = config.invocation_params.dir / parent / f"pytest-{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
+        self.directory = Path(getattr(config, "workerinput", {}).get("tenfold_directory", own))
+        self._results: list[str] = []
+        self._lines: list[str] = []
+        self._finished_count = 0
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_configure_node(self, node: Any) -> None:
+        node.workerinput["tenfold_directory"] = str(self.directory)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._finished_count += report.when == "teardown"
+        if result := getattr(report, "tenfold_exploration", None):
+            self._results.append(result)
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        if not self._results or hasattr(session.config, "workerinput"):
+            return
+        from .summary import Summary
+
+        summary = Summary(
+            self._results,
+            self.directory,
+            has_failures=session.exitstatus != pytest.ExitCode.OK,
+            has_stopped_early=self._finished_count < session.testscollected,
+        )
+        summary.write()
+        self._lines = summary.lines()
+        if session.exitstatus == pytest.ExitCode.OK and (summary.verdict == "unknown" or session.shouldstop):
+            session.exitstatus = pytest.ExitCode.INTERRUPTED
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        if self._lines:
+            terminalreporter.section("Tenfold exploration")
+            terminalreporter.line("\n".join(self._lines))
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("tenfold", "exploring tests with Tenfold")
+    for name, help_text in FLAGS.items():
+        group.addoption(f"--tenfold-{name}", action="store_true", help=help_text)
+    for name, (metavar, help_text) in OPTIONS.items():
+        group.addoption(f"--tenfold-{name}", metavar=metavar, help=help_text)
+
+
+def explore_hooks(config: pytest.Config) -> ExploreHooks | None:
+    return config.pluginmanager.get_plugin(HOOKS_NAME)
+
+
+def _start(config: pytest.Config, arguments: Namespace) -> None:
+    if int(pytest.__version__.partition(".")[0]) < PYTEST_MAJOR_MIN:
+        raise pytest.UsageError(f"exploring tests needs pytest {PYTEST_MAJOR_MIN} or later, not {pytest.__version__}")
+    from .hooks import ExploreHooks
+
+    def directory() -> Path:
+        results: Any = config.pluginmanager.get_plugin(RESULTS_NAME)
+        return Path(results.directory)
+
+    hooks = ExploreHooks(arguments, directory)
+    config.add_cleanup(hooks.close)
+    hooks.start()
+    config.pluginmanager.register(hooks, HOOKS_NAME)
+    config.pluginmanager.register(hooks.runner)
+
+
+def _start_if_asked(config: pytest.Config, arguments: Namespace) -> None:
+    is_asked = arguments.tenfold_explore or arguments.tenfold_replay
+    if arguments.tenfold_standard_ports and not is_asked:  # The tests would reach whatever is on those ports.
+        raise pytest.UsageError("--tenfold-standard-ports needs --tenfold-explore")
+    if is_asked and not arguments.help and explore_hooks(config) is None:
+        _start(config, arguments)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Set the variables before any of the user's code is imported, because that may create clients."""
+    _start_if_asked(early_config, early_config.known_args_namespace)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    _start_if_asked(config, config.option)  # A conftest.py may have loaded this plugin.
+    config.pluginmanager.register(ExplorationResults(config), RESULTS_NAME)
+    config.addinivalue_line("markers", "tenfold_explore(enabled, faults, strict): explore this test with Tenfold")
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if explore_hooks(config) is None and any(item.get_closest_marker("tenfold_explore") for item in items):
+        _start(config, config.option)

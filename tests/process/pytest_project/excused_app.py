@@ -1,0 +1,124 @@
+"""For each rule that excuses a failed test: honest code, and the nearest code with a bug."""
+
+import contextlib
+import os
+import threading
+from http import HTTPStatus
+
+import psycopg
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+retrying = redis.Redis.from_url(os.environ["REDIS_URL"], retry=Retry(NoBackoff(), 1))
+plain = redis.Redis.from_url(os.environ["REDIS_URL"], retry=Retry(NoBackoff(), 0))
+
+
+class Taken(Exception):
+    pass
+
+
+def pay():
+    plain.incrby("paid", 5)
+
+
+def pay_or(success, failure):
+    try:
+        pay()
+    except redis.RedisError as error:
+        return failure(error)
+    return success
+
+
+def post():
+    return pay_or(HTTPStatus.OK, lambda _: HTTPStatus.SERVICE_UNAVAILABLE)
+
+
+def claim():
+    if not retrying.set("name", 1, nx=True):
+        raise Taken
+
+
+def claim_carelessly():
+    return {True: "claimed"}[retrying.set("name", 1, nx=True)]
+
+
+def pay_and_crash():
+    return pay_or("paid", lambda _: None).upper()
+
+
+def forget():
+    return retrying.delete("key")
+
+
+def welcome(outbox):
+    if retrying.sadd("welcomed", "ada"):
+        outbox.append("ada")
+    return len(outbox)
+
+
+def count():
+    if retrying.incr("count") != 1:
+        raise Taken
+    retrying.set("counted", 1)
+
+
+def insert_quietly(database):
+    with contextlib.suppress(psycopg.Error):
+        database.execute("INSERT INTO orders VALUES (1)")
+
+
+def insert_twice_if_lost():
+    for _ in range(2):
+        with contextlib.suppress(psycopg.Error), psycopg.connect(autocommit=True) as database:
+            return database.execute("INSERT INTO orders VALUES (1)")
+
+
+def order():
+    plain.set("order", 1)
+    plain.rpush("messages", "ordered")
+
+
+def order_or_undo():
+    try:
+        plain.set("order", 1)
+        plain.set("message", 1)
+    except redis.RedisError:
+        plain.delete("order", "message")
+        raise
+
+
+def while_polling(work):
+    done, has_polled = threading.Event(), threading.Event()
+
+    def poll():
+        while not done.wait(0.02):
+            plain.exists("job")
+            has_polled.set()
+
+    thread = threading.Thread(target=poll)
+    thread.start()
+    has_polled.wait()
+    work()
+    done.set()
+    thread.join()
+
+
+def enqueue():
+    plain.set("job", 1)
+
+
+def add_in_turn():
+    """Adds 1 twice. The second addition waits for the first, but not for ever."""
+    first_is_done = threading.Event()
+
+    def add_second():
+        first_is_done.wait(0.8)
+        plain.set("total", int(plain.get("total") or 0) + 1)
+
+    total = int(plain.get("total") or 0)
+    thread = threading.Thread(target=add_second)
+    thread.start()
+    plain.set("total", total + 1)
+    first_is_done.set()
+    thread.join()

@@ -1,0 +1,213 @@
+"""Tests of excused_app.py. Each is named after a rule, and one that ends in `_bug` must not be excused."""
+
+import threading
+import time
+
+import app
+import psycopg
+import pytest
+import redis
+
+pytestmark = pytest.mark.tenfold_explore
+rejected = pytest.mark.tenfold_explore(faults="lose-request")
+held = pytest.mark.tenfold_explore(faults="race")
+
+
+def test_injected_error():
+    app.pay()
+
+
+def test_injected_error_bug():
+    try:
+        app.pay()
+    except redis.RedisError:
+        assert app.plain.get("paid") is None
+
+
+def test_thread_ended():
+    thread = threading.Thread(target=lambda: (app.pay(), done.append(1)))
+    done = []
+    thread.start()
+    thread.join()
+    assert done
+
+
+def test_thread_ended_bug():
+    thread = threading.Thread(target=app.count)
+    thread.start()
+    thread.join()
+    assert app.plain.get("counted")
+
+
+def test_call_raised():
+    app.claim()
+
+
+def test_call_raised_after_catching():
+    app.pay_and_crash()
+
+
+def test_call_raised_bug():
+    app.claim_carelessly()
+
+
+def test_call_raised_later_bug():
+    app.retrying.ping()
+    if app.welcome([]) == 0:
+        app.claim()
+        app.claim()
+
+
+def test_caught_by_test():
+    with pytest.raises(Exception) as caught:
+        app.pay()
+        raise app.Taken
+    assert caught.type is app.Taken
+
+
+def test_caught_by_test_bug():
+    with pytest.raises(redis.DataError) as _:
+        app.plain.set("key", None)
+    assert app.pay_or(400, lambda _: 500) == 400
+
+
+def test_error_response():
+    assert app.post() == 200
+
+
+@rejected
+def test_error_response_that_is_ignored():
+    app.post()
+    assert app.plain.get("paid") == b"5"
+
+
+def test_error_response_bug():
+    response = app.pay_or({"status": 200}, lambda _: {"status": 500})
+    assert response["status"] == 200
+
+
+def test_error_response_retried_bug():
+    if app.post() != 200:
+        app.post()
+    assert app.plain.get("paid") == b"5"
+
+
+def test_error_returned():
+    assert app.pay_or({"error": None}, lambda error: {"error": f"failed: {error}"})["error"] is None
+
+
+def test_error_returned_bug():
+    assert app.pay_or({"error": None}, lambda _: {"error": "nothing was paid"})["error"] is None
+
+
+@rejected
+def test_refusal_returned():
+    assert app.pay_or(True, lambda _: False)
+
+
+def test_refusal_returned_bug():
+    assert app.pay_or(True, lambda _: False)
+
+
+def test_count_passed_on():
+    app.plain.set("key", 1)
+    assert app.forget() == 1
+
+
+def test_count_passed_on_bug():
+    assert app.welcome([]) == 1
+
+
+@pytest.fixture
+def database():
+    with psycopg.connect(autocommit=True) as connection:
+        connection.execute("CREATE TABLE orders (item int)")
+        yield connection
+
+
+def test_session_broken(database):
+    app.insert_quietly(database)
+    database.execute("SELECT 1")
+
+
+def test_session_broken_bug(database):
+    app.insert_twice_if_lost()
+    database.execute("ALTER TABLE orders ADD PRIMARY KEY (item)")
+
+
+@pytest.fixture
+def enclosing(database):
+    database.execute("BEGIN")
+    database.execute("INSERT INTO orders VALUES (0)")
+    return database
+
+
+@rejected
+def test_own_transaction_lost(enclosing):
+    app.insert_quietly(enclosing)
+    assert not enclosing.closed
+
+
+@rejected
+def test_own_transaction_lost_bug(database):
+    app.insert_quietly(database)
+    with psycopg.connect() as other:
+        assert other.execute("SELECT * FROM orders").fetchall()
+
+
+@pytest.fixture
+def cleaned(database):
+    yield database
+    database.execute("DROP TABLE orders")
+
+
+def test_teardown_failed(cleaned):
+    app.insert_quietly(cleaned)
+    app.plain.get("key")
+
+
+@pytest.fixture
+def checked():
+    yield
+    assert app.plain.get("paid") == b"5"
+
+
+@rejected
+def test_teardown_failed_bug(checked):
+    app.pay_or("paid", lambda _: "paid")
+
+
+def test_skipped():
+    if app.post() != 200:
+        pytest.skip("no server")
+
+
+@held
+def test_uncontested_hold():
+    thread = threading.Thread(target=app.plain.get, args=("job",))
+    thread.start()
+    thread.join()
+    start = time.monotonic()
+    app.enqueue()
+    assert time.monotonic() - start < 0.95
+
+
+@held
+def test_same_delay():
+    start = time.monotonic()
+    app.while_polling(app.enqueue)
+    assert time.monotonic() - start < 2.5
+
+
+@held
+def test_same_delay_bug():
+    app.add_in_turn()
+    assert app.plain.get("total") == b"2"
+
+
+def test_half_done():
+    app.order()
+
+
+def test_undone():
+    app.order_or_undo()

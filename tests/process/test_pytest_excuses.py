@@ -1,0 +1,89 @@
+"""Each rule that excuses a failed test, beside the nearest real bug."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tenfold.chaos.pytest_explore.excuses import RULES
+from tests.process.pytest_project.project import Project
+
+pytestmark = pytest.mark.long
+
+SOURCES = Path(__file__).with_name("pytest_project")
+TESTS = (SOURCES / "excused_tests.py").read_text()
+NAMES = [
+    line.removeprefix("def test_").partition("(")[0] for line in TESTS.splitlines() if line.startswith("def test_")
+]
+RULE_NAMES = [*(rule.__name__ for rule in RULES), "skipped", "same_delay", "uncontested_hold"]
+HOLDS = ("same_delay", "uncontested_hold")
+"""These tests measure time, so that a busy machine can fail them without a fault."""
+
+
+def explore(root, *options):
+    project = Project(root)
+    project.write(TESTS)
+    (root / "app.py").write_text((SOURCES / "excused_app.py").read_text())
+    output = project.run("--tenfold-explore", "--tenfold-faults=lose-reply", *options)
+    assert "Tenfold exploration" in output, output
+    report = json.loads(next(root.glob("build/chaos/*/report.json")).read_text())
+    return report, {test["test"].rpartition("::test_")[2]: test for test in report["tests"]}
+
+
+def check(name, test):
+    rules = {excuse["rule"].replace("-", "_") for excuse in test["excused"]}
+    if name.endswith("_bug"):
+        assert len(test["findings"]) == 1, test
+    else:
+        assert (test["findings"], rules) == ([], {rule for rule in RULE_NAMES if name.startswith(rule)}), test
+        assert all(excuse["evidence"] and excuse["subject"] for excuse in test["excused"])
+
+
+@pytest.fixture(scope="module")
+def explored(tmp_path_factory):
+    return explore(tmp_path_factory.mktemp("project"), "-k", f"not ({' or '.join(HOLDS)})")
+
+
+@pytest.mark.parametrize("name", [name for name in NAMES if not name.startswith((*HOLDS, "half_done", "undone"))])
+def test_honest_code_is_excused_by_its_rule_and_the_nearest_bug_is_a_finding(explored, name):
+    check(name, explored[1][name])
+
+
+def test_every_rule_has_a_bug_beside_it():
+    assert {f"{rule}_bug" for rule in RULE_NAMES} - set(NAMES) == {"skipped_bug", "uncontested_hold_bug"}
+
+
+def test_half_done_work_is_a_note_unless_the_call_undoes_it(explored):
+    report, tests = explored
+    (entry,) = report["half_done"]
+    assert entry["test"].endswith("test_half_done")
+    assert "extra record order" in entry["text"] and "lacks messages" in entry["text"]
+    assert not tests["half_done"]["findings"]
+
+
+def test_a_transaction_of_a_fixture_is_said_to_hide_the_commit(explored):
+    report, tests = explored
+    assert [name for name, test in tests.items() if test["hides_commits"]] == ["own_transaction_lost"]
+    assert "in 1 test, the test's own transaction hides the commit" in report["notes"][-1]
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+@pytest.mark.parametrize("options", [(), ("--tenfold-strict",)])
+def test_a_hold_accuses_a_race_but_no_test_of_elapsed_time(tmp_path, options):
+    _, tests = explore(tmp_path, "-k", " or ".join(HOLDS), *options)
+    assert len(tests) == 3
+    for name, test in tests.items():
+        check(name, test)
+
+
+@pytest.mark.extended
+def test_half_done_work_is_a_finding_if_strict(tmp_path):
+    report, _ = explore(tmp_path, "-k", "half_done", "--tenfold-strict")
+    assert any("leaves its work half done" in finding["summary"] for finding in report["findings"])
+
+
+def test_a_suite_in_which_every_error_reached_the_test_is_not_ok(tmp_path):
+    report, _ = explore(tmp_path, "-k", "injected_error and not bug")
+    assert (report["verdict"], report["coverage"]["tried"]) == ("unknown", 1)
+    assert "no plan was judged" in report["reason"]
