@@ -16,6 +16,7 @@ import random
 import secrets
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 
 import structlog
 
@@ -166,6 +167,10 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     try:
         await lock_clients.open()
         await lock_clients.run()
+        # Closing the client would fail the releases of the last turns, which would count against the cluster.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(config.options.deadline_s):
+                await client.lock.wait_for_releases()
     finally:
         lag_probe.cancel()
         await lock_clients.close()

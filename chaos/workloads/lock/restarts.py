@@ -16,10 +16,14 @@ from tenfold.chaos.workloads.lock.holds import Hold, Invariant, Renewal
 from tenfold.chaos.workloads.lock.killed_holders import holder_process_of
 from tenfold.client.lock.lease import RENEWAL_TTL_FRACTION
 
+LATE_ERRORS = ("DEADLINE_PASSED", "DEADLINE_EXCEEDED", "UNKNOWN_LEASE")
+"""The errors of a renewal that was only slow."""
+
 
 def check_renewing_holders(evidence: Evidence, history: History) -> None:
     """Report each hold that ran out although its holder renewed it. Lag that may be the cause leaves it undecided."""
     lags_of = cache(partial(lag_intervals, history))
+    all_lags = [lag for process in {event.node for event in history.watch} for lag in lags_of(process)]
     for hold in evidence.all_holds():
         renewals = evidence.renewals[hold.request.lease, hold.shard]
         lapsed_ns = _first_lapse_ns(hold, renewals)
@@ -38,7 +42,11 @@ def check_renewing_holders(evidence: Evidence, history: History) -> None:
             f"{hold} ran out during rolling restarts, although its holder had tried to renew it for {tried_ms:.0f} ms"
         )
         lags = [*lags_of(None), *lags_of(holder_process_of(hold.call))]
-        if tried_ms - covered_ms(clip_intervals(lags, start_ns, lapsed_ns)) < patience_ns / 1e6:
+        was_stalled = tried_ms - covered_ms(clip_intervals(lags, start_ns, lapsed_ns)) < patience_ns / 1e6
+        # The nodes' own lag is not recorded. If any test process lagged, a node may have missed these short deadlines.
+        was_refused = any(call.type == "fail" and call.error not in LATE_ERRORS for call in attempts)
+        was_busy = clip_intervals(all_lags, lapsed_ns - hold.request.ttl_ms * 1_000_000, lapsed_ns)
+        if was_stalled or (was_busy and not was_refused):
             evidence.report_undecided(f"{hold.name}: {text}")
         else:
             evidence.report(Invariant.RESTART, hold.name, text, hold.call, *attempts)

@@ -40,3 +40,12 @@ def test_other_faults_may_cost_a_lock():
 def test_a_loss_during_a_stall_is_undecided(lag, is_decided):
     findings = Script(faults=["rolling"]).play(f"{HELD} {REFUSED} 1000 lag {lag}; 1200 free 7").check()
     assert (bool(findings.violations), bool(findings.evidence.undecided)) == (is_decided, not is_decided)
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "is_decided"), [("lag 30 holder-8", "", True), ("", "lag 30 holder-8", False)]
+)
+def test_a_timeout_is_undecided_if_any_process_lagged_meanwhile(before, during, is_decided):
+    story = f"500 {before}; 1000 take A 5; 1300 {RENEWAL} 1500 {during};"
+    findings = Script(faults=["rolling"]).play(f"holder 7; {story} 2100 free 7; done r info").check()
+    assert (bool(findings.violations), bool(findings.evidence.undecided)) == (is_decided, not is_decided)
