@@ -52,7 +52,7 @@ def deposit():
 
     connect().get("warm-up")  # A slow first request must not make the deposits overlap by itself.
     with ThreadPoolExecutor() as pool:
-        list(pool.map(add, (0, 2)))
+        list(pool.map(add, (0, 0.8)))
 
 
 def report():
