@@ -27,7 +27,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # Shortens pip's output to its progress lines.
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-stream-processors test-lowest static check format-check fmt lint types contracts generated proto reference golden chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-stream-processors test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -160,6 +160,9 @@ reference: $(READY) ## regenerate docs/reference
 
 golden: $(READY) ## rewrite the Raft transcripts; review the diff before you commit it
 	@GOLDEN=rewrite $(BIN)/pytest tests/cluster/raft -k golden
+
+transcripts: $(READY) ## record the explorer's transcripts again from real runs (about five minutes)
+	@PATH=$(CURDIR)/$(BIN):$$PATH $(BIN)/python -m tests.chaos.explore.transcripts
 
 chaos: $(READY) ## run one experiment: kill nodes under load for a minute
 	@$(BIN)/tenfold chaos run kill

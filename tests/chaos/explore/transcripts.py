@@ -27,6 +27,7 @@ from tenfold.chaos.gating.pacing import Pacing
 from tenfold.chaos.gating.plan import Plan, Shape
 from tenfold.chaos.gating.scheduler import Scheduler
 from tenfold.chaos.user_test.options import Options
+from tenfold.chaos.user_test.outcome import Failure
 from tenfold.chaos.user_test.plan_file import crashable_processes
 from tenfold.chaos.user_test.selection import parse_selection
 from tenfold.client.dump import Record
@@ -136,6 +137,8 @@ def replay(recorded):
         clock.monotonic = lambda now_s=now_s: now_s
         assert [encode(command) for command in scheduler.step(decode(*event))] == commands, (now_s, event)
     endings = {field: failure(name) for field, name in recorded["endings"].items()}
+    if recorded["endings"].get("violation") == "command":  # Its exit with an error would be `gave_up`.
+        endings["violation"] = Failure(replace(endings["violation"].run, ending="timed out"), "it did not finish")
     data = msgspec.convert(recorded["data"], list[Record] | None)
     return Run(plan, scheduler.trace, data=data, **endings)
 
