@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import statistics
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated
@@ -33,6 +34,13 @@ class Trial:
     runs: int
     elapsed_s: float
     own_cost_s: float
+    plans: int
+    cause: str
+    is_thorough: bool
+
+    @property
+    def cell(self) -> str:
+        return f"{self.verdict} ({self.plans} plans{', --thorough' if self.is_thorough else ''})"
 
 
 def program_names() -> list[str]:
@@ -40,14 +48,23 @@ def program_names() -> list[str]:
 
 
 async def run_trial(name: str, out: Path, budget: str, *, is_naive: bool, has_check: bool) -> Trial:
-    """Explore one version of a program. Its report replaces the last one in a folder of `out`."""
+    """Explore one version of a program. If a whole search misses a bug, try whether a reduction is to blame."""
+    trial = await _explore(name, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=False)
+    if is_naive and trial.is_complete and trial.verdict not in FOUND:
+        return await _explore(name, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=True)
+    return trial
+
+
+async def _explore(name: str, out: Path, budget: str, *, is_naive: bool, has_check: bool, is_thorough: bool) -> Trial:
+    """The report replaces the last one in a folder of `out`."""
     from tenfold.chaos.explore.session import ExploreOptions, build_explored_experiment, explore
+    from tenfold.chaos.user_test.experiment import ExploreRules
     from tenfold.chaos.user_test.options import Options
 
     directory = out / f"{name}-{'naive' if is_naive else 'correct'}-{'check' if has_check else 'no-check'}"
     shutil.rmtree(directory, ignore_errors=True)
     program = Options([str(PROGRAMS / f"{name}.yaml"), *(["--naive"] if is_naive else [])])
-    options = ExploreOptions(program, budget=budget, fail_fast=True, out=directory)
+    options = ExploreOptions(program, ExploreRules(thorough=is_thorough), budget=budget, fail_fast=True, out=directory)
     experiment = build_explored_experiment(options)
     if not has_check:
         experiment = replace(experiment, check=None, invariant=None)
@@ -56,17 +73,22 @@ async def run_trial(name: str, out: Path, budget: str, *, is_naive: bool, has_ch
         raise KeyboardInterrupt
     detail = result.findings[0].summary if result.findings else result.reason
     note(f"{directory.name}: {result.verdict}: {detail}")
-    costs = (result.runs, result.elapsed_s, result.own_cost_s)
-    return Trial(name, is_naive, has_check, result.verdict, detail, result.is_complete, *costs)
+    cause = result.findings[0].cause.key if result.findings else ""
+    costs = (result.runs, result.elapsed_s, result.own_cost_s, result.coverage.tried)
+    return Trial(name, is_naive, has_check, result.verdict, detail, result.is_complete, *costs, cause, is_thorough)
 
 
 def summarize(trials: list[Trial]) -> list[str]:
     lines = []
     for has_check in dict.fromkeys(trial.has_check for trial in trials):
-        naive = [trial.verdict for trial in trials if trial.has_check == has_check and trial.is_naive]
+        naive = [trial for trial in trials if trial.has_check == has_check and trial.is_naive]
+        found = [trial for trial in naive if trial.verdict in FOUND]
+        by_default = [trial.plans for trial in found if not trial.is_thorough]
         correct = [trial.verdict for trial in trials if trial.has_check == has_check and not trial.is_naive]
         lines.append(
-            f"{'with' if has_check else 'without'} a check: {sum(map(naive.count, FOUND))} of {len(naive)} bugs found, "
+            f"{'with' if has_check else 'without'} a check: {len(by_default)} of {len(naive)} bugs found, "
+            f"the median one within {statistics.median(by_default or [0]):g} plans, "
+            f"and {len(found) - len(by_default)} more with --thorough; "
             f"{sum(map(correct.count, FOUND))} false alarms in {len(correct)} correct programs"
         )
     own_cost_s = sum(trial.own_cost_s for trial in trials) / max(1, sum(trial.runs for trial in trials))
@@ -91,7 +113,7 @@ async def bench_explore(
         row = [
             await run_trial(name, out / "explore", budget, is_naive=naive, has_check=check) for check, naive in modes
         ]
-        rows.append([name, *(f"{trial.verdict} ({trial.runs} runs)" for trial in row)])
+        rows.append([name, *(trial.cell for trial in row)])
         trials += row
     columns = [f"{'naive' if naive else 'correct'}, {'check' if check else 'no check'}" for check, naive in modes]
     text = "\n".join([render_table(["program", *columns], rows), "", *summarize(trials)])
