@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.explore.coverage import Coverage
+from tenfold.chaos.explore.judge import Assessment
 from tenfold.chaos.explore.planner import FAILURES, UNLIKELY
 from tenfold.chaos.explore.runs import TRIED, Result
 from tenfold.chaos.gating.chain import can_be_absorbed
@@ -22,6 +23,8 @@ STAND_INS_MAX = 3
 """If a fault has no effect at a call, it is tried at this many further calls of the class."""
 POSTPONED = 2 * UNLIKELY
 """Puts a plan behind all others of its round, apart from those for calls that may not come."""
+GAVE_UP_BEFORE = 2
+"""A fault at which the program has given up is seldom judged elsewhere, so the other likely ones go first."""
 
 
 class Shard(NamedTuple):
@@ -60,6 +63,7 @@ class Agenda:
         self._failing: dict[Shape, set[str]] = {}  # the labels of the faults that have a finding
         self._sequential: set[str] = set()  # the processes that sent nothing while one of their requests was held
         self._concurrent: set[str] = set()
+        self._unhandled: set[tuple[str, str, str]] = set()  # by process and protocol, faults that made it give up
         self._is_retried: dict[tuple[Hashable, Action], bool] = {}  # by the code that handles the fault
         self._is_absorbed: dict[tuple[str, str, Action], bool] = {}  # by process and protocol, at any call so far
         self._passed: dict[Point, list[Action]] = defaultdict(list)  # the faults that were retried there, and passed
@@ -104,7 +108,10 @@ class Agenda:
 
     def _sort_key(self, candidate: Candidate) -> tuple[float, ...]:
         last_tried, round_, rank, turn = candidate.priority
-        shape = candidate.plan[-1].point.shape
+        fault = candidate.plan[-1]
+        shape = fault.point.shape
+        if (shape.process, shape.protocol, fault.label) in self._unhandled:
+            rank += GAVE_UP_BEFORE
         is_futile = candidate.is_speculative and shape.process in self._sequential
         return last_tried, round_, rank + (POSTPONED if is_futile or shape in self._failing else 0), turn
 
@@ -137,15 +144,20 @@ class Agenda:
         fault = candidate.plan[-1]
         return fault.label in self._failing.get(fault.point.shape, ())
 
-    def learn(self, candidate: Candidate, trace: Trace, result: Result) -> None:
+    def learn(self, candidate: Candidate, assessment: Assessment) -> None:
         """Note how the program treated the single fault of a plan."""
-        (fault, *others), request = candidate.plan, candidate.request
+        (fault, *others), request, trace = candidate.plan, candidate.request, assessment.run.trace
+        shape, result = fault.point.shape, assessment.result
+        if not others and result is Result.GAVE_UP and not assessment.is_judged:
+            self._unhandled.add((shape.process, shape.protocol, fault.label))
         if others or request is None or fault not in trace.hits or fault.fails_retries:
             return
-        shape = fault.point.shape
         if fault.action.kind in HOLDS:
-            overtaking = trace.requests_overtaking(trace.hits[fault])
-            (self._concurrent if overtaking else self._sequential).add(shape.process)
+            held = trace.hits[fault]
+            if trace.requests_overtaking(held):
+                self._concurrent.add(shape.process)
+            elif trace.requests_after(held):  # A hold of the last request shows nothing.
+                self._sequential.add(shape.process)
             self._sequential -= self._concurrent
             return
         if can_be_absorbed(fault, request):

@@ -72,6 +72,7 @@ class Cause(Enum):
         "stale read",
         "Do not base a write on a read that may be stale. Read consistently, or let a condition of the write decide.",
     )
+    ASSUMED_ORDER = ("assumed order", "Order the work by a version or a sequence number, not by its arrival.")
     UNKNOWN = ("unknown", "")
 
     def __init__(self, title: str, remedy: str) -> None:

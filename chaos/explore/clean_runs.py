@@ -23,6 +23,8 @@ RUNS = 3
 """Two runs that agree on a value may do so by chance, which would make it a false alarm later."""
 RUNS_WITH_CHECK = 2
 """The data then only explains a finding. Two runs show which requests come every time."""
+RACES_MAX = 3
+"""After this many clean runs have failed in a race, no plan can show that its own fault makes a difference."""
 FIRST_QUIET_S = 2.5
 """Before any pause of the program is known, this covers a worker that sleeps for two seconds between its polls."""
 QUIET_S_MIN = 0.3
@@ -59,6 +61,7 @@ class CleanRuns:
         self._reordered: list[Dump] = []
         self._initial: Dump = ()
         self._has_tried_variations = False
+        self._failure_count = 0
         self._knowledge: Knowledge | None = None
 
     @property
@@ -113,23 +116,23 @@ class CleanRuns:
         return True
 
     async def _run_first(self, runner: Runner) -> Run | None:
-        pacing = replace(self.pacing, shortcuts=NO_SHORTCUTS)
-        run = await self.run(runner, (), pacing)
-        self._initial = run.initial_data or self._initial
-        self._learn_habits(run)
-        # The first request to a service is slow, and so can cause the very race that a plan is to show.
-        is_suspect = run.was_cold and run.trace.is_concurrent
-        if is_suspect and run.violation is not None:
-            self.note_failure(run)
-            self._exploration.cut_short = None  # The verdict cannot be ok, but a plan may still explain the failure.
-        elif not is_suspect or self._criteria.has_check or run.failure:
-            return self._accept(run)
-        return await self._run_or_stop(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
+        run = await self._run_or_stop(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
+        # The first request to a service is slow, and so may have put the result of a race into the data.
+        if run is not None and run.was_cold and run.trace.is_concurrent and not self._criteria.has_check:
+            return await self._run_or_stop(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
+        return run
 
     async def _run_or_stop(self, runner: Runner, pacing: Pacing) -> Run | None:
-        return self._accept(await self.run(runner, (), pacing))
+        """Return a clean run that has passed, or None if the search must end."""
+        while True:
+            run = await self.run(runner, (), pacing)
+            self._initial = run.initial_data or self._initial
+            if self._accept(run):
+                return run
+            if not run.failure or self._exploration.cut_short:
+                return None
 
-    def _accept(self, run: Run) -> Run | None:
+    def _accept(self, run: Run) -> bool:
         if run.failure:
             self.note_failure(run)
         elif not run.trace.shapes:
@@ -138,8 +141,8 @@ class CleanRuns:
             )
         else:
             self._learn_habits(run)
-            return run
-        return None
+            return True
+        return False
 
     async def _choose_shortcuts(self, runner: Runner, plain: list[Run], count: int) -> list[Run] | None:
         """Return `count` further clean runs, with as many shortcuts as leave them like the `plain` ones."""
@@ -157,7 +160,7 @@ class CleanRuns:
                 return None
             if not change:
                 self.pacing = replace(self.pacing, shortcuts=pacing.shortcuts)
-                return runs
+                return [run for run in runs if not run.failure]
             if not dropped:
                 names = " and ".join(sorted(runs[-1].shortcuts - {Shortcut.SHORT_BACKOFF} or runs[-1].shortcuts))
                 evidence = f"that happens only when {names}, so the search does without what causes it"
@@ -167,24 +170,31 @@ class CleanRuns:
     async def _describe_change(self, runner: Runner, plain: list[Run], runs: list[Run], pacing: Pacing) -> str:
         """Return what the shortcuts have changed, if anything. End the search if the program fails without them."""
         last = runs[-1]
-        if last.failure:
-            # Only a failure that comes with the shortcuts every time, and not without them, is theirs.
-            is_steady = len(runs) == 1 and last.shortcuts and (await self.run(runner, (), pacing)).failure
-            if not is_steady:
-                self.note_failure(last)
-                return ""
-        elif not last.shortcuts or not self._differs(plain[-1], runs):
+        if last.failure and (len(runs) > 1 or not last.shortcuts):
+            self.note_failure(last)
+            return ""
+        if not last.failure and (not last.shortcuts or (last.trace.shapes and not self._differs(plain[-1], runs))):
             return ""
         # A value may vary only between runs that are further apart in time, so a second plain run decides.
         if (again := await self._run_or_stop(runner, replace(pacing, shortcuts=NO_SHORTCUTS))) is None:
             return ""
         plain.append(again)
-        return describe_failure(last.failure) if last.failure else self._differs(last, plain)
+        if not last.failure:
+            return self._differs(last, plain) or (self._differs(again, runs) if self._criteria.has_check else "")
+        # A failure is that of the shortcuts only if it went away without them, and now comes back with them.
+        if (await self.run(runner, (), pacing)).failure:
+            return describe_failure(last.failure)
+        self.note_failure(last)
+        return ""
 
     def _differs(self, run: Run, others: Sequence[Run]) -> str:
         """Return how a run differs from what the others agree on, or ""."""
         if not run.trace.shapes:
             return "the program sent no request"
+        if self._criteria.has_check:  # It has passed, and so vouches for the data.
+            known = {shape[:3] for other in others for shape in other.trace.shapes}
+            new = [shape for shape in run.trace.shapes if shape[:3] not in known and not run.trace.is_concurrent]
+            return f"only some runs send {describe_shape(new[0])}" if new else ""
         dumps = [other.data for other in others if other.data is not None]
         if run.data is None or not dumps:
             return ""
@@ -220,13 +230,16 @@ class CleanRuns:
     # -- during the search ---------------------------------------------------------------------------------------------
 
     def note_failure(self, run: Run) -> None:
-        """End the search, because no failure can be blamed on a fault any more."""
+        """Rule out `ok`, and end the search unless a race may be the cause, which a plan could then show."""
         assert run.failure is not None
         exploration = self._exploration
         exploration.failed_clean_run = run
-        exploration.cut_short = Ending.FAILS_BY_ITSELF
+        self._failure_count += 1
+        is_racy = run.trace.is_concurrent and (run.was_cold or find_interleaving(run.trace) is not None)
+        if run.violation is None or not is_racy or self._failure_count > RACES_MAX:
+            exploration.cut_short = Ending.FAILS_BY_ITSELF
         exploration.obstacle = f"the program fails by itself, without any fault: {describe_failure(run.failure)}"
-        if exploration.runs > 1:
+        if exploration.runs > self._failure_count:
             exploration.obstacle += "; another run passed, so look for a race, or for files or ports that runs share"
         for finding in [finding for finding in exploration.findings if finding.is_intermittent]:
             exploration.findings.remove(finding)

@@ -14,6 +14,7 @@ from tenfold.chaos.explore import evidence, vocabulary
 from tenfold.chaos.explore.causes import Cause
 from tenfold.chaos.explore.comparison import Change, Difference
 from tenfold.chaos.explore.evidence import CleanTraces
+from tenfold.chaos.explore.judge import Assessment
 from tenfold.chaos.explore.sentences import describe_condition, describe_request
 from tenfold.chaos.gating.plan import CRASHES, HOLDS, GateFault, PlannedFault
 from tenfold.chaos.gating.trace import IncidentKind, Request, Trace
@@ -95,8 +96,11 @@ class _Case:
         return Step(self.hit, f"{sent}, but {describe_condition(self.fault, self.trace)}")
 
 
-def diagnose(trace: Trace, clean: CleanTraces, damage: Sequence[Difference]) -> Diagnosis:
-    case = _Case(trace, clean, damage)
+def diagnose(assessment: Assessment, clean: CleanTraces) -> Diagnosis:
+    run = assessment.run
+    case = _Case(run.trace, clean, assessment.damage)
+    if run.failure is not None and (run.failure is run.gave_up or run.failure.run.ending == "timed out"):
+        return Diagnosis(Cause.UNKNOWN, case.hit)  # The program did not finish, so missing writes explain nothing.
     rules = HOLD_RULES if case.fault.action.kind in HOLDS else FAILURE_RULES
     return next(filter(None, (rule(case) for rule in rules)), None) or Diagnosis(Cause.UNKNOWN, case.hit)
 
@@ -217,6 +221,8 @@ def _special_reply(case: _Case) -> Diagnosis | None:
     if action.kind == Kind.STALE_READS:
         is_index = hit.message.protocol == "dynamodb" and "index " in hit.message.shape
         return Diagnosis(Cause.STALE_READ, hit, [case.fault_step], remedy=INDEX_REMEDY if is_index else remedy)
+    if action.kind == Kind.REORDER:
+        return Diagnosis(Cause.ASSUMED_ORDER, hit, [case.fault_step], remedy=remedy)
     is_cut = action.kind == Kind.CUT_REPLY and not hit.message.is_write and not _acknowledges_anyway(case)
     if (action.kind in (Kind.PARTIAL, Kind.SHORT_PAGE) and action.mode != "repeat") or is_cut:
         return Diagnosis(Cause.IGNORED_PARTIAL_RESULT, hit, [case.fault_step], remedy=remedy)
@@ -290,7 +296,9 @@ def _redelivered_during_hold(case: _Case) -> Diagnosis | None:
 
 def _refused_retry(case: _Case) -> Diagnosis | None:
     first, *retries = case.trace.attempts(case.fault)
-    if not (case.fault.action.hides_success and first.has_changed_data and retries and retries[-1].is_refused):
+    # All commits look alike, so what seems to be a retry belongs to another transaction.
+    is_refused = bool(retries) and retries[-1].is_refused and not case.has_died and not vocabulary.is_commit(first)
+    if not (case.fault.action.hides_success and first.has_changed_data and is_refused):
         return None
     steps = [case.fault_step, Step(retries[-1], "retries, is refused because of its first attempt, and believes that")]
     return Diagnosis(Cause.RETRY_REFUSED, first, steps)
@@ -305,9 +313,9 @@ def _acknowledges_anyway(case: _Case) -> Request | None:
 
 
 def _early_acknowledgement(case: _Case) -> Diagnosis | None:
-    if not case.missing:
+    if not case.missing and not any(entry.change is Change.MISSING for entry in case.damage):
         return None
-    lost = f", so its {describe_request(case.missing[0])} never happens"
+    lost = f", so its {describe_request(case.missing[0]) if case.missing else 'work'} never happens"
     acknowledgement = _acknowledges_anyway(case)
     if acknowledgement and not case.hit.has_changed_data:
         steps = [case.fault_step, _sends(acknowledgement, f" all the same{lost}")]

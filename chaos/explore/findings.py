@@ -70,7 +70,7 @@ class Finding:
 
     @cached_property
     def diagnosis(self) -> Diagnosis:
-        return diagnose(self.evidence.run.trace, self.clean, self.evidence.damage)
+        return diagnose(self.evidence, self.clean)
 
     @property
     def cause(self) -> Cause:
@@ -166,7 +166,7 @@ class Finding:
         """
         if self.doubt and not other.doubt:
             return False
-        diagnosis = diagnose(other.run.trace, self.clean, other.damage)
+        diagnosis = diagnose(other, self.clean)
         is_same_write = diagnosis.culprit.point.shape == self.diagnosis.culprit.point.shape
         if diagnosis.cause is self.cause and self.cause is not Cause.UNKNOWN and is_same_write:
             return True

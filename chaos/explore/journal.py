@@ -26,11 +26,24 @@ FAILED_BEFORE = -1.0
 """Sorts before the plans that no search has tried."""
 
 
+class Fingerprint(msgspec.Struct):
+    """Hashes of what the results of a search depend on."""
+
+    code: str
+    """Of the experiment, its sources and the installed packages."""
+    data: dict[str, str] = {}
+    """Of each data file that is not empty, by path."""
+
+    def still_holds(self, current: Fingerprint) -> bool:
+        """A data file that has appeared since is taken for output, such as the JSON of the earlier search."""
+        return self.code == current.code and self.data.items() <= current.data.items()
+
+
 class Header(msgspec.Struct):
     format: int
     name: str
-    fingerprint: str
-    """Of everything that a result depends on, or "" if that is too much to read."""
+    fingerprint: Fingerprint | None
+    """None if the program's directory is too large to read."""
     started_s: float
 
 

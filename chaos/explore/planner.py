@@ -111,6 +111,7 @@ class Planner:
         self._selection = selection
         self._concurrent_actors = {actor for trace in clean.traces for actor in trace.concurrent_actors}
         self._rivals = _index_by_key(clean.calls.values())
+        self._informed_writes = {write for trace in clean.traces for write in _writes_after_reads(trace)}
 
     def single_faults(self) -> Iterator[Candidate]:
         """Yield the plans with one fault, in the order of the program's requests."""
@@ -165,7 +166,8 @@ class Planner:
             return
         # A delay may bring about requests that no clean run has, so a write is held even without a rival.
         is_data = self._clean.is_application_write(request) and request.has_changed_data
-        cost = LIKELY if is_data and rivalry is not _Rivalry.NOBODY else PLAUSIBLE
+        is_contested = is_data and rivalry is not _Rivalry.NOBODY
+        cost = LIKELY if is_contested and request in self._informed_writes else PLAUSIBLE
         if request.may_hold_lease:
             yield _Option(
                 LIKELY if is_data else PLAUSIBLE, STALL, is_speculative and len(self._clean.latest.actors) == 1
@@ -262,6 +264,17 @@ def _index_by_key(calls_of_shapes: Iterable[Sequence[Request]]) -> dict[tuple[st
                 if counts[key] <= RIVALS_MAX:
                     index[request.message.protocol, key].append(request)
     return index
+
+
+def _writes_after_reads(trace: Trace) -> Iterator[Request]:
+    """Yield the first write after each read or refusal. It may rest on what was read, which a delay makes stale."""
+    readers = set()
+    for request in trace.requests:
+        if not request.message.is_write or request.is_refused:
+            readers.add(request.actor)
+        elif request.actor in readers:
+            readers.remove(request.actor)
+            yield request
 
 
 def _class_id(request: Request, option: _Option) -> str:

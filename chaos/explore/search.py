@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from tenfold.chaos.explore.agenda import Agenda, Scope
 from tenfold.chaos.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.explore.clean_runs import CleanRuns
-from tenfold.chaos.explore.excuses import Rule
+from tenfold.chaos.explore.excuses import MAY_BE_INTENDED, Rule
 from tenfold.chaos.explore.exploration import EXAMPLES_MAX, Ending, Exploration
 from tenfold.chaos.explore.findings import Finding
 from tenfold.chaos.explore.investigation import REPEATS_MAX, Investigation
@@ -19,7 +19,7 @@ from tenfold.chaos.explore.planner import Planner
 from tenfold.chaos.explore.runs import FINDINGS, TRIED, Result, Run, Runner
 from tenfold.chaos.explore.sentences import describe_failure, describe_plan
 from tenfold.chaos.gating.pacing import Pacing, Shortcut
-from tenfold.chaos.gating.plan import Plan
+from tenfold.chaos.gating.plan import HOLDS, Plan
 from tenfold.chaos.gating.trace import ANY_RESOURCE, CALLS_MAX
 from tenfold.chaos.gating.waiting_work import describe_wait
 from tenfold.chaos.user_test.experiment import ExploreRules
@@ -135,8 +135,10 @@ class Search:
     async def _work(self, runner: Runner) -> None:
         exploration = self.exploration
         while (self._agenda or self._busy_runners) and not exploration.cut_short:
-            candidate = self._agenda.best()
-            if candidate is None:  # Another runner's plan may lead to more.
+            candidate = next(iter(self.candidates()), None) if exploration.failed_clean_run else self._agenda.best()
+            if candidate is None and exploration.failed_clean_run:
+                exploration.cut_short = Ending.FAILS_BY_ITSELF
+            elif candidate is None:  # Another runner's plan may lead to more.
                 self._step_ended.clear()
                 await self._step_ended.wait()
             elif self._settings.fail_fast and any(not finding.doubt for finding in exploration.findings):
@@ -164,7 +166,13 @@ class Search:
 
     def candidates(self) -> list[Candidate]:
         """Return the plans that are left, best first. There are none once the search has had to stop."""
-        return [] if self.exploration.cut_short else self._agenda.candidates()
+        exploration = self.exploration
+        if exploration.cut_short or (exploration.failed_clean_run and exploration.findings):
+            return []
+        waiting = self._agenda.candidates()
+        if exploration.failed_clean_run:  # Only a hold can explain that, and any other fault might be blamed for it.
+            return [candidate for candidate in waiting if candidate.plan[0].action.kind in HOLDS]
+        return waiting
 
     async def step(self, candidate: Candidate) -> None:
         """Give one of the `candidates` its result, by a run if it needs one."""
@@ -180,7 +188,7 @@ class Search:
         """Say what the verdict does not cover."""
         exploration, coverage = self.exploration, self.exploration.coverage
         if self._agenda and not exploration.cut_short:
-            exploration.cut_short = Ending.BUDGET
+            exploration.cut_short = Ending.FAILS_BY_ITSELF if exploration.failed_clean_run else Ending.BUDGET
         if tried := coverage.tried - coverage.reused:
             exploration.remaining_s = len(self._agenda) * (self._clock.monotonic() - self._planned_s) / tried
         if self._untried_choices:
@@ -259,7 +267,8 @@ class Search:
 
     async def _conclude_chain(self, runner: Runner, hit: Sequence[Candidate], assessment: Assessment) -> None:
         """Share the result of a run among the plans whose faults it carried. Only a pass can be shared."""
-        if assessment.result is Result.PASSED and not assessment.excused:
+        has_other_outcome = any(excuse.rule in MAY_BE_INTENDED for excuse in assessment.excuses)
+        if assessment.result is Result.PASSED and not has_other_outcome:
             for member in hit:
                 self._record(member, assessment)
             self.exploration.coverage.absorbed += sum(member.plan[0] in assessment.run.trace.absorbed for member in hit)
@@ -291,7 +300,7 @@ class Search:
         if len(run.trace.hits) == 1:
             compensated = (entry for entry, excuse in assessment.excused if excuse.rule == Rule.COMPENSATED)
             self._clean.compensated.update(difference.signature for difference in compensated if difference)
-        self._agenda.learn(candidate, run.trace, result)
+        self._agenda.learn(candidate, assessment)
         is_worth_extending = result in (Result.PASSED, Result.GAVE_UP, Result.DELAYED, Result.UNCONFIRMED)
         follow_ups = self._planner.follow_ups(candidate, run.trace) if self._planner and is_worth_extending else ()
         entry = Entry.of(candidate, result, assessment.is_judged, assessment.excuses, follow_ups)

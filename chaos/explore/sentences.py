@@ -8,6 +8,7 @@ from tenfold.chaos.report.markup import shorten
 from tenfold.chaos.user_test.outcome import Failure
 
 ORDINALS = ("first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
+RESOURCES_SHOWN = 3
 SUMMARY_CHARACTERS_MAX = 140
 MESSAGE_CHARACTERS_MAX = 200
 
@@ -41,7 +42,10 @@ def describe_actor(name: str) -> str:
 
 def describe_request(request: Request) -> str:
     """Return a request in brief, such as "UPDATE orders"."""
-    return " ".join(filter(None, (request.message.operation, request.point.shape.resource)))
+    names = request.message.resources[: RESOURCES_SHOWN + 1]
+    # A bucket is also listed beside its object.
+    exact = [name for name in names if not any(other.startswith(f"{name}/") for other in names)]
+    return shorten(" ".join([request.message.operation, *exact[:RESOURCES_SHOWN]]), SUMMARY_CHARACTERS_MAX)
 
 
 def describe_call(request: Request) -> str:

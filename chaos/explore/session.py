@@ -75,17 +75,18 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         requires_complete=options.requires_complete,
     )
     header = journal.Header(journal.FORMAT, experiment.name, fingerprint(experiment), time.time())
-    is_unchanged = resumed is not None and resumed.header.fingerprint == header.fingerprint != ""
+    before, now = resumed.header.fingerprint if resumed else None, header.fingerprint
+    is_unchanged = before is not None and now is not None and before.still_holds(now)
     directory = create_run_directory(options.out, name)
     results = Journal(directory, header, resumed.entries if resumed and is_unchanged else None)
     note(f"exploring {experiment.name} for at most {settings.budget_s:g} s")
     async with open_search(experiment, settings, directory, options.jobs, results) as search:
         exploration = search.exploration
         if resumed is not None and not is_unchanged:
-            reason = (
-                "the sources, the options or the packages have changed" if header.fingerprint else "it is too large"
+            reason = "its files, options or packages have changed" if now else "its directory is too large to compare"
+            exploration.add_note(
+                "resume", f"no result of {options.resume} was reused for the program, because {reason}"
             )
-            exploration.add_note("resume", f"no result of {options.resume} was reused, because {reason}")
         try:
             await search.explore()
         except asyncio.CancelledError:

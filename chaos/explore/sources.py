@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import importlib.metadata
 import os
+import re
 import shutil
 import sys
 from collections.abc import Iterator
@@ -12,53 +13,14 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from tenfold.chaos.explore.journal import FILE_NAME
+from tenfold.chaos.explore.candidate import DIGEST_DIGITS, digest
+from tenfold.chaos.explore.journal import FILE_NAME, Fingerprint
 from tenfold.chaos.user_test.commands import search_path
 from tenfold.chaos.user_test.experiment import Experiment
 from tenfold.cluster.protocols import PROTOCOLS
 
-SOURCE_SUFFIXES = frozenset(
-    [
-        ".c",
-        ".cc",
-        ".cfg",
-        ".class",
-        ".cs",
-        ".env",
-        ".ex",
-        ".go",
-        ".gradle",
-        ".h",
-        ".ini",
-        ".jar",
-        ".java",
-        ".js",
-        ".json",
-        ".jsx",
-        ".kt",
-        ".cjs",
-        ".lock",
-        ".lua",
-        ".mjs",
-        ".mod",
-        ".php",
-        ".properties",
-        ".py",
-        ".rb",
-        ".rs",
-        ".scala",
-        ".sh",
-        ".sql",
-        ".sum",
-        ".toml",
-        ".ts",
-        ".tsx",
-        ".txt",
-        ".xml",
-        ".yaml",
-        ".yml",
-    ]
-)
+SOURCE_SUFFIXES = re.compile(r"\.(?:c|cc|class|cs|ex|go|h|jar|java|[cm]?[jt]sx?|kt|lua|php|py|rb|rs|scala|sh|sql)")
+DATA_SUFFIXES = re.compile(r"\.(?:cfg|csv|gradle|ini|jsonl?|lock|mod|properties|sum|toml|txt|xml|ya?ml)")
 GENERATED_DIRECTORIES = ("__pycache__", "node_modules")
 ENTRIES_MAX = 20_000
 """A larger tree is probably a home directory, and reading it would delay every search."""
@@ -68,19 +30,22 @@ AWS_SDKS = (b"boto3", b"aws-sdk", b"awssdk")
 """They read their variables by themselves, so a program that uses one names none."""
 
 
-def fingerprint(experiment: Experiment) -> str:
-    """Return a hash of the experiment, its sources, and the installed Python packages, or "" if they are too large."""
+def fingerprint(experiment: Experiment) -> Fingerprint | None:
+    """Return hashes of the experiment, its files and the installed Python packages, or None if they are too large."""
     described = repr(replace(experiment, seed=0, directory=Path()))
-    state = hashlib.sha256(f"{importlib.metadata.version('tenfold')} {described} {_installed_packages()}".encode())
+    code = {path.name: _hash_file(path) for path in _named_files(experiment)}
+    data = {}
     size = 0
     for count, path in enumerate(_walk(experiment.directory)):
+        is_code = SOURCE_SUFFIXES.fullmatch(path.suffix) or (not path.suffix and os.access(path, os.X_OK))
+        is_data = DATA_SUFFIXES.fullmatch(path.suffix)
+        file_size = os.path.getsize(path) if (is_code or is_data) and os.path.isfile(path) else 0
+        size += file_size
         if count > ENTRIES_MAX or size > BYTES_MAX:
-            return ""
-        if path.suffix in SOURCE_SUFFIXES or os.access(path, os.X_OK):
-            size += _add_file(state, path, os.path.relpath(path, experiment.directory))
-    for path in _named_files(experiment):
-        _add_file(state, path, path.name)
-    return state.hexdigest()
+            return None
+        if file_size:
+            (code if is_code else data)[ascii(os.path.relpath(path, experiment.directory))] = _hash_file(path)
+    return Fingerprint(digest((importlib.metadata.version("tenfold"), described, _installed_packages(), code)), data)
 
 
 def mentioned_protocols(experiment: Experiment) -> set[str]:
@@ -93,15 +58,12 @@ def mentioned_protocols(experiment: Experiment) -> set[str]:
     return named | ({"aws"} if any(sdk in text for sdk in AWS_SDKS) else set())
 
 
-def _add_file(state: hashlib._Hash, path: Path, name: str) -> int:
+def _hash_file(path: Path) -> str:
     try:
-        size = path.stat().st_size
-        state.update(os.fsencode(name) + b"\0" + str(size).encode())
-        if path.is_file() and size <= BYTES_MAX:
-            state.update(path.read_bytes())
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()[:DIGEST_DIGITS]
     except OSError:
-        return 0
-    return size
+        return ""
 
 
 def _named_files(experiment: Experiment) -> list[Path]:

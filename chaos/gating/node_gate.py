@@ -13,6 +13,7 @@ from tenfold.cluster.ports import Channel
 from tenfold.proto.gen.trace_pb2 import ExpireRequest, GateDecision
 
 EXPIRE_TIMEOUT_S = 30.0
+"""An expiry is a few replicated writes. This only ends a search whose node hangs."""
 
 
 @asynccontextmanager

@@ -15,6 +15,7 @@ from tenfold.chaos.explore.page import Replay
 from tenfold.chaos.explore.reports import Report
 from tenfold.chaos.explore.runs import Result
 from tenfold.chaos.explore.session import parse_shard
+from tenfold.chaos.explore.sources import fingerprint
 from tenfold.chaos.gating.pacing import Shortcut
 from tenfold.chaos.gating.scheduler import FAILED_ATTEMPTS_MAX
 from tenfold.chaos.user_test.experiment import Experiment, ExploreRules
@@ -307,12 +308,31 @@ def test_a_check_that_failed_once_under_a_fault_is_an_intermittent_finding(tmp_p
     assert (finding["intermittent"], finding["failed_runs"], finding["runs"]) == (True, 1, 5)
 
 
-@pytest.mark.parametrize("failing", [{0}, {1}, {2, 7}, {2, 3, 4}, set(range(4, 100))])
+@pytest.mark.parametrize("failing", [{0}, {1}, {1, 2}, {2, 7}, {2, 3, 4}, set(range(4, 100))])
 def test_a_check_that_fails_in_any_run_without_a_fault_gives_unknown(failing):
     runs = itertools.count()
     exploration = explore(Program(sets(), check=lambda data: next(runs) not in failing))
     assert (exploration.verdict, exploration.findings) == ("unknown", [])
     assert "the program fails by itself" in exploration.reason
+
+
+@pytest.mark.parametrize(("naive", "verdict"), [(True, "violation"), (False, "unknown")])
+def test_after_a_race_in_a_clean_run_only_holds_are_tried_and_the_verdict_is_never_ok(naive, verdict):
+    async def add(client, delay_s, is_naive):
+        await asyncio.sleep(delay_s)
+        await (client.set("n", (await client.get("n") or 0) + 1) if is_naive else client.incr("n"))
+
+    def worker(delay_s):
+        def start(client):
+            is_unlucky = len(program.runs) == 1
+            return add(client, 0 if is_unlucky else delay_s, naive or is_unlucky)
+
+        return start
+
+    program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.2)}, check=lambda data: data.keys["n"] == 2)
+    exploration = explore(program)
+    assert (exploration.verdict, "fails by itself" in exploration.reason) == (verdict, True)
+    assert {fault.action.kind for fault in faults_of(program)} == {"race"}
 
 
 def test_each_cause_has_one_finding():
@@ -360,7 +380,7 @@ def slow(keys):
 
 def explore_with_journal(program, directory, resumed=None, **options):
     directory.mkdir()
-    header = journal.Header(journal.FORMAT, "test", "same", len(list(directory.parent.iterdir())))
+    header = journal.Header(journal.FORMAT, "test", None, len(list(directory.parent.iterdir())))
     exploration = explore(program, journal=journal.Journal(directory, header, resumed), **options)
     return exploration, journal.read_journal(directory)
 
@@ -386,6 +406,23 @@ def test_short_searches_begin_with_earlier_findings_and_rotate_through_the_other
         earlier.append(explore_with_journal(program, tmp_path / str(number), **options)[1])
         firsts.append(list(dict.fromkeys(fault.point.shape.resource for fault in faults_of(program))))
     assert firsts == [["a"], ["bug"], ["bug", "c"], ["bug", "d"]]
+
+
+@pytest.mark.parametrize(
+    ("path", "holds"),
+    [("app.py", False), ("lib/new.py", False), ("orders.csv", False), ("result.json", True), ("out/x.py", True)],
+)
+def test_results_are_reused_unless_the_program_or_its_input_has_changed(tmp_path, path, holds):
+    for name in ("app.py", "orders.csv", "out/report.html"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text("1")
+    (tmp_path / "result.json").touch()
+    experiment = Experiment("test", tmp_path, 1, command="python app.py")
+    before = fingerprint(experiment)
+    (tmp_path / path).parent.mkdir(exist_ok=True)
+    (tmp_path / path).write_text("2")
+    assert before.still_holds(fingerprint(replace(experiment, seed=2))) == holds
+    assert not before.still_holds(fingerprint(replace(experiment, check="true")))
 
 
 def test_shards_divide_the_plans():
