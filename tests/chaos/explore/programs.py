@@ -48,7 +48,7 @@ def reliable_queue(naive, terms=USUAL):
             if job := await client.move(terms.first, terms.second):
                 await client.set(terms.third, job)
                 await client.delete(terms.second)
-            await asyncio.sleep(0.1)
+            await client.pause(0.1)
 
     def setup(data):
         data.keys[terms.first] = [terms.number]
@@ -59,7 +59,7 @@ def reliable_queue(naive, terms=USUAL):
 def counter(naive, terms=USUAL):
     def worker(delay_s):
         async def add(client):
-            await asyncio.sleep(delay_s)
+            await client.pause(delay_s)
             if naive:
                 await client.set(terms.first, await client.get(terms.first) + 1)
             else:
@@ -82,7 +82,7 @@ def cache_aside(naive, terms=USUAL):
             await client.set(terms.first, row[terms.column], nx=not naive, ex=True)
 
     async def edit(client):
-        await asyncio.sleep(0.3)
+        await client.pause(0.3)
         await client.update(terms.second, "a", {terms.column: terms.number + 1})
         await client.set(terms.first, terms.number + 1, ex=True)
 
@@ -118,7 +118,7 @@ def consumer(naive, terms=USUAL):
             if (job := await client.receive(terms.first)) is not None:
                 await client.insert(terms.second, {terms.column: terms.number}, "" if naive else str(job))
                 await client.acknowledge(terms.first, job)
-            await asyncio.sleep(0.1)
+            await client.pause(0.1)
 
     return Program(workers={"worker": worker}, setup=lambda data: data.enqueue(terms.first, 1), attempts=1)
 

@@ -1,7 +1,5 @@
 """The cause of a finding, the process at fault and the record that is named."""
 
-import asyncio
-
 import pytest
 
 from tenfold.client.dump import Record
@@ -65,7 +63,7 @@ def test_paging_by_offset_names_the_write_that_moves_the_rows():
                 await client.insert("mails", name)
 
     async def leaver(client):
-        await asyncio.sleep(0.2)
+        await client.pause(0.2)
         await client.call("postgres", "DELETE", ["people"], [], lambda data: data.rows.pop(0).key)
 
     def setup(data):

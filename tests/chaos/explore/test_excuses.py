@@ -1,6 +1,5 @@
 """Each excuse with a correct program that needs it, and with the nearest real bug, which is still reported."""
 
-import asyncio
 import itertools
 from contextlib import suppress
 
@@ -57,7 +56,7 @@ def test_a_number_from_a_sequence_is_excused_but_not_one_that_happens_to_equal_i
 def seats(naive):
     def worker(name, delay_s):
         async def book(client):
-            await asyncio.sleep(delay_s)
+            await client.pause(delay_s)
             is_free = await client.get("seat") is None
             if is_free and await client.set("seat", name, nx=not naive):
                 await client.insert("tickets", {"for": name})
@@ -75,16 +74,16 @@ def test_another_winner_is_excused_but_not_a_second_one():
 def test_a_late_start_that_loses_an_update_does_not_put_that_into_the_baseline():
     def worker(delay_s):
         async def add(client):
-            await asyncio.sleep(delay_s)
+            await client.pause(delay_s)
             value = await client.get("n") or 0
             # The pause is so long that the late starter gets its turn in the middle of it.
-            await asyncio.sleep(3.5 * (client.name == "worker.2"))
+            await client.pause(3.5 * (client.name == "worker.2"))
             await client.set("n", value + 1)
 
         return add
 
     program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.2)})
-    program.command = lambda client: asyncio.sleep(5)
+    program.command = lambda client: client.pause(5)
     assert assert_reported(program, "race").cause.key == "lost-update"
 
 
@@ -92,13 +91,13 @@ def test_a_late_start_that_loses_an_update_does_not_put_that_into_the_baseline()
 def test_another_order_of_a_list_is_excused_only_if_several_clients_write_it(writers, verdict):
     async def append(client, values, delay_s=0.0):
         client.attempts = 1
-        await asyncio.sleep(delay_s)
+        await client.pause(delay_s)
         while values:
             value = values.pop(0)
             try:
                 await client.push("log", value)
             except ConnectionError:
-                await asyncio.sleep(0.2)
+                await client.pause(0.2)
                 values.append(value)
 
     two = {"worker.1": lambda client: append(client, [1]), "worker.2": lambda client: append(client, [2], 0.1)}
@@ -155,10 +154,10 @@ def locked_job(*, waits=True, charges_first=False):
         if charges_first:
             await client.incr("charged", 30)
         while not (is_held := await client.set("lock", 1, nx=True, ex=True)) and waits:
-            await asyncio.sleep(0.05)
+            await client.pause(0.05)
         if is_held:
             await client.set("done", 1)
-        await asyncio.sleep(1000)
+        await client.pause(1000)
 
     return Program(
         workers={"worker": worker}, check=lambda data: "done" in data.keys and data.keys.get("charged", 30) == 30
@@ -231,7 +230,7 @@ def test_only_celerys_own_list_of_parked_tasks_is_delayed_work(is_celery, key, v
             client.world.data.keys[f"{key}_index"] = 1
             await client.set("done", 1)
             del client.world.data.keys[key], client.world.data.keys[f"{key}_index"]
-        await asyncio.sleep(1000)
+        await client.pause(1000)
 
     def setup(data):
         data.keys["jobs"] = [1]
@@ -247,10 +246,10 @@ def test_a_check_that_came_before_a_slow_retry_is_excused_but_not_one_after_lost
             await client.set("done", 1)
         except ConnectionError:
             await client.get("settings")
-            await asyncio.sleep(2)
+            await client.pause(2)
             if comes_back:
                 await client.set("done", 1)
-        await asyncio.sleep(1000)
+        await client.pause(1000)
 
     exploration = explore(Program(workers={"worker": worker}, check=lambda data: data.keys, attempts=1), "error")
     assert (exploration.verdict, "checked-too-early" in rules(exploration)) == (verdict, comes_back)
@@ -382,7 +381,7 @@ def audited(*, says_so):
                 is_first = await client.set("paid", job, nx=True)
                 await client.insert("audit", {"outcome": "paid" if is_first or not says_so else "repeated"})
                 await client.acknowledge("payouts", job)
-            await asyncio.sleep(0.1)
+            await client.pause(0.1)
 
     return Program(lambda client: client.send("payouts", 1), {"worker": worker})
 

@@ -210,7 +210,7 @@ def test_the_likely_bug_falls_within_the_first_plans(pair):
 def test_the_write_under_a_lock_is_stalled_before_the_lock_itself_gets_a_fault():
     async def worker(client):
         while not await client.set("lock", client.name, nx=True, ex="lease"):
-            await asyncio.sleep(0.1)
+            await client.pause(0.1)
         await client.set("n", (await client.get("n") or 0) + 1)
         await client.delete("lock")
 
@@ -238,7 +238,7 @@ def test_a_replay_fixes_the_order_of_a_race_although_the_rival_has_become_slower
         await client.set("n", (await client.get("n") or 0) + 1)
 
     async def late(client):
-        await asyncio.sleep(delays["late"])
+        await client.pause(delays["late"])
         await early(client)
 
     async def command(client):
@@ -266,7 +266,7 @@ def test_a_replay_fixes_the_order_of_a_race_although_the_rival_has_become_slower
 @pytest.mark.parametrize(
     ("program", "options", "reason"),
     [
-        (Program(lambda client: asyncio.sleep(0)), {}, "sent no request"),
+        (Program(lambda client: client.pause(0)), {}, "sent no request"),
         (Program(sets(), check=lambda data: False), {}, "fails by itself"),
         (Program(sets()), {"faults": "duplicate"}, "apply to none"),
         (Program(sets()), {"budget_s": 0}, "the budget ended"),
@@ -286,7 +286,7 @@ def test_an_invariant_judges_the_runs_in_which_the_program_gave_up():
 @pytest.mark.parametrize(("requires_complete", "exit_code"), [(False, 0), (True, 2)])
 def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path, requires_complete, exit_code):
     async def command(client):
-        await asyncio.sleep(10)
+        await client.pause(10)
         for key in "abc":
             await client.set(key, 1)
 
@@ -319,7 +319,7 @@ def test_a_check_that_fails_in_any_run_without_a_fault_gives_unknown(failing):
 @pytest.mark.parametrize(("naive", "verdict"), [(True, "violation"), (False, "unknown")])
 def test_after_a_race_in_a_clean_run_only_holds_are_tried_and_the_verdict_is_never_ok(naive, verdict):
     async def add(client, delay_s, is_naive):
-        await asyncio.sleep(delay_s)
+        await client.pause(delay_s)
         await (client.set("n", (await client.get("n") or 0) + 1) if is_naive else client.incr("n"))
 
     def worker(delay_s):
@@ -371,7 +371,7 @@ def test_a_shortcut_that_changes_a_clean_run_is_dropped(culprit, check):
 
 def slow(keys):
     async def command(client):
-        await asyncio.sleep(10)
+        await client.pause(10)
         for key in keys:
             await (client.incr if key == "bug" else client.set)(key, 1)
 

@@ -203,6 +203,10 @@ class Client:
 
         return await self.call("sqs", "DeleteMessage", [queue], [], effect)
 
+    async def pause(self, seconds):
+        """Let virtual time pass, as a program does that sleeps or computes."""
+        await asyncio.sleep(seconds)
+
     def new_id(self):
         return str(uuid.UUID(int=self.world.random.getrandbits(128)))
 

@@ -7,8 +7,8 @@ import pytest
 
 from tenfold import compose
 from tenfold.chaos import experiment
-from tenfold.chaos.explore import selection
 from tenfold.chaos.sim.faults import schedule
+from tenfold.chaos.user_test import selection
 from tenfold.chaos.user_test.experiment import FAULT_NAMES
 from tenfold.client.cli import overview
 from tenfold.client.cli.cluster.targets import resolve_leader
