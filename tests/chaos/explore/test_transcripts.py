@@ -12,8 +12,33 @@ from tenfold.chaos.explore.planner import Planner
 from tenfold.chaos.explore.runs import FINDINGS, Result
 from tests.chaos.explore import transcripts
 
-# The id of each first finding, its cause, and whether the comparison finds it without the check.
-EXPECTED = {}
+# The id that release 0.4.0 gave each first finding, its cause, and whether the comparison finds it without the check.
+EXPECTED = {
+    "broken_download": ("58ff0ea1d0", "ignored-partial-result", True),
+    "conflict_means_exists": ("894513e8d7", "ignored-error", True),
+    "crash_gap": ("95980ab5fb", "early-acknowledgement", True),
+    "early_alias_switch": ("087cc7e765", "dual-write", True),
+    "early_offset": ("b880573fc0", "early-acknowledgement", True),
+    "finally_acknowledged": ("b3baa7943a", "early-acknowledgement", True),
+    "first_hit_race": ("0a46d93734", "lost-update", True),
+    "first_page": ("713abce28b", "ignored-partial-result", True),
+    "forgotten_counter": ("9b6446933b", "unknown", True),
+    "forgotten_session": ("8f57b53a65", "non-idempotent-retry", True),
+    "fresh_payment_id": ("82d71ab28b", "non-idempotent-retry", True),
+    "last_message_wins": ("751e738384", "assumed-order", True),
+    "no_timeout": ("e6302904bf", "unknown", False),
+    "on_call_skew": ("8a2ebf8804", "check-then-act", True),
+    "outlived_lock": ("f7e447a14d", "lock-outlived", True),
+    "restarted_cursor": ("e0f1238c07", "unknown", True),
+    "secondary_read": ("1ba8bd7068", "stale-read", True),
+    "server_timeuuid": ("83c5ecbab8", "non-idempotent-retry", True),
+    "spent_iterator": ("1cfd0d1b8a", "unknown", True),
+    "swallowed_abort": ("6baf8fa736", "ignored-error", True),
+    "third_update": ("7b8a23a618", "non-idempotent-retry", True),
+    "timeout_means_unwritten": ("867a1888c5", "non-idempotent-retry", True),
+    "unchecked_delivery": ("a115ae85f7", "ignored-error", True),
+    "unprocessed_items": ("6c098e6453", "ignored-partial-result", True),
+}
 
 
 def replayed(name, version):
