@@ -373,7 +373,9 @@ async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInj
         operations = sum(workload.operations for workload in workloads)
         unknown = sum(workload.unknown for workload in workloads)
         rate_per_s = (operations - previous_operations) / PROGRESS_INTERVAL_S
-        faults = injector.describe_injected()
+        injected = sum((workload.injected for workload in workloads), injector.injected)
+        kinds = ", ".join(f"{standard_fault_name(fault)} {count}" for fault, count in sorted(injected.items()))
+        faults = f"{injected.total()} ({kinds})" if injected else "none yet"
         progress(f"{operations} operations ({rate_per_s:.0f}/s), {unknown} unknown outcomes; faults: {faults}")
         previous_operations = operations
 

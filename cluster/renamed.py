@@ -51,6 +51,7 @@ FAULTS = (
     Renamed("chaos reports", "cut-out", "partition-out"),
     Renamed("chaos reports", "cut-off", "partition-both"),
     Renamed("chaos reports", "cut-pair", "partition-pair"),
+    Renamed("chaos reports", "cut-holder", "partition-holder"),
 )
 """Histories and `--json` output keep the old names."""
 METHODS = (

@@ -10,10 +10,11 @@ An operation's `type` is `ok` if it took effect, `fail` if it certainly did not,
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import groupby
 from pathlib import Path
+from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
@@ -57,6 +58,10 @@ class Witness(NamedTuple):
     operations: Sequence[Operation] = ()
     headline: str = ""
     """What went wrong in plain words, if `text` is too technical to open a report."""
+    story: Sequence[str] = ()
+    """How it came about, as one sentence for each step."""
+    senders: Mapping[int, str] = MappingProxyType({})
+    """The names that the story uses, by process number."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")

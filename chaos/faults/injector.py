@@ -50,7 +50,6 @@ from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.health import CatchUpGoal, describe_quarantined, voters_by_shard
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.node_client import current_leaders
-from tenfold.cluster.renamed import standard_fault_name
 from tenfold.proto.gen import node_pb2
 
 POLL_S = 0.1
@@ -121,11 +120,6 @@ class FaultInjector:
         self._recovery_ended = asyncio.Event()
         self.injected: Counter[str] = Counter()
         """How often each fault was injected, by its name."""
-
-    def describe_injected(self) -> str:
-        """Return how often each fault was injected so far, for a progress line."""
-        counts = (f"{standard_fault_name(fault)} {count}" for fault, count in sorted(self.injected.items()))
-        return ", ".join(counts) or "none yet"
 
     async def start(self) -> None:
         """Read the replica sets. A node that does not respond now counts as down and is left alone."""

@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from pathlib import Path
 
 from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.checkers.result import LONG_OUTAGE_MS, CheckResult, Result, Witness
+from tenfold.chaos.checkers.result import LONG_OUTAGE_MS, CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.checkers.statistics import percentile
 from tenfold.chaos.checkers.verdict import workload_names
-from tenfold.chaos.history import Header, History
+from tenfold.chaos.history import Header, History, Operation
 from tenfold.chaos.report.cluster_timeline import ClusterTimeline, leaders_section
 from tenfold.chaos.report.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.report.markup import (
@@ -49,6 +49,8 @@ WITNESSES_SEARCHED_MAX = 2000
 """Only this many witnesses are examined in the search for ones of different kinds."""
 FINDINGS_MAX = 100
 NOTES_MAX = 5
+ERRORS_MAX = 4
+ERROR_CHARACTERS_MAX = 60
 FAULT_ROWS_MAX = 500
 FINDING_CHARACTERS_MAX = 400
 SENTENCE_CHARACTERS_MAX = 220
@@ -69,6 +71,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
             "As the clients saw them. A shaded band is a fault.",
             element("h3", "Requests per second"),
             page.chart(LineChart("Requests per second", throughput)),
+            _explain_failures(requests),
             element("h3", "Latency"),
             page.chart(LineChart("Latency", latency, is_latency=True)),
         ),
@@ -77,6 +80,19 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         _run_section(history.header, check),
     ]
     page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
+
+
+def _explain_failures(requests: Sequence[Operation]) -> Html | None:
+    """Return the most common errors of the failed requests, or None if no request failed."""
+    errors = Counter(request.error or "no error code" for request in requests if counts_as_failed(request))
+    if not errors:
+        return None
+    counts = (f"{shorten(error, ERROR_CHARACTERS_MAX)} ({count:,})" for error, count in errors.most_common(ERRORS_MAX))
+    return element(
+        "p.muted",
+        f"A failed request had no effect. The most common errors were {', '.join(counts)}. Workloads provoke some on "
+        "purpose, for example by competing for a lock or by writing with an old token.",
+    )
 
 
 def _heading(

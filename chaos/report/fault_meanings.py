@@ -36,6 +36,7 @@ PROCESS_FAULTS = {
     "pause": "The process was frozen with SIGSTOP, as in a long garbage collection. Its locks, leases and visibility "
     "timeouts may have expired before it resumed.",
     "cut": "The process could not reach the cluster.",
+    "partition": "The process could not reach the cluster.",
     "leave": "The process exited cleanly and was replaced.",
 }
 """The faults that hit a client process: a worker of a built-in workload, or the user's own program."""

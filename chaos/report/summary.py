@@ -35,6 +35,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
     return "\n".join(
         [
             f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
+            *(f"  {line}" for line in _story_lines(check)),
             *(f"  {label:<23} {value}" for label, value in check.figures),
             *(f"  {line}" for line in _finding_lines(check, SUMMARY_FINDINGS_MAX)),
             *(f"  {label:<23} {path}" for label, path in files),
@@ -56,6 +57,15 @@ def _explain_verdict(check: CheckResult) -> str:
     return "no violation was found, but the run is inconclusive"
 
 
+def _story_lines(check: CheckResult) -> list[str]:
+    """Return the headline and the numbered steps of the first violation that has a story, if one has."""
+    witnesses = check.witnesses() if check.violations else ()
+    witness = next((witness for witness in witnesses if witness.story), None)
+    if witness is None:
+        return []
+    return [f"{witness.headline}:", *(f"  {number}. {step}" for number, step in enumerate(witness.story, 1))]
+
+
 def _finding_lines(check: CheckResult, limit: int) -> Iterator[str]:
     """Yield at most `limit` findings of each category, and a count of the rest."""
     by_prefix = {"low confidence: ": check.low_confidence_reasons, "": check.violations, "undecided: ": check.undecided}
@@ -71,6 +81,8 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     `path` is where the report will be written. The checkers may write plots beside it, and report to `progress`.
     """
     yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
+    if story := _story_lines(check):
+        yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)
     yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]
     for kind, reason in history.header.options.get("skipped", {}).items():

@@ -13,13 +13,13 @@ In the chart, a lane is a row, a span is a bar in that row, and a band is the sh
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from tenfold.chaos.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.checkers.result import Witness
 from tenfold.chaos.history import FEED, Operation
 from tenfold.chaos.report.fault_periods import FaultPeriod
-from tenfold.chaos.report.markup import Content, Html, badge, element, omission, shorten, table
+from tenfold.chaos.report.markup import Content, Html, badge, details, element, omission, shorten, table
 from tenfold.chaos.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Page, Span
 
 OPERATIONS_MAX = 10
@@ -56,8 +56,10 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod]) ->
     The chart is added to `page`, and shows those of the `faults` that overlap it. `witness` must have operations.
     """
     text = shorten(witness.text, TEXT_CHARACTERS_MAX)
+    steps = [element("li", shorten(step, TEXT_CHARACTERS_MAX)) for step in witness.story]
+    account = element("ol", steps) if steps else element("p", text)
     title = (
-        [element("h3", shorten(witness.headline, TEXT_CHARACTERS_MAX)), element("p", text)]
+        [element("h3", shorten(witness.headline, TEXT_CHARACTERS_MAX)), account]
         if witness.headline
         else element("h3", text)
     )
@@ -67,18 +69,24 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod]) ->
     distinct = list(by_invocation.values())
     culprit = distinct[0]
     operations = sorted(distinct[:OPERATIONS_MAX], key=lambda operation: operation.invoked)
-    rows = [_table_row(number, operation, operation is culprit) for number, operation in enumerate(operations, 1)]
+    rows = [
+        _table_row(number, operation, operation is culprit, witness.senders)
+        for number, operation in enumerate(operations, 1)
+    ]
     columns = ["", "by", "operation", "key", "value", "response", "sent", "ended"]
     return element(
         "article",
         title,
-        page.chart(_build_chart(operations, culprit, faults)),
+        page.chart(_build_chart(operations, culprit, faults, witness.senders)),
         table(columns, rows, numbers=("sent", "ended")),
         omission(len(operations), len(distinct), "operations"),
+        details("In the checker's terms", element("p", text)) if steps else None,
     )
 
 
-def _build_chart(operations: Sequence[Operation], culprit: Operation, faults: Sequence[FaultPeriod]) -> LaneChart:
+def _build_chart(
+    operations: Sequence[Operation], culprit: Operation, faults: Sequence[FaultPeriod], senders: Mapping[int, str]
+) -> LaneChart:
     """Return a chart with a lane for each sender, a span for each operation, and a band for each fault."""
     times_ns_by_event = _axis_events(operations)
     steps = {event: step for step, event in enumerate(times_ns_by_event)}
@@ -100,7 +108,7 @@ def _build_chart(operations: Sequence[Operation], culprit: Operation, faults: Se
             style = COMPLETED
         legend[style.label] = style
         span = Span(start, end, _span_label(number, operation), style.tone, dashed=is_open, emphasis=style.emphasis)
-        sender = _describe_sender(operation)
+        sender = _describe_sender(operation, senders)
         lanes.setdefault(sender, Lane(sender, [])).spans.append(span)
 
     overlapping = [fault for fault in faults if fault.start_ns <= times_ns[-1] and fault.end_ns >= times_ns[0]]
@@ -143,11 +151,11 @@ def _span_label(number: int, operation: Operation) -> str:
     return " ".join(filter(None, [*request, "→", _describe_response(operation)]))
 
 
-def _table_row(number: int, operation: Operation, is_culprit: bool) -> list[Content]:
+def _table_row(number: int, operation: Operation, is_culprit: bool, senders: Mapping[int, str]) -> list[Content]:
     """Return an operation's cells in the table below the chart."""
     return [
         badge(f"{number} ✕", "bad") if is_culprit else badge(str(number), "muted"),
-        _describe_sender(operation),
+        _describe_sender(operation, senders),
         f"{_describe_operation(operation)} {_describe_condition(operation)}",
         element("code", shorten(operation.key, VALUE_CHARACTERS_MAX)),
         element("code", shorten(operation.value, VALUE_CHARACTERS_MAX)) if operation.value else "",
@@ -157,9 +165,9 @@ def _table_row(number: int, operation: Operation, is_culprit: bool) -> list[Cont
     ]
 
 
-def _describe_sender(operation: Operation) -> str:
-    """Return the process that sent an operation, or the change feed."""
-    return "change feed" if operation.f == FEED else f"process {operation.process}"
+def _describe_sender(operation: Operation, senders: Mapping[int, str]) -> str:
+    """Return the process that sent an operation, by its name in `senders` if it has one, or the change feed."""
+    return "change feed" if operation.f == FEED else senders.get(operation.process, f"process {operation.process}")
 
 
 def _describe_operation(operation: Operation) -> str:

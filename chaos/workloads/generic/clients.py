@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,6 +27,9 @@ import msgspec
 
 from tenfold.chaos.history import MISMATCH, EventFields, EventType, Json, Recorder, make_header
 from tenfold.cluster.errors import Code, TenfoldError
+
+BACKGROUND_OPERATIONS = ("renew", "resend")
+"""A lock client sends these by itself, so neither the progress nor the summary counts them as operations."""
 
 TaskStarter = Callable[[Coroutine[Any, Any, Any], str], asyncio.Task[Any]]
 """Runs a coroutine as a task with the given name."""
@@ -93,6 +97,8 @@ class BaseWorkload:
     def __init__(self, recorder: Recorder) -> None:
         self.recorder = recorder
         self.outcome_counts: dict[EventType, int] = {"ok": 0, "fail": 0, "info": 0}
+        self.injected: Counter[str] = Counter()
+        """The faults of its own processes that its summary counts, by name."""
         self.process_ids = itertools.count(1)
         self.stopping = asyncio.Event()
 
@@ -163,7 +169,8 @@ class LogicalProcess:
         def complete(type: EventType, **response: Json) -> None:
             """Record the completion. After an unknown outcome ("info"), continue under a new process id."""
             workload.recorder.record(self._process_id, type, f, key=key, **fields_of_both_events, **response)
-            workload.outcome_counts[type] += 1
+            if f not in BACKGROUND_OPERATIONS:
+                workload.outcome_counts[type] += 1
             if type == "info":
                 self._process_id = next(workload.process_ids)
 

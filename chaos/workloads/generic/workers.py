@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from functools import partial
 from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
@@ -21,8 +21,8 @@ from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
 import msgspec
 
 from tenfold.chaos.faults.steps import RecoveryError
-from tenfold.chaos.history import Json, Recorder
-from tenfold.chaos.workloads.generic.clients import BaseWorkload, WorkerConfig
+from tenfold.chaos.history import EventType, Json, Recorder
+from tenfold.chaos.workloads.generic.clients import BACKGROUND_OPERATIONS, BaseWorkload, WorkerConfig
 from tenfold.chaos.workloads.generic.interface import ProcessContext, WorkloadContext
 from tenfold.cluster.faults.kinds import Direction
 
@@ -37,6 +37,17 @@ Undo = Callable[[], None]
 """Ends a fault."""
 
 
+class _CountedEvent(msgspec.Struct, gc=False):
+    """The fields of a history's line that the progress needs. The header has none, and only clients have numbers."""
+
+    type: EventType | None = None
+    process: int | str = 0
+    f: str = ""
+
+
+_COUNTED_EVENTS = msgspec.json.Decoder(_CountedEvent)
+
+
 class Worker:
     """A worker process. Its name is `KIND-NUMBER`."""
 
@@ -45,6 +56,7 @@ class Worker:
         self.process = process
         self.active_faults = 0  # A kill or a clean exit counts as a fault that stays active for good.
         self.counted_bytes = 0  # how much of its history is included in the workload's outcome counts
+        self.open_operations = 0  # how many operations in that part have no completion
 
     @property
     def kind(self) -> str:
@@ -112,6 +124,8 @@ class WorkerPool(BaseWorkload):
     """
 
     _context: WorkloadContext
+    counted_faults: Container[str] = ()
+    """The faults of workers that the workload's summary counts, and the progress therefore too."""
 
     def __init__(self, recorder: Recorder) -> None:
         super().__init__(recorder)
@@ -139,10 +153,16 @@ class WorkerPool(BaseWorkload):
         with path.open("rb") as file:
             file.seek(worker.counted_bytes)
             new_lines = file.read()
+        new_lines = new_lines[: new_lines.rfind(b"\n") + 1]  # The worker may be in the middle of a line.
         worker.counted_bytes += len(new_lines)
-        for outcome in self.outcome_counts:  # The counts need no more than a search in the JSON text.
-            self.outcome_counts[outcome] += new_lines.count(f'"type":"{outcome}"'.encode())
-        self.outcome_counts["info"] -= new_lines.count(b'"f":"lag"')  # These events are no operations.
+        for event in _COUNTED_EVENTS.decode_lines(new_lines):
+            if event.type is None or isinstance(event.process, str) or event.f in BACKGROUND_OPERATIONS:
+                continue
+            if event.type == "invoke":
+                worker.open_operations += 1
+            else:
+                worker.open_operations -= 1
+                self.outcome_counts[event.type] += 1
 
     async def start_worker(self, kind: str, module: str, config_type: type[WorkerConfig], **fields: Json) -> Worker:
         """Start `python -m module` as a worker named `KIND-NUMBER`, and send it its configuration.
@@ -184,6 +204,7 @@ class WorkerPool(BaseWorkload):
         terminate(worker)
         await worker.wait_or_kill()
         self._count_outcomes(worker)
+        self.outcome_counts["info"] += max(0, worker.open_operations)  # No completion will follow.
         self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name)
         self.workers[index] = await self.start_replacement(worker)
 
@@ -238,6 +259,8 @@ class WorkerPool(BaseWorkload):
             raise _unexpected_exit(worker)
         self.recorder.record_fault("invoke", f"{fault}-{worker.kind}", node=worker.name, note=note)
         worker.active_faults += 1
+        if f"{fault}-{worker.kind}" in self.counted_faults:
+            self.injected[f"{fault}-{worker.kind}"] += 1
 
     async def stop_workers(self) -> None:
         """Ask all workers to exit, and kill those that take too long. Raises RuntimeError if one has failed."""

@@ -31,24 +31,23 @@ import msgspec
 
 from tenfold.chaos.checkers.excuses import blame_machine
 from tenfold.chaos.checkers.register import check_registers
-from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, Witness, summary_figures, verdict_for
+from tenfold.chaos.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, summary_figures, verdict_for
 from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.history import Event, History, Operation
+from tenfold.chaos.workloads.generic.clients import BACKGROUND_OPERATIONS
 from tenfold.chaos.workloads.lock import invariants
 from tenfold.chaos.workloads.lock.evidence import Evidence
-from tenfold.chaos.workloads.lock.holds import INVARIANTS, RESEND, Invariant, Violation
+from tenfold.chaos.workloads.lock.holds import HOLDER_FAULTS, Invariant, Violation
 from tenfold.chaos.workloads.lock.killed_holders import OrphanedLock, check_killed_holders, holder_process_of
 from tenfold.chaos.workloads.lock.notifications import check_notifications
 from tenfold.chaos.workloads.lock.report import DelayQuantiles, expiry_section
 from tenfold.chaos.workloads.lock.restarts import check_renewing_holders
+from tenfold.chaos.workloads.lock.story import to_witness
 from tenfold.cluster.renamed import standard_fault_name
 
 GUARANTEE = "mutual exclusion held for every lock, and no stale write was accepted"
 NODE_FAULTS = frozenset(fault for faults in FAULTS_BY_KIND.values() for fault in faults)
-HOLDER_FAULTS = frozenset(f"{kind}-holder" for kind in FAULTS_BY_KIND)
 COUNTED_FAULTS = NODE_FAULTS | HOLDER_FAULTS
-BACKGROUND_OPERATIONS = ("renew", RESEND)
-"""The client sends these by itself, so they do not count as operations of the workload."""
 ACQUISITIONS_MIN = 300
 """A run with fewer acquisitions gives low confidence."""
 DEFAULT_DRIFT_PERCENT = 10
@@ -138,11 +137,9 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
 
     # A witness is a violation together with the operations that show it.
-    witnesses = [
-        Witness(f"{invariant}: {name}: {text}", proof, INVARIANTS[invariant])
-        for invariant, name, text, proof in findings.violations
-    ]
+    witnesses = [to_witness(violation, findings.evidence, history.faults) for violation in findings.violations]
     violations = [*(witness.text for witness in witnesses), *registers.violations]
+    witnesses.sort(key=lambda witness: -len(set(witness.senders.values())))  # Stories of two holders lead the reports.
     undecided = [*registers.undecided, *_undecided_reasons(findings, has_feed)]
     low_confidence = _low_confidence_reasons(operations, faults, findings.acquisitions)
 

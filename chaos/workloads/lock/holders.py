@@ -26,6 +26,7 @@ from tenfold.chaos.workloads.generic.clients import BaseWorkload, open_worker_hi
 from tenfold.chaos.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
 from tenfold.chaos.workloads.lock.clients import LockClients, Options
+from tenfold.chaos.workloads.lock.holds import HOLDER_FAULTS
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, Unreachable
 from tenfold.cluster.faults.kinds import Kind
@@ -63,6 +64,8 @@ class HolderProcesses(LockClients, WorkerPool):
     It runs no turns itself. It records each shard's leader and change feed, which reports who holds each lock, and it
     makes the final reads. `LockClients` provides the feeds and those reads, and `WorkerPool` the processes.
     """
+
+    counted_faults = HOLDER_FAULTS
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None

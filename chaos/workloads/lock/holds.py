@@ -41,6 +41,9 @@ SAME_SHARD_MODES = (HOLDER, CONFIRM)
 REMOTE = ""
 """The mode of a fenced write in any other shard."""
 
+HOLDER_FAULTS = frozenset({"kill-holder", "pause-holder", "cut-holder"})
+"""The faults of holder processes. A clean exit is none."""
+
 UNKNOWN_LOWER_BOUND = 0
 """Stands for a log index or a time that a lower bound does not know. It contradicts no upper bound."""
 

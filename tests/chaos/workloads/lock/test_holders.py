@@ -87,14 +87,17 @@ async def test_a_holder_that_is_being_killed_gets_no_other_fault(
         return second
 
     monkeypatch.setattr(holders, "start_replacement", start)
-    (tmp_path / "holder-one.jsonl").write_text('{"type":"invoke"}\n{"type":"ok"}\n{"type":"info"}\n')
+    not_operations = '{"type":"info","f":"renew"}\n{"type":"info","f":"lag","process":"watch"}\n'
+    operations = '{"type":"invoke"}\n' * 4 + '{"type":"ok"}\n{"type":"info"}\n'
+    (tmp_path / "holder-one.jsonl").write_text(not_operations + operations + '{"type":')
     assert (holders.operations, holders.unknown) == (2, 1)
     with (tmp_path / "holder-one.jsonl").open("a") as file:
-        file.write('{"type":"fail"}\n')
+        file.write('"fail"}\n')
     await holders.kill(0)
-    assert first.process.returncode == -9 and holders.operations == 3, (
-        "its last operation counts, and none counts twice"
+    assert first.process.returncode == -9 and (holders.operations, holders.unknown) == (4, 2), (
+        "as in the summary, its last operation counts, the one that it left open is unknown, and none counts twice"
     )
+    assert holders.injected == {"kill-holder": 1, "pause-holder": 1}
     expected = [("kill-holder", "holder-one"), ("pause-holder", "holder-two")]
     assert faults(tmp_path) == [f"{type} {f} {node}" for f, node in expected for type in ("invoke", "ok")]
 
