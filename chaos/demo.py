@@ -1,4 +1,4 @@
-"""The demo that `make demo` runs: nodes and lock holders are killed under load, and then a ticket shop meets faults.
+"""The demo that `tenfold demo` runs: nodes and lock holders are killed under load, and then a ticket shop meets faults.
 
 The first part is an experiment as in `tenfold chaos run`. The shop of examples/tickets then runs twice as in
 `tenfold chaos test`, first naive and then correct. Each run starts a temporary cluster. The demo exits with 0 only if
@@ -7,13 +7,9 @@ the experiment passed, the naive shop sold a seat twice, and the correct one pas
 
 from __future__ import annotations
 
-import os
-import sys
 import textwrap
 from pathlib import Path
 from statistics import median
-
-import typer
 
 from tenfold.chaos import experiment as chaos_run
 from tenfold.chaos.checkers.availability import find_outages
@@ -26,14 +22,14 @@ from tenfold.chaos.user_test.outcome import Outcome, Verdict
 from tenfold.chaos.user_test.reports import HTML_REPORT, Report
 from tenfold.chaos.user_test.runner import run_experiment, temporary_cluster
 from tenfold.chaos.workloads.lock.checker import check_invariants
-from tenfold.client.cli.output import Exit, note, run_command
+from tenfold.client.cli.output import Exit, note
 from tenfold.examples.command import EXPERIMENT, find_examples
 from tenfold.node.engines.postgres import programs
 
-DOUBLE_SALE = "was sold to"
-"""What the shop's check prints about a seat with several buyers."""
+DOUBLE_SALE = "was sold twice"
+"""What the shop's check prints about a seat with two buyers."""
 REASONS_SHOWN_MAX = 3
-KILLS = chaos_run.Options(nodes=3, shards=4, duration_s=14.0, seed=1, faults=("kill",), workloads=("kv", "lock"))
+KILLS = chaos_run.Options(nodes=3, shards=4, duration_s=22.0, seed=1, faults=("kill",), workloads=("kv", "lock"))
 SHOP_INTRODUCTION = """\
 Next is a ticket shop, in which six fans rush for four seats.
 The shop uses a gateway with a rate limit, search, a cache, a seat hold
@@ -41,17 +37,7 @@ that expires, a database and a payment queue, all served by one local cluster. T
 one sale reaches the database 4 s late, and the reply to one payment message is lost."""
 
 
-def main() -> int:
-    """Run the demo and return its exit code."""
-    # The shop's commands call `python`, which must be this one even if its virtual environment is not activated.
-    os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
-    try:
-        return run_command(demo(create_run_directory(None, "demo").absolute()))
-    except typer.Exit as error:  # its message is already printed
-        return error.exit_code
-
-
-async def demo(directory: Path) -> int:
+async def run_demo(directory: Path) -> int:
     """Run the demo, write its results to `directory`, and return the exit code."""
     print_line("Tenfold demo: a cluster under faults, and then a program under faults.")
     print_heading("1. Nodes and lock holders are killed with SIGKILL while clients write")
@@ -183,7 +169,3 @@ def print_heading(text: str) -> None:
 
 def print_line(line: str) -> None:
     print(line, flush=True)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -225,6 +225,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     groups = _find_groups()
     first_word = next((argument for argument in arguments if not argument.startswith("-") and argument != "help"), "")
     if first_word not in groups:
+        from tenfold.chaos import demo_command
         from tenfold.chaos.pytest_explore import command as pytest_command
         from tenfold.client.cli.cluster import (
             dashboard,
@@ -257,6 +258,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             doctor,
             example,
             pytest_command,
+            demo_command,
         ):
             app.add_typer(module.app)
     import_all = complete or COMPLETION_VARIABLE in os.environ

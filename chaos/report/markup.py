@@ -73,7 +73,11 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[Content]], numbers: Co
     }
 
     def row(tag: str, cells: Sequence[Content]) -> Html:
-        shown = (element(tag + css_class, cells[position]) for position, css_class in class_by_shown_position.items())
+        # On a narrow screen, the style sheet shows each cell below its label instead of the row of headings.
+        shown = (
+            element(tag + css_class, cells[position], data_label=columns[position])
+            for position, css_class in class_by_shown_position.items()
+        )
         return element("tr", shown)
 
     body = element("tbody", (row("td", cells) for cells in rows))

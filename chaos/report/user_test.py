@@ -31,6 +31,26 @@ class RequestHit:
 
 
 @dataclass(frozen=True)
+class TracedRequest:
+    """A request from the cluster's trace, between its arrival at a node and its reply."""
+
+    start_s: float
+    end_s: float
+    protocol: str
+    operation: str
+    resources: tuple[str, ...]
+    text: str
+    """The operation with its arguments."""
+    result: str
+    fault: str = ""
+    """The kind of fault that it got, if any."""
+
+    @property
+    def kind(self) -> tuple[str, str, tuple[str, ...]]:
+        return self.protocol, self.operation, self.resources
+
+
+@dataclass(frozen=True)
 class InjectedFault:
     """One fault from its start to its end."""
 
@@ -89,6 +109,12 @@ class UserTest:
     """The command line that runs the same faults again."""
     failed_step: str = ""
     """The name of the `ProcessRun` that failed the test. The report shows its output first."""
+    complaint: str = ""
+    """What the failed check said, in one line. It heads the report in place of `reason`."""
+    request_count: int = 0
+    """The requests of the program, without those of the setup and the check."""
+    traced: Sequence[TracedRequest] = ()
+    """The requests that changed data or got a fault, if the run was traced."""
     faults: Sequence[InjectedFault] = ()
     processes: Sequence[ProcessRun] = ()
     samples: Sequence[Sample] = ()

@@ -33,6 +33,7 @@ from tenfold.chaos.report.page import FIRST_TONE, Heading, Lane, LaneChart, Lege
 from tenfold.chaos.report.sample_series import traffic_series
 from tenfold.chaos.report.user_test import ProcessRun, UserTest
 from tenfold.chaos.report.user_test_faults import faults_section, highlight, shared_identifiers
+from tenfold.chaos.report.user_test_sequence import sequences_section
 
 OUTPUT_CHARACTERS_MAX = 40_000
 """The limit for the output of one run."""
@@ -67,11 +68,13 @@ def write_user_test_report(path: Path, test: UserTest) -> None:
     throughput, latency = traffic_series(test.samples, test.started_s)
     sections = [
         _failure_section(failed_run, ids_to_highlight) if failed_run else None,
+        sequences_section(test, ids_to_highlight),
         faults_section(test, timeline, ids_to_highlight),
         _processes_section(page, test, ids_to_highlight),
         section(
             "Throughput and latency",
-            "As the nodes counted them. A shaded band is a fault. The latency includes the waits of long polls.",
+            "As the nodes counted them, with the setup and the check. A shaded band is a fault. The latency "
+            "includes the waits of long polls.",
             element("h3", "Requests per second"),
             page.chart(LineChart("Requests per second", throughput)),
             element("h3", "Latency, 99th percentile"),
@@ -86,19 +89,18 @@ def write_user_test_report(path: Path, test: UserTest) -> None:
 def _heading(test: UserTest) -> Heading:
     """Return the top of the report: the verdict, its reason, and the counts of requests, faults and crashes."""
     subject = f"Chaos test of {test.name} · {format_duration(test.ended_s - test.started_s)} · seed {test.seed}"
-    traffic = [traffic for sample in test.samples for traffic in sample.protocols]
     # The failed step is not counted as a crash, because the verdict already reports it.
     crashes = sum(_has_failed(run) and run.name != test.failed_step for run in test.processes)
     figures = [
-        ("Requests", f"{sum(counts.requests for counts in traffic):,}"),
-        ("Errors", f"{sum(counts.errors for counts in traffic):,}"),
         ("Faults", f"{len(test.faults):,}"),
-        ("Requests hit", f"{sum(fault.total_hits for fault in test.faults):,}"),
+        ("Requests hit", f"{sum(fault.total_hits for fault in test.faults):,} of {test.request_count:,}"),
         ("Processes killed", f"{sum(run.ending == 'killed' for run in test.processes):,}"),
         ("Processes crashed", f"{crashes:,}"),
     ]
     if test.verdict == "passed":
         return Heading(subject, "Passed", "good", test.reason, test.notes, figures)
+    if test.verdict == "failed" and test.complaint:
+        return Heading(subject, "Failed", "bad", test.complaint, [test.reason, *test.notes], figures)
     if test.verdict == "failed":
         return Heading(subject, "Failed", "bad", test.reason, test.notes, figures)
     return Heading(subject, "Inconclusive", "warning", test.reason, test.notes, figures)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
-from tenfold.chaos.report.user_test import ProcessRun
+from tenfold.chaos.report.user_test import ProcessRun, TracedRequest
 from tenfold.chaos.user_test.experiment import Experiment, Fault, Scope
 from tenfold.chaos.user_test.injector import FaultRecord
 from tenfold.chaos.user_test.sampling import Traffic
@@ -55,6 +55,8 @@ class Outcome:
     notes: Sequence[str] = ()
     traffic: Traffic = field(default_factory=Traffic)
     """The requests of the program, without those of the setup and the check."""
+    traced: Sequence[TracedRequest] = ()
+    """The requests that changed data or got a fault, if the run was traced."""
 
     @property
     def hit_count(self) -> int:

@@ -35,6 +35,8 @@ HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
 }
 CONTROL_CHARACTERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 LINE_LENGTH_MAX = 300
+NOT_A_MESSAGE = re.compile(r"\s.*|\W*|Node\.js v[\d.]+|exit status \d+")
+"""Details, which are indented, mere punctuation, and what Node.js and `go run` print after a program's error."""
 
 
 @dataclass(frozen=True)
@@ -70,6 +72,18 @@ class Report:
         for name, text in files.items():
             (self._directory / name).write_text(text, encoding="utf-8", errors="replace")
         write_user_test_report(self._directory / HTML_REPORT, self._html_input(experiment))
+
+    @property
+    def _complaint(self) -> str:
+        """What the failed check or invariant said, which by convention is its last line, or "" if there is none."""
+        outcome = self._outcome
+        if outcome.verdict is not Verdict.VIOLATION or outcome.failed_step not in ("check", "invariant"):
+            return ""
+        run = outcome.failures[0].run
+        if run.exit_code is None or run.exit_code < 0:  # It was killed before it could say what is wrong.
+            return ""
+        lines = reversed(_last_lines(run.output, FILE_DETAIL)) if run.output.strip() else ()
+        return next((line for line in lines if not NOT_A_MESSAGE.fullmatch(line)), "")
 
     def _since_start(self, time_s: float) -> float:
         """Convert a Unix time to seconds since the start of the run, rounded to milliseconds."""
@@ -124,6 +138,8 @@ class Report:
         """Return the text for the terminal."""
         outcome = self._outcome
         lines = ["faults:", *_indent(self._fault_lines(TERMINAL_DETAIL))] if outcome.injected else ["faults: none"]
+        if self._complaint:
+            lines.insert(0, f"the {outcome.failed_step} failed: {self._complaint}")
         lines += [f"note: {printable(note)}" for note in outcome.notes[:TERMINAL_NOTES_MAX]]
         for run, _ in outcome.failures:
             lines += [f"last output of {run.name}:", *_indent(_last_lines(run.output, TERMINAL_DETAIL))]
@@ -140,7 +156,7 @@ class Report:
         """Return report.md. Text from the user's program is indented as code, so that it is never read as markup."""
         outcome = self._outcome
         sections = {
-            "Why": [outcome.reason, outcome.extent, *outcome.notes],
+            "Why": list(filter(None, [self._complaint, outcome.reason, outcome.extent, *outcome.notes])),
             "Faults": self._fault_lines(FILE_DETAIL) or ["none"],
             **{f"Output of `{run.name}`": _last_lines(run.output, FILE_DETAIL) for run, _ in outcome.failures},
             "To repeat this run": self._repeat_command.splitlines(),
@@ -204,6 +220,9 @@ class Report:
             ended_s=outcome.ended_s,
             repeat_command=self._repeat_command,
             failed_step=outcome.failures[0].run.name if outcome.failures else "",
+            complaint=self._complaint,
+            request_count=outcome.request_count,
+            traced=outcome.traced,
             faults=[_html_fault(injected) for injected in outcome.injected],
             processes=outcome.runs,
             samples=outcome.samples,

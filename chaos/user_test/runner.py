@@ -25,6 +25,7 @@ from tenfold.chaos.user_test.janitor import CleanupAction, janitor
 from tenfold.chaos.user_test.outcome import Outcome
 from tenfold.chaos.user_test.program import SCRATCH, Program, Progress, prepare_commands
 from tenfold.chaos.user_test.sampling import SampleLog, Traffic, count_traffic, sampling
+from tenfold.chaos.user_test.tracing import WriteLog, watching_requests
 from tenfold.chaos.user_test.work import watching_work
 from tenfold.client.cli.cluster.status_view import unavailable_text
 from tenfold.client.cli.output import note
@@ -106,6 +107,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
     started_s = time.time()
     _, unavailable = cluster.endpoints()  # the protocols that failed to start, each with the reason
     unavailable_notes = unavailable_text(cluster.settings.protocols, unavailable)
+    writes = WriteLog()
     async with AsyncExitStack() as stack:
         ports = stack.enter_context(closing(DependencyPorts(experiment.dependencies)))
         commands = prepare_commands(experiment, cluster, out, ports)
@@ -117,6 +119,9 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         stack.push_async_callback(run.stop)
         if any(fault.scope is Scope.PROCESS for fault in (*experiment.faults, *experiment.timeline)):
             await stack.enter_async_context(watching_work(cluster, commands, run.injector.work))
+        # Tracing costs the nodes time, so only a scripted scenario gets the report's diagrams.
+        if any(fault.scope is Scope.SERVICE for fault in experiment.timeline):
+            await stack.enter_async_context(watching_requests(cluster, writes.add))
         await run.perform()
         waits = await _describe_waiting_work(cluster, run.injector.work.job_queues) if program.failures else []
     await run.injector.collect_hits(sample_log)
@@ -129,6 +134,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         runs=[command.record() for command in commands.started],
         samples=sample_log.samples,
         traffic=run.traffic,
+        traced=writes.requests,
         failures=program.failures,
         recovery_error=run.recovery_error,
         # A protocol that failed to start is mentioned only if a command failed, as a possible cause.

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
 
@@ -14,17 +13,14 @@ from tenfold.chaos.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.gating.trace import LONG_ID
 from tenfold.chaos.user_test.attribution import find_sender
 from tenfold.chaos.user_test.commands import Commands, RunningCommand
-from tenfold.cluster.errors import TenfoldError
+from tenfold.chaos.user_test.tracing import watching_requests
 from tenfold.cluster.handle import ClusterHandle
-from tenfold.cluster.ports import ChannelBroken
-from tenfold.proto.gen.trace_pb2 import FinishedRequest, WatchRequestsRequest
+from tenfold.proto.gen.trace_pb2 import FinishedRequest
 
 STARTUP_S = 2.0
 """A connected process that has never written is given this long to show that it does."""
 STARTUP_WRITES_MAX = 200
 CONNECTIONS_MAX = 2000
-RECONNECT_S = 0.1
-CONNECT_TIMEOUT_S = 2.0
 
 
 class Evidence(IntEnum):
@@ -112,27 +108,5 @@ async def watching_work(cluster: ClusterHandle, commands: Commands, log: WorkLog
         if sender := senders[connection]:
             log.add(sender, finished)
 
-    async def watch(address: str, is_watching: asyncio.Event) -> None:
-        channel = cluster.dial(address)
-        try:
-            while True:
-                with suppress(ChannelBroken, TenfoldError):
-                    async with aclosing(channel.replies("Trace", "Watch", WatchRequestsRequest())) as batches:
-                        async for batch in batches:
-                            is_watching.set()
-                            for finished in batch.requests:
-                                attribute(finished)
-                await asyncio.sleep(RECONNECT_S)
-        finally:
-            await channel.close()
-
-    started = {address: asyncio.Event() for address in cluster.addresses.values()}
-    tasks = [asyncio.create_task(watch(address, event)) for address, event in started.items()]
-    try:
-        with suppress(TimeoutError):  # A node of an existing cluster may be down.
-            await asyncio.wait_for(asyncio.gather(*(event.wait() for event in started.values())), CONNECT_TIMEOUT_S)
+    async with watching_requests(cluster, attribute):
         yield
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)

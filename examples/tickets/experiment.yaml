@@ -7,7 +7,6 @@ processes:
   payments: python tickets.py payments "$@"
 command: python fans.py buy
 check: python fans.py check
-explore: {preload: [boto3, elasticsearch, psycopg, redis]}
 
 until: command
 timeline:

@@ -66,17 +66,19 @@ def check() -> None:
     charges = wait_for_charges()
     tickets = sorted((seat, buyer) for seat, buyer in call("GET", "/tickets"))
     problems = []
-    for seat, count in Counter(seat for seat, _ in tickets).items():
-        if count > 1:
-            buyers = " and to ".join(buyer for sold, buyer in tickets if sold == seat)
-            problems.append(f"Seat {seat} was sold to {buyers}.")
-            problems.append("  Likely cause: one sale was written after its hold on the seat had expired.")
     for seat, buyer in sorted({*tickets, *charges}):
         if charges[seat, buyer] > 1:
             problems.append(f"The card of {buyer} was charged {charges[seat, buyer]} times for {seat}.")
             problems.append("  Likely cause: a retry repeated the payment, which has no idempotency key.")
         elif not charges[seat, buyer] or (seat, buyer) not in tickets:
             problems.append(f"{buyer} has either a ticket or a charge for {seat}, but not both.")
+    # The worst problem comes last, because a report is headed with the check's last message.
+    for seat, count in Counter(seat for seat, _ in tickets).items():
+        if count > 1:
+            buyers = " and to ".join(buyer for sold, buyer in tickets if sold == seat)
+            times = "twice" if count == 2 else f"{count} times"
+            problems.append(f"Seat {seat} was sold {times}: to {buyers}.")
+            problems.append("  Likely cause: one sale was written after its hold on the seat had expired.")
     if problems:
         sys.exit("\n".join(["Invariant broken: no seat is sold twice, and no card is charged twice.", *problems]))
     if not tickets:

@@ -4,12 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos import demo
+from tenfold import compose
+from tenfold.chaos import demo, demo_command
 from tenfold.chaos.checkers.verdict import check_history
 from tenfold.chaos.history import parse_history
 from tenfold.chaos.report.user_test import ProcessRun
 from tenfold.chaos.user_test.experiment import Experiment
 from tenfold.chaos.user_test.outcome import Failure, Outcome
+from tenfold.client.cli.output import run_app
 from tests.chaos.workloads.lock.script import Script
 
 EXPERIMENT = Experiment(name="tickets", directory=Path(), seed=1)
@@ -21,7 +23,7 @@ def failed(step, output):
 
 
 PASSED = Outcome(EXPERIMENT, 0, 1)
-SOLD_TWICE = failed("check", "Seat jazz-A1 was sold to fan-1 and to fan-2.")
+SOLD_TWICE = failed("check", "Seat jazz-A1 was sold twice: to fan-1 and to fan-2.")
 
 
 def test_the_expected_outcomes_are_accepted():
@@ -53,3 +55,10 @@ def test_the_figures_come_from_the_history_and_a_lost_write_is_a_problem(final_r
     assert (figures["writes acknowledged"], figures["writes lost"]) == (2, lost)
     assert figures["lock expired"].startswith("30 ms after") and "not measured" in figures["failover"]
     assert bool(demo.find_cluster_problem(check)) == bool(lost)
+
+
+def test_missing_clients_are_named_before_anything_starts(monkeypatch, tmp_path, capsys):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(demo_command, "SHOP_CLIENTS", ("redis", "absent_client"))
+    assert run_app(compose(["demo"]), ["demo"]) == 1
+    assert "-m pip install absent_client`" in capsys.readouterr().err and not any(tmp_path.iterdir())

@@ -8,6 +8,7 @@ import subprocess
 
 import pytest
 
+from tests.chaos.report.reports import ReportReader
 from tests.process.command import REPOSITORY
 from tests.process.test_installed import installed, run
 
@@ -71,14 +72,19 @@ def test_the_demo_runs_without_postgres(installed, tmp_path):
     """It also runs without its virtual environment on the PATH, as under `make demo`."""
     program = """
 import sys
-from tenfold.chaos import demo
-demo.programs.REQUIRED_PROGRAMS = ("no-such-program",)
-sys.exit(demo.main())
+import tenfold
+from tenfold.node.engines.postgres import programs
+programs.REQUIRED_PROGRAMS = ("no-such-program",)
+sys.argv[1:] = ["demo"]
+tenfold.main()
 """
     output = run([installed / "python", "-c", program], tmp_path, tmp_path)
     figures = r"kills +[1-9]\d* of nodes, [1-9].*acknowledged +[1-9].*lost +0\n +failover .* \d+ ms.*lock expired"
     assert re.search(figures, output.partition("ticket shop")[0], re.DOTALL), output
     assert "in an item table" in output and "slow dynamodb" in output
-    assert "was sold to" in output and "was charged 2 times" in output and "Invariant holds" in output
+    assert "was sold twice" in output and "was charged 2 times" in output and "Invariant holds" in output
     assert output.split()[-1] == str(tmp_path / "build/chaos/demo/naive/report.html")
-    assert os.path.isfile(output.split()[-1])
+    report = ReportReader(tmp_path / "build/chaos/demo/naive/report.html").text
+    assert re.search(
+        r"Failed\. Seat \S+ was sold twice.*What happened.*SET hold:.*after its request", report, re.DOTALL
+    )

@@ -33,6 +33,15 @@ def test_a_report_renders_by_itself(page, tmp_path, write):
     assert requests == [report.path.as_uri()]
 
 
+@pytest.mark.parametrize("write", [write_violation, write_user_test], ids=["run", "test"])
+def test_a_report_fits_a_phone(page, tmp_path, write):
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.goto(write(tmp_path).path.as_uri())
+    page.locator("details").evaluate_all("all => all.forEach(details => details.open = true)")
+    assert page.evaluate("document.documentElement.scrollWidth") <= 390
+    assert page.locator(".table").evaluate_all("all => all.every(table => table.scrollWidth <= table.clientWidth)")
+
+
 def test_faults_that_touch_or_start_together_stay_apart_and_keep_their_labels(page, tmp_path):
     faults = [
         InjectedFault("partition", "n1", START_S + 1, START_S + 1.8),

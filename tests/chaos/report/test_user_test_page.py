@@ -1,7 +1,7 @@
 """The report of `chaos test`."""
 
 from tenfold.chaos.report.fault_meanings import explain_fault
-from tenfold.chaos.report.user_test import ProcessRun
+from tenfold.chaos.report.user_test import ProcessRun, TracedRequest
 from tenfold.cluster.faults.kinds import Kind
 from tests.chaos.report.reports import HOSTILE, START_S, write_user_test
 
@@ -24,6 +24,40 @@ def test_the_report_explains_a_failure(tmp_path):
     positions = [report.text.index(part) for part in in_order]
     assert positions == sorted(positions)
     assert "<mark>order-17</mark>" in report.source and "<mark>order-1</mark>" not in report.source
+
+
+def write(start_s, protocol, text, took_s=0.01, fault=""):
+    start_s += START_S
+    return TracedRequest(start_s, start_s + took_s, protocol, text.split()[0], (), text, "done", fault)
+
+
+def diagram_of(tmp_path, *traced):
+    text = write_user_test(tmp_path, traced=traced).text
+    return text.partition("What happened")[2].partition("What each fault did")[0]
+
+
+def test_an_overtaken_write_is_drawn_with_its_competitor_and_what_led_to_each(tmp_path):
+    diagram = diagram_of(
+        tmp_path,
+        write(0.5, "redis", "DEL earlier order-17"),
+        write(1, "redis", "SET order-17 first"),
+        write(2, "postgres", f"INSERT order-17 late {HOSTILE}", took_s=4, fault="slow"),
+        write(3, "redis", "SET order-17 second"),
+        write(3.5, "postgres", "INSERT order-18 unrelated"),
+        write(4, "postgres", "INSERT order-17 quick"),
+    )
+    positions = [diagram.index(part) for part in ("first", f"late {HOSTILE}", "second", "quick", "4.0 s after its")]
+    assert positions == sorted(positions) and "unrelated" not in diagram and "earlier" not in diagram
+
+
+def test_a_lost_reply_is_drawn_with_its_retry_and_its_effects(tmp_path):
+    sends = [write(1, "sqs", "Send order-17", fault="lose-reply"), write(2, "sqs", "Send order-17")]
+    diagram = diagram_of(tmp_path, *sends, write(3, "dynamodb", "Put order-17"), write(4, "dynamodb", "Put order-17"))
+    assert [diagram.count(part) for part in ("reply is lost", "Send order-17", "Put order-17")] == [1, 2, 2]
+
+
+def test_a_fault_without_a_name_from_the_check_is_not_drawn(tmp_path):
+    assert diagram_of(tmp_path, write(1, "sqs", "Send order-3", fault="lose-reply")) == ""
 
 
 def test_users_text_stays_text(tmp_path):

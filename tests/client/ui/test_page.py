@@ -59,6 +59,17 @@ def test_the_traffic_view_lists_requests_as_text(ui, client):
     expect(requests.locator("b")).to_have_count(0)
 
 
+def test_every_view_fits_a_phone(ui):
+    ui.set_viewport_size({"width": 390, "height": 1500})
+    views = ui.locator(".top nav a").all_inner_texts()
+    assert "Faults" in views
+    for view in views:
+        open_view(ui, view)
+        expect(ui.locator(".top nav a[aria-current]")).to_have_text(view)
+        expect(ui.locator("main .card").first).to_be_visible()
+        assert ui.evaluate("document.documentElement.scrollWidth") <= 390, view
+
+
 def test_killing_a_node_shows_new_leaders(ui, dashboard):
     victim = ui.locator("td:has(.chip.leader)").first.get_attribute("data-node")
     press(ui, f"Kill {victim}")

@@ -45,7 +45,7 @@ export function requestsChart(axis, height) {
   const options = {
     label: "Requests per second",
     height,
-    empty: `${NO_REQUESTS}. Run any client against the cluster.`,
+    empty: `${NO_REQUESTS}. Run a client.`,
   };
   return chart(TimeChart, options, { ...axis, series: protocolSeries(axis.start, "requests_per_s", 0) });
 }
