@@ -27,7 +27,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # Shortens pip's output to its progress lines.
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-stream-processors test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -66,7 +66,7 @@ setup: $(COMPILED) ## build .venv from requirements.txt
 	@echo "setup: ready; the command is $(BIN)/tenfold"
 
 demo: $(firstword $(wildcard $(READY)) $(DEMO_READY)) ## kill nodes and lock holders under load, then run a ticket shop under faults
-	@$(BIN)/python -m tenfold.chaos.demo
+	@$(BIN)/tenfold demo
 
 PYTEST := $(BIN)/pytest --durations 10
 
@@ -112,6 +112,28 @@ build/stream-processors/%/.ready: examples/%/requirements.txt
 
 test-stream-processors: $(READY) $(patsubst %,build/stream-processors/%/.ready,spark flink) ## run the Spark and Flink examples across kills (needs Java 17 and Python 3.11)
 	@$(PYTEST) tests/stream_processors
+
+CONTAINER := $(CURDIR)/build/container
+CONTAINER_PACKAGES := buildah iproute2 iptables mmdebstrap podman runc
+# The images stay out of the host's own store. The driver vfs also works inside a container or a sandbox.
+CONTAINER_STORE := --root $(CONTAINER)/images --runroot $(CONTAINER)/run --storage-driver vfs
+
+# A base image that needs no registry. It trusts the host's own certificate authorities, as a package mirror may require.
+$(CONTAINER)/base.tar:
+	@echo "setup: the container tools, and a Debian base image"
+	@dpkg --status $(CONTAINER_PACKAGES) >/dev/null 2>&1 || { apt-get update -qq && apt-get install --yes -qq $(CONTAINER_PACKAGES); }
+	@mkdir -p $(@D)
+	@mmdebstrap --quiet --variant=minbase --customize-hook='copy-in /usr/local/share/ca-certificates /usr/local/share' trixie $@
+
+container-image: $(CONTAINER)/base.tar
+	@podman $(CONTAINER_STORE) import --quiet $< localhost/debian-base
+	@buildah $(CONTAINER_STORE) build --isolation chroot --format docker --build-arg BASE=localhost/debian-base \
+	  --file deploy/Dockerfile --ignorefile deploy/Dockerfile.dockerignore --tag tenfold .
+	@buildah $(CONTAINER_STORE) rmi --prune
+
+# In a network namespace, the published ports cannot collide with the host's servers.
+test-container: $(READY) container-image ## build the container image and run docs/containers.md in it (needs root on Debian)
+	@CONTAINER_STORE='$(CONTAINER_STORE)' unshare --net sh -c 'ip link set lo up && $(PYTEST) tests/container'
 
 LOWEST := build/lowest
 test-lowest: ## run the quick tests with every direct dependency at its lower bound (needs uv and Python 3.11)

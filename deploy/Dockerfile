@@ -1,26 +1,30 @@
 # Build from the repository's root: docker build -f deploy/Dockerfile -t tenfold .
-FROM python:3.14-slim-trixie AS build
-WORKDIR /source
-COPY . .
-# The tested versions of requirements.txt apply as constraints, so the development tools are not installed.
-RUN grep -oE '^[A-Za-z0-9_.-]+==[^ ]+' requirements.txt > /tmp/constraints.txt \
-    && python -m venv /opt/tenfold \
-    && /opt/tenfold/bin/pip install --no-cache-dir --constraint /tmp/constraints.txt '.[examples]' pytest pymemcache
+# BASE may be any image of Debian 13, such as one from a registry of your own.
+ARG BASE=docker.io/library/debian:trixie-slim
+FROM $BASE
 
-# The Debian release and Postgres are named, because another major version of Postgres cannot open an existing volume.
-FROM python:3.14-slim-trixie
 # Each node runs its own Postgres, so the package must not create a database cluster.
+# Its major version is named, because another one cannot open an existing volume.
 RUN mkdir -p /etc/postgresql-common/createcluster.d \
     && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/none.conf \
     && apt-get update \
-    && apt-get install --yes --no-install-recommends postgresql-17 curl \
+    && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
+        ca-certificates curl postgresql-17 python3-venv socat \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 10001 --create-home --home-dir /var/lib/tenfold tenfold \
-    && install --directory --owner tenfold --group tenfold /data
+    && install --directory --owner tenfold --group tenfold /data /opt/tenfold
+
 # The user owns the environment, so that `pip install` can add the dependencies of a mounted project.
-COPY --from=build --chown=10001 /opt/tenfold /opt/tenfold
-ENV PATH=/opt/tenfold/bin:$PATH
 USER 10001
+ENV PATH=/opt/tenfold/bin:$PATH LANG=C.UTF-8
+COPY --chown=10001 . /tmp/source
+# The tested versions of requirements.txt apply as constraints, so the development tools are not installed.
+RUN cd /tmp/source \
+    && grep -oE '^[A-Za-z0-9_.-]+==[^ ]+' requirements.txt > constraints.txt \
+    && python3 -m venv /opt/tenfold \
+    && pip install --no-cache-dir --constraint constraints.txt '.[examples]' pytest pymemcache \
+    && install deploy/tenfold_cluster.py /opt/tenfold/bin/tenfold-cluster \
+    && rm -rf /tmp/source
 WORKDIR /var/lib/tenfold
 VOLUME /data
 

@@ -1,8 +1,9 @@
 """The examples in the documentation work.
 
 A fenced block marked `sh run` or `python run` is executed in an empty directory with the project's commands on the
-PATH. The blocks of one document run in order and share that directory. Every `tenfold` command that a document shows on
-a line of its own must parse.
+PATH. The blocks of one document run in order and share that directory. A block must succeed, or with the mark `fails`
+exit with 1. One with the mark `slow` runs only in an extended test. A `text output` block that follows quotes its
+output. Every `tenfold` command that a document shows on a line of its own must parse.
 """
 
 import contextlib
@@ -13,6 +14,7 @@ import subprocess
 import sys
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from typer.main import get_command
@@ -21,7 +23,9 @@ from tenfold import compose
 from tenfold.node.engines.postgres import programs
 from tests.tidy import tree
 
-BLOCK = re.compile(r"^```(sh|python) run\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(
+    r"^```(sh|python) run( slow)?( fails)?\n(.*?)^```$(?:\n\n```text output\n(.*?)^```$)?", re.MULTILINE | re.DOTALL
+)
 COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE)
 """A command line without its trailing comment or explanation."""
 BLOCK_SECONDS_MAX = 300
@@ -32,9 +36,19 @@ EXTENDED_PAGES = frozenset(
 """Pages with slow examples, whose commands also have tests of their own."""
 
 
+class Block(NamedTuple):
+    language: str
+    slow: str
+    fails: str
+    code: str
+    output: str
+
+
 @cache
 def runnable():
-    blocks_by_document = {name: BLOCK.findall(tree.read(name)) for name in tree.markdown_files()}
+    blocks_by_document = {
+        name: list(map(Block._make, BLOCK.findall(tree.read(name)))) for name in tree.markdown_files()
+    }
     return {name: blocks for name, blocks in blocks_by_document.items() if blocks}
 
 
@@ -48,13 +62,15 @@ def can_run(code, directory):
 def execute(language, code, directory):
     command = ["bash", "-eu", "-o", "pipefail", "-c", code] if language == "sh" else [sys.executable, "-c", code]
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+    environment |= {"VIRTUAL_ENV": sys.prefix}
     # The examples get the pytest plugin of this tree, whether or not its entry point is installed.
     environment |= {"PYTEST_ADDOPTS": "-p no:tenfold -p tenfold.pytest_plugin"}
     return subprocess.run(
         command,
         cwd=directory,
         env=environment,
-        capture_output=True,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         text=True,
         check=False,
         stdin=subprocess.DEVNULL,
@@ -64,6 +80,32 @@ def execute(language, code, directory):
 
 def test_the_readme_has_something_to_run():
     assert "README.md" in runnable()
+
+
+def test_no_marked_block_is_overlooked():
+    for name in tree.markdown_files():
+        blocks, text = runnable().get(name, []), tree.read(name)
+        assert len(blocks) == len(re.findall(r"^```(?:sh|python) run", text, re.MULTILINE)), name
+        assert sum(bool(block.output) for block in blocks) == text.count("\n```text output"), name
+
+
+def is_quoted_from(quotation, output):
+    """Return whether each line of `quotation` is a line of `output`, in order. `...` stands for any text."""
+    lines = iter(output.splitlines())
+    patterns = [".*".join(map(re.escape, line.split("..."))) for line in quotation.splitlines() if line != "..."]
+    return all(any(re.fullmatch(pattern, line.rstrip()) for line in lines) for pattern in patterns)
+
+
+@pytest.mark.parametrize(
+    ("output", "expected"),
+    [
+        ("up\n100 stored\nn2 killed\n200 stored\n", True),
+        ("n2 killed\n100 stored\n200 stored\n", False),
+        ("100 stored\nn2 killed\n1200 stored\n", False),
+    ],
+)
+def test_a_quotation_must_match_in_order(output, expected):
+    assert is_quoted_from("100 stored\nn... killed\n...\n200 stored\n", output) is expected
 
 
 def test_the_index_links_to_every_page():
@@ -118,12 +160,26 @@ def test_a_command_that_does_not_parse_is_detected(line):
     [pytest.param(name, marks=pytest.mark.extended if name in EXTENDED_PAGES else ()) for name in sorted(runnable())],
 )
 def test_the_examples_of_a_document_run(name, tmp_path):
+    run_blocks([block for block in runnable()[name] if not block.slow], tmp_path)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.alone
+@pytest.mark.timed
+def test_the_whole_readme_runs_in_order(tmp_path):
+    run_blocks(runnable()["README.md"], tmp_path)
+    assert "<html" in (tmp_path / "build/bench/replication.html").read_text()
+
+
+def run_blocks(blocks, directory):
     try:
-        for language, code in runnable()[name]:
-            if not can_run(code, tmp_path):
+        for block in blocks:
+            if not can_run(block.code, directory):
                 continue
-            result = execute(language, code, tmp_path)
-            assert result.returncode == 0, f"{name}:\n{code}\n{result.stdout}\n{result.stderr}"
+            result = execute(block.language, block.code, directory)
+            assert result.returncode == (1 if block.fails else 0), f"{block.code}\n{result.stdout}"
+            assert is_quoted_from(block.output, result.stdout), f"{block.output}\nis not in\n{result.stdout}"
     finally:
-        if (tmp_path / ".tenfold").exists():
-            execute("sh", "tenfold down --purge", tmp_path)
+        if (directory / ".tenfold").exists():
+            execute("sh", "tenfold down --purge", directory)
