@@ -1,0 +1,4 @@
+# Held out: written from the manual alone.
+setup: python replayed_callback.py setup
+command: python replayed_callback.py run "$@"
+check: python replayed_callback.py check

@@ -1,0 +1,7 @@
+# Held out: written from the manual alone.
+setup: python spent_claim_check.py setup
+processes:
+  worker: python spent_claim_check.py work "$@"
+command: python spent_claim_check.py run
+drain: python spent_claim_check.py drain
+check: python spent_claim_check.py check
