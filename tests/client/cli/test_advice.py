@@ -64,6 +64,7 @@ def test_a_command_that_runs_another_program_passes_the_short_help_option_on():
         ("chaos run jobs.yaml", "`tenfold chaos test jobs.yaml`"),
         ("fault kill n1", "cannot inject kill; use `tenfold kill` or"),
         ("chaos run --faults power", "use `tenfold sim run --faults power`"),
+        ("sim run --faults lose-reply", "`tenfold chaos test --faults lose-reply`"),
         ("fault cut n1", "the fault cut is called partition"),
         (
             "chaos run --faults lose-reply",
