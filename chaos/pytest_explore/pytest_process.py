@@ -114,8 +114,9 @@ class PytestProcess:
         return bool(select.select([self._probe], [], [], timeout_s)[0])
 
     def is_busy(self) -> bool:
-        own_count = sum(thread.is_running for thread in threads_below(os.getpid()))  # including the cluster's
-        return sum(thread.is_running for thread in threads_below(os.getppid())) > own_count
+        return self.phase is Phase.BODY and any(
+            thread.is_running for thread in threads_below(os.getppid(), os.getpid())
+        )
 
     def is_concurrent(self) -> bool:
         return False  # pytest always has several threads, so the runner counts those that send requests.

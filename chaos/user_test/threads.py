@@ -18,7 +18,7 @@ class Thread(NamedTuple):
     has_children: bool
 
 
-def threads_below(pid: int) -> Iterator[Thread]:
+def threads_below(pid: int, excluded_child: int = 0) -> Iterator[Thread]:
     """Yield the threads of a process and its descendants. Those that exit meanwhile are left out."""
     try:
         thread_ids = os.listdir(f"/proc/{pid}/task")
@@ -32,7 +32,8 @@ def threads_below(pid: int) -> Iterator[Thread]:
             continue
         yield Thread(state in RUNNING_STATES, bool(children))
         for child in children:
-            yield from threads_below(child)
+            if child != excluded_child:
+                yield from threads_below(child)
 
 
 def _children(pid: int, thread_id: int) -> list[int]:

@@ -176,8 +176,8 @@ class ExploreHooks:
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, Any, None]:
         outcome = yield
-        if isinstance((outcome.excinfo or [None, None])[1], (KeyboardInterrupt, pytest.exit.Exception)):
-            for test, run in self._waiting.items():  # The explorer may be in the middle of a request.
+        if self.runner.has_open_request:  # An exception, such as Ctrl-C, has ended the session in the middle of a test.
+            for test, run in self._waiting.items():
                 self._publish(run, CaseResult(test, "no_time", complete=False))
         elif self._waiting:
             self._explore(session, has_time=outcome.excinfo is None and not (session.shouldfail or session.shouldstop))
@@ -188,7 +188,7 @@ class ExploreHooks:
         with self._cluster_variables():
             try:
                 results = self.runner.request(Explore(has_time), session)
-            except KeyboardInterrupt:
+            except (KeyboardInterrupt, SystemExit):
                 results = self.runner.stop()
                 session.shouldstop = "the exploration was interrupted"
             release(session, None)

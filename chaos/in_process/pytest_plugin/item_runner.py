@@ -39,6 +39,7 @@ class ItemRunner:
         self._run_setup = run_setup
         self.first_runs: dict[str, ItemRun] = {}
         self.current: ItemRun | None = None
+        self.has_open_request = False
         self.on_run_end: Callable[[], None] = lambda: None
         self._link = link
         self._items: dict[str, pytest.Function] = {}
@@ -55,6 +56,7 @@ class ItemRunner:
     def request(self, message: object, session: pytest.Session) -> Any:
         """Send a request, follow the explorer's commands, and return the result. Raises UsageError if it is refused."""
         answer: object | None = message
+        self.has_open_request = True
         while not isinstance(command := self._link.exchange(answer), Done):
             if isinstance(command, Refused):
                 raise pytest.UsageError(command.reason)
@@ -69,6 +71,7 @@ class ItemRunner:
             else:
                 _show(command, session.config)
                 answer = None
+        self.has_open_request = False
         return command.result
 
     def stop(self) -> Any:
