@@ -15,7 +15,7 @@ from dataclasses import asdict
 
 import msgspec
 
-from tenfold.chaos.explore.starting_data import warm_up
+from tenfold.chaos.explore.starting_data import WARM_UP_S_MAX, started_protocols, warm_up
 from tenfold.chaos.in_process.pytest_plugin.messages import (
     Case,
     CheckFaults,
@@ -85,6 +85,15 @@ def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Clus
     )
 
 
+async def _wait_for_postgres(cluster: LocalCluster) -> None:
+    """Wait for its primary, without which the first snapshot would be refused."""
+    import psycopg  # It takes long to import.
+
+    with suppress(psycopg.Error):  # The tests will show the error.
+        url = cluster.env()["DATABASE_URL"]
+        await (await psycopg.AsyncConnection.connect(url, connect_timeout=int(WARM_UP_S_MAX))).close()
+
+
 async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | Refused:
     match request:
         case CheckFaults():
@@ -94,6 +103,8 @@ async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | R
                 return Refused(error.message)
         case WarmUp():
             await warm_up(bench.cluster, request.protocols)
+            if "postgres" in started_protocols(bench.cluster):
+                await _wait_for_postgres(bench.cluster)
         case Case():
             result = await suite.run_once(request)
             return Done(result and asdict(result))
