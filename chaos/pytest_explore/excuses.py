@@ -96,6 +96,8 @@ class Disturbance:
             return ""
         if self.raised.after_request <= after_request:
             return "the test sent no request afterwards"
+        if self.fault.action.hides_success and self.hit.message.protocol == "postgres":
+            return ""  # A SELECT may have called a function that writes.
         steps = range(self.origin.step, self.raised.step + 1)
         if not any(self.run.lasting_writes(step) for step in steps):
             return "nothing was written from that statement on"

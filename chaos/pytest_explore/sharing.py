@@ -38,10 +38,10 @@ def keys_of(plan: Plan, origin: Origin, test: str) -> Keys:
     """`origin` is that of the request of the plan's last fault."""
     fault = plan[-1]
     shape = fault.point.shape
-    place = f"{origin.site.path}:{origin.site.line}" if origin.site else f"an unknown line, for {shape.resource}"
+    place = f"{origin.site.path}:{origin.site.line}" if origin.site else "an unknown line"
     site = f"{shape.operation} ({shape.protocol}) at {place}"
     # One line of a library commits all transactions, which only their tables tell apart.
-    request = (site, shape.form, shape.resource if shape.operation == "COMMIT" else "")
+    request = (site, shape.form, shape.resource if shape.operation == "COMMIT" or not origin.site else "")
     labels = [step.label for step in plan]
     owner = test.partition("[")[0] if not origin.callers or fault.action.kind in HOLDS else ""
     call = (request, labels, owner, origin.callers, min(fault.point.occurrence, OCCURRENCES_MAX))

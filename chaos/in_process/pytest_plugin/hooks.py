@@ -6,10 +6,12 @@ until the end of the session, when the explorer has spent the budget on all such
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import subprocess
 import sys
+import warnings
 from argparse import Namespace
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -20,7 +22,7 @@ from typing import Any
 import pytest
 
 from .adapters import Adapters
-from .item_run import ItemRun
+from .item_run import ItemRun, ignore_leaks
 from .item_runner import ItemRunner, release
 from .link import ExplorerLink
 from .marker import Marker, marker_error, read_marker
@@ -185,13 +187,15 @@ class ExploreHooks:
             _fail_last_teardown(session, error)
 
     def _explore(self, session: pytest.Session, *, has_time: bool) -> None:
-        with self._cluster_variables():
+        with self._cluster_variables(), warnings.catch_warnings():
+            ignore_leaks()
             try:
                 results = self.runner.request(Explore(has_time), session)
             except (KeyboardInterrupt, SystemExit):
                 results = self.runner.stop()
                 session.shouldstop = "the exploration was interrupted"
             release(session, None)
+            gc.collect()
         for result in results:
             self._publish(self._waiting[result["test"]], CaseResult(**result))
 

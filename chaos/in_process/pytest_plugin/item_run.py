@@ -60,6 +60,7 @@ class ItemRun:
         }
         with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(record=self.is_rerun):
             if self.is_rerun:
+                ignore_leaks()
                 replaced["pytest_exception_interact"] = lambda **_: None
                 patch.setattr(item, "user_properties", [])
                 patch.setattr(item, "repr_failure", lambda failure: self._stacks.format_failure(failure.value))
@@ -75,6 +76,12 @@ class ItemRun:
         if report.failed and self._raised is None:
             self._raised = self.observer.describe(call.excinfo.value) if call.excinfo else Raised(report.longreprtext)
         return report
+
+
+def ignore_leaks() -> None:
+    """A fault leaves connections unclosed. Their warnings may be errors, and would fail whichever run collects them."""
+    warnings.simplefilter("ignore", ResourceWarning)
+    warnings.simplefilter("ignore", pytest.PytestUnraisableExceptionWarning)
 
 
 def _forget_run(item: pytest.Function) -> None:

@@ -217,9 +217,14 @@ class _CallTracer:
                 self._errors = self.observer.note_exception(frame, error)
             elif event == "return" and opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN_"):
                 self.observer.note_return(frame, argument, self._first_request)
-            elif event == "return" and frame.f_back is None and argument is None:  # An exception ends a greenlet.
+            elif event == "return" and argument is None and _is_outermost(frame):  # An exception is leaving it.
                 self.observer.add_errors([replace(error, has_ended_thread=True) for error in self._errors])
         return self
+
+
+def _is_outermost(frame: FrameType) -> bool:
+    """Return whether a frame is the first of a greenlet, or the target of a thread."""
+    return frame.f_back is None or frame.f_back.f_code.co_filename == threading.__file__
 
 
 def _process_of(frame: FrameType, value: object, first_request: int) -> tuple[object, int]:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import _socket
 import inspect
 import linecache
+import os
 import socket
 import sys
 import sysconfig
 import threading
 import traceback
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from enum import Enum, auto
 from functools import cache
 from itertools import takewhile
@@ -138,7 +140,7 @@ class Stacks:
         """
         if recorded := self._senders.get(port):
             return recorded
-        stacks = list(self._current_stacks())
+        stacks = list(self._current_stacks(port))
         waiting = [(frames, thread) for frames, thread in stacks if is_in_client(frames)]
         # A test that waits for its web application is inside a client too.
         waiting = [(frames, thread) for frames, thread in waiting if not _is_in_transport(frames)] or waiting
@@ -147,12 +149,16 @@ class Stacks:
         origins = [origin for frames, thread in waiting if (origin := _origin(frames, thread))]
         return origins[0] if len({origin.site for origin in origins}) == 1 else Origin()
 
-    def _current_stacks(self) -> Iterator[tuple[list[Frame], int]]:
-        """Yield the stack of each thread and task that runs the user's code, with the id of its thread."""
+    def _current_stacks(self, port: int) -> Iterator[tuple[list[Frame], int]]:
+        """Yield the stack of each thread and task that runs the user's code, with the id of its thread.
+
+        Those that are known to use another connection than that of `port` are left out.
+        """
         for thread, innermost in sys._current_frames().items():
             stack = list(traceback.walk_stack(innermost))
-            for frames in map(self._frames, [stack, *map(_awaiting_frames, _tasks_of(stack))]):
-                if own_frames(frames):
+            for candidate in [stack, *map(_awaiting_frames, _tasks_of(stack))]:
+                frames = self._frames(candidate)
+                if own_frames(frames) and _libpq_port(frame for frame, _ in candidate) in (None, port):
                     yield frames, thread
 
     def _frames(self, stack: Iterable[tuple[FrameType, int]]) -> list[Frame]:
@@ -207,6 +213,18 @@ def _origin(frames: list[Frame], thread: int) -> Origin | None:
 
 def _is_comprehension(frame: Frame) -> bool:
     return frame.site.function.endswith(("comp>", "<genexpr>"))
+
+
+def _libpq_port(frames: Iterable[FrameType]) -> int | None:
+    """Return the port of the connection for which a stack is waiting in psycopg or aiopg, if it is."""
+    for frame in frames:
+        if str(frame.f_globals.get("__name__")).startswith(("psycopg.connection", "aiopg.connection")):
+            with suppress(Exception):  # This is no method of a connection, or that has been closed.
+                connection = frame.f_locals["self"]
+                descriptor = connection.pgconn.socket if hasattr(connection, "pgconn") else connection._fileno
+                with closing(_socket.socket(fileno=os.dup(descriptor))) as duplicate:
+                    return int(duplicate.getsockname()[1])
+    return None
 
 
 def _tasks_of(stack: list[tuple[FrameType, int]]) -> list[Any]:

@@ -14,7 +14,7 @@ FAKES = {"fakeredis": "REDIS_URL", "mongomock": "MONGODB_URI", "pytest_postgresq
 """Libraries that bring a server of their own, and the variable to use instead."""
 SERVED_CONTAINERS = (
     *("cassandra", "elasticsearch", "kafka", "localstack", "memcached", "minio", "mongodb", "neo4j", "postgres"),
-    *("redis", "valkey", "core", "community", "generic"),
+    *("redis", "valkey", "core", "community", "compose", "generic"),
 )
 """The modules of testcontainers whose service the cluster serves, and those that are about no service."""
 

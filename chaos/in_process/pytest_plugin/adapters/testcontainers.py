@@ -47,6 +47,9 @@ class _StandIn:
             raise RuntimeError(f"Tenfold stands in for this container; run the scripts of {INIT_SCRIPTS} with --setup")
         if self.tenfold_protocol == "postgres":
             vars(self).update({name: DATABASE for name in DATABASE_ATTRIBUTES if hasattr(self, name)})
+        if self.tenfold_protocol == "mongodb":  # It is the only protocol that refuses a made-up login.
+            vars(self)["get_connection_url"] = lambda: f"mongodb://{HOST}:{self.tenfold_port}"
+        vars(self)["_container"] = _NoDocker()  # This shows that it has started.
         return self
 
     def stop(self, *_: object, **__: object) -> None:
@@ -57,13 +60,6 @@ class _StandIn:
 
     def get_exposed_port(self, port: object) -> int:
         return self.tenfold_port
-
-    def _create_connection_url(self, *arguments: Any, **keywords: Any) -> Any:
-        if self.tenfold_protocol == "mongodb":  # It is the only protocol that refuses a made-up login.
-            return f"mongodb://{HOST}:{self.tenfold_port}"
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(self, "_container", self, raising=False)  # This only has to show that it has started.
-            return super()._create_connection_url(*arguments, **keywords)  # type: ignore[misc]  # a mixin
 
 
 def _patch_containers(module: Any, context: Context) -> None:
