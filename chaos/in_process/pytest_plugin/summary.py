@@ -67,8 +67,8 @@ class Summary:
             return "no test reached the cluster; use the variables of `tenfold env`, or --tenfold-standard-ports"
         if self._tried and self._tried == self._gave_up:
             clauses = [
-                f"no plan was judged, because an error reached the test in all {self._tried:,} that were tried of "
-                f"{self._planned:,}; add --tenfold-strict, or a test that retries the call and checks the data"
+                f"no plan was judged: {self._tried:,} of {self._planned:,} were tried, and in each an error or a delay "
+                "reached the test; add --tenfold-strict, or a test that retries the call and checks the data"
             ]
         else:
             outcome = _count(len(self._findings), "finding") if self._findings else "nothing was found"
