@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import shlex
+from itertools import dropwhile
 from pathlib import Path
 
 from tenfold.chaos.explore.candidate import Candidate, Round
@@ -187,7 +188,8 @@ class CaseSearch:
         return Replay(path, shlex.join(self._options.replay_command(path)))
 
     def _describe_findings(self, report: Report) -> str:
-        lines = [report.summary()]
+        # pytest shows the first line in its list of failures, and the suite's summary says what is incomplete.
+        lines = list(dropwhile(lambda line: not line.startswith("finding"), report.summary().splitlines()))
         for number, finding in enumerate(report.exploration.findings, 1):
             if callers := self._runner.origin_of(self._last_hit(finding)).callers:
                 lines += ["", f"The request of finding {number} was sent from:"]

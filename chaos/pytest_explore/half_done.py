@@ -24,6 +24,9 @@ def interrupted_step(run: Recording, clean: Recording) -> int | None:
 
 def describe_half_done(done: Sequence[Difference], undone: Sequence[Difference]) -> str:
     """Describe data that differs both from the state before the call and from that after it. Otherwise return ""."""
+    # What differs from both in the same way, such as the time of an earlier step, is no work of this call.
+    common = {difference.text for difference in done} & {difference.text for difference in undone}
+    done, undone = ([difference for difference in side if difference.text not in common] for side in (done, undone))
     if not done or not undone:
         return ""
     return f"compared with before the call, {done[0].text}; compared with a complete call, {undone[0].text}"

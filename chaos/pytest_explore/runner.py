@@ -179,7 +179,8 @@ class CaseRunner:
 
     def _add_origins(self, trace: Trace) -> None:
         threads = set()
-        for request in (*trace.hits.values(), *(request for calls in trace.shapes.values() for request in calls.kept)):
+        kept = (request for calls in trace.shapes.values() for request in calls.kept)
+        for request in (*trace.hits.values(), *trace.requests, *kept):
             origin = self.origin_of(request)
             request.call_site = origin.site and CallSite(*origin.site, origin.context)
             threads.add(origin.thread)
