@@ -45,7 +45,8 @@ def keys_of(plan: Plan, origin: Origin, test: str) -> Keys:
     labels = [step.label for step in plan]
     owner = test.partition("[")[0] if not origin.callers or fault.action.kind in HOLDS else ""
     call = (request, labels, owner, origin.callers, min(fault.point.occurrence, OCCURRENCES_MAX))
-    return Keys(site, _digest(request, fault_family(fault)), _digest(request, labels), _digest(call))
+    defect = site if shape.operation == "EXEC" and origin.site else request  # Its commands vary with its callers.
+    return Keys(site, _digest(defect, fault_family(fault)), _digest(request, labels), _digest(call))
 
 
 def _digest(*parts: object) -> str:
