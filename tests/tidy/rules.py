@@ -10,6 +10,7 @@ PAUSE_SECONDS_MAX = 0.1
 NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers", "common", "misc"})
 
 ADAPTERS = (
+    "chaos/in_process/",
     "chaos/pytest_explore/",
     "cluster/wire/",
     "cluster/local/",
