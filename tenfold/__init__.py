@@ -230,6 +230,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
         from tenfold.client.cli.cluster import (
             dashboard,
             diagnostics,
+            explain,
             lifecycle,
             node_control,
             proxy,
@@ -253,6 +254,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             backup,
             dashboard,
             trace,
+            explain,
             proxy,
             diagnostics,
             doctor,

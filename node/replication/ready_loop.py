@@ -382,6 +382,8 @@ class ReadyLoop:
             core = step.replica.core
             if step.ready.must_sync:
                 core.persisted(step.last_index, step.last_term)
+                for observer in step.replica.observers:
+                    observer.on_synced()
             self._send(step.replica, step.ready.messages_after)
             if core.has_ready():
                 step.replica.mark_dirty()
@@ -389,6 +391,8 @@ class ReadyLoop:
 
     def _send(self, replica: Replica, messages: list[Message]) -> None:
         """Queue messages for their peers. A message to a replica that the local shard map lacks is dropped."""
+        for observer in replica.observers:
+            observer.on_sent(messages)
         for message in messages:
             if message.kind == MessageKind.SNAPSHOT:
                 self._send_snapshot(replica, message)

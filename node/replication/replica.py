@@ -29,6 +29,7 @@ from tenfold.cluster.types import META_SHARD, EntryKind, Role
 from tenfold.node.replication.catch_up import CatchUpThrottle
 from tenfold.node.replication.executor import RUN_SLICES, LeaderExecutor
 from tenfold.node.replication.freshness import Freshness
+from tenfold.node.replication.observer import Observer
 from tenfold.node.replication.proposal_queue import ProposalQueue
 from tenfold.node.replication.read_queue import ReadQueue
 from tenfold.node.replication.resends import ResendTracker
@@ -96,6 +97,7 @@ class Replica:
 
         self.listeners: list[Callable[[Proposal], None]] = []  # Called with each proposal just before it is queued.
         self.writers: list[Callable[[], None]] = []  # Called before each step, so that they can propose in time.
+        self.observers: list[Observer] = []  # Empty unless `tenfold explain` is running.
 
         self._on_dirty = on_dirty
         self._inbox: list[Message] = []
@@ -210,6 +212,8 @@ class Replica:
             self.dropped_messages += 1
             return
         self._inbox.append(message)
+        for observer in self.observers:
+            observer.on_received(message)
         if len(self._inbox) > DEFERRED_MESSAGES_MAX or not core.may_wait(message):
             self.mark_dirty()
 
@@ -326,6 +330,8 @@ class Replica:
             if self.reads.queued:
                 self.reads.request_read_index()
         ready = core.ready() if core.has_ready() else None
+        for observer in self.observers:
+            observer.on_stepped(ready)
         if ready is not None:
             self.reads.on_read_states(ready.read_states)
             self.to_apply.extend(ready.committed)
@@ -437,6 +443,8 @@ class Replica:
 
     def after_apply(self) -> None:
         """Finish a slice of `apply` calls: answer the reads that waited for it, wake watchers, compact the log."""
+        for observer in self.observers:
+            observer.on_applied()
         self.freshness.update()
         self.reads.answer_confirmed()
         self._wake_change_waiters()

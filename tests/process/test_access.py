@@ -30,7 +30,7 @@ from tenfold.proto.gen.backup_pb2 import ResumeRequest
 from tenfold.proto.gen.blob_pb2 import ListChunks
 from tenfold.proto.gen.dump_pb2 import DumpReadRequest, DumpSettleRequest
 from tenfold.proto.gen.fault_pb2 import FaultRule
-from tenfold.proto.gen.node_pb2 import DrainRequest
+from tenfold.proto.gen.node_pb2 import CallRequest, DrainRequest
 from tenfold.proto.gen.reset_pb2 import ResetRequest
 from tenfold.proto.gen.trace_pb2 import ExpireRequest, WatchRequestsRequest
 from tests.process.access_clients import TIMEOUT_S, Clients, aws_error
@@ -129,6 +129,7 @@ async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(
         ("Trace", "Expire"): ExpireRequest(),
         ("Dump", "Settle"): DumpSettleRequest(),
         ("Dump", "Read"): DumpReadRequest(),
+        ("Explain", "Time"): CallRequest(),
         ("Reset", "Run"): ResetRequest(),
         ("Backup", "Resume"): ResumeRequest(),
         ("Node", "Drain"): DrainRequest(node="n9"),

@@ -1,0 +1,1 @@
+"""Follows one request through the replicas of its shard. docs/explain.md describes the method."""
