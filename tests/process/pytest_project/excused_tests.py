@@ -184,7 +184,7 @@ def test_skipped():
 
 @held
 def test_uncontested_hold():
-    thread = threading.Thread(target=app.plain.get, args=("job",))
+    thread = threading.Thread(target=lambda: app.plain.get("job"))
     thread.start()
     thread.join()
     start = time.monotonic()
