@@ -25,7 +25,7 @@ from tenfold.client.cli.values import JsonObject
 
 LOG_INTERVAL_S = 5.0
 DIFFERENCES_MAX = 50
-TERMINAL_EXCUSES_MAX = 8
+TERMINAL_EXCUSES_MAX = 15
 CLEAR_LINE = "\r\x1b[K"
 
 
@@ -134,16 +134,15 @@ class Report:
         return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
 
     def _excuse_lines(self) -> list[str]:
-        """Return one example for each rule, and each difference that may be intended."""
-        intended = self.exploration.excused_by(*MAY_BE_INTENDED)
-        lines = [f"differs, and may be intended: {entry.text}" for entry in intended[:TERMINAL_EXCUSES_MAX]]
-        by_rule: dict[str, list[Excused]] = defaultdict(list)
+        """Return one example for each rule, and one for each plan whose outcome may be intended."""
+        groups: dict[tuple[str, str], list[Excused]] = defaultdict(list)
         for entry in self.exploration.excused.values():
-            if entry.excuse.rule not in MAY_BE_INTENDED:
-                by_rule[entry.excuse.rule].append(entry)
-        for rule, (first, *others) in by_rule.items():
-            lines.append(f"excused ({rule}): {first.text}" + (f" (and {len(others):,} more)" if others else ""))
-        return lines
+            groups[entry.excuse.rule, entry.plan if entry.excuse.rule in MAY_BE_INTENDED else ""].append(entry)
+        lines = []
+        for (rule, _), (first, *others) in groups.items():
+            heading = "differs, and may be intended" if rule in MAY_BE_INTENDED else "excused"
+            lines.append(f"{heading} ({rule}): {first.text}" + (f" (and {len(others):,} more)" if others else ""))
+        return lines[:TERMINAL_EXCUSES_MAX]
 
 
 def _finding_lines(finding: Finding, replay: Replay) -> list[str]:
