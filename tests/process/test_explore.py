@@ -33,7 +33,7 @@ def write(tmp_path):
         document = {name: script(name, source) for name, source in steps.items()}
         if worker:
             document["processes"] = {"worker": {"command": script("work", worker), "replicas": replicas, "wait": wait}}
-        (tmp_path / "app.yaml").write_text(yaml.safe_dump(document | {"explore": {"preload": "redis"}}))
+        (tmp_path / "app.yaml").write_text(yaml.safe_dump(document))
 
     return write
 
@@ -192,3 +192,84 @@ def test_work_behind_a_long_lock_is_delayed_and_work_that_is_skipped_is_lost(wri
 def test_a_message_that_is_left_after_a_broken_download_is_delivered_again(tmp_path, arguments, verdict):
     words = (PROGRAMS / "finally_acknowledged.yaml", "--faults", "cut-reply:s3", "--fail-fast", "--", *arguments)
     assert chaos(tmp_path, "explore", *words)["verdict"] == verdict
+
+
+@pytest.mark.long
+def test_a_race_between_tasks_that_share_a_connection_is_found_and_replays(write, tmp_path):
+    command = """
+        import asyncio, redis.asyncio
+        client = redis.asyncio.from_url(os.environ["REDIS_URL"])
+        async def add(delay_s):
+            await asyncio.sleep(delay_s)
+            await client.set('n', int(await client.get('n')) + 1)
+        async def both():
+            await client.ping()
+            await asyncio.gather(add(0), add(0.8))
+        asyncio.run(both())
+    """
+    write(setup="store.set('n', 0)", command=command, check="assert store.get('n') == '2'")
+    finding = only_finding(tmp_path, "--fail-fast")
+    assert (finding["cause"], finding["process"], finding["intermittent"]) == ("lost-update", "command", False)
+    assert [call["op"] for call in finding["faults"][0]["order"]] == ["GET", "GET", "SET", "SET"]
+    assert chaos(tmp_path, "test", finding["replay"])["findings"][0]["cause"] == "lost-update"
+
+
+@pytest.mark.long
+def test_a_relay_that_polls_in_transactions_is_idle_and_a_heartbeat_is_named(write, tmp_path):
+    setup = """
+        import psycopg
+        psycopg.connect(os.environ["DATABASE_URL"], autocommit=True).execute(
+            "CREATE TABLE outbox (event text); INSERT INTO outbox VALUES ('placed')")
+    """
+    worker = """
+        import psycopg
+        database = psycopg.connect(os.environ["DATABASE_URL"])
+        while True:
+            if database.execute("SELECT event FROM outbox FOR UPDATE SKIP LOCKED").fetchall():
+                store.set('published', 1)
+                database.execute("DELETE FROM outbox")
+            database.commit()
+            store.set('alive', time.time())
+            time.sleep(0.05)
+    """
+    write(setup=setup, worker=worker, wait=False, check="assert store.get('published')")
+    result = assert_ok(tmp_path, "--faults", "lose-reply:postgres")
+    assert result["notes"] == ["worker repeats SET alive for ever, so that does not count as work"]
+    assert result["coverage"]["planned"] == 1, "the commit of an empty poll gets no plan"
+
+
+@pytest.mark.long
+def test_an_id_that_a_rollback_has_shifted_is_no_finding(write, tmp_path):
+    setup = """
+        import psycopg
+        psycopg.connect(os.environ["DATABASE_URL"], autocommit=True).execute("CREATE TABLE orders (id serial)")
+    """
+    command = """
+        import psycopg
+        for attempt in 1, 2:
+            try:
+                with psycopg.connect(os.environ["DATABASE_URL"]) as database:
+                    (number,) = database.execute("INSERT INTO orders DEFAULT VALUES RETURNING id").fetchone()
+                return store.mset({'order': number, 'quantity': attempt if NAIVE else 1})
+            except psycopg.OperationalError: pass
+    """
+    write(setup=setup, command=command)
+    result = assert_ok(tmp_path, "--faults", "lose-request:postgres")
+    assert [(entry["rule"], entry["place"]) for entry in result["excused"]] == [
+        ("varies-without-faults", "redis:db0/order")
+    ]
+    differences = only_finding(tmp_path, "--faults", "lose-request:postgres", "--fail-fast")["differences"]
+    assert [difference["place"] for difference in differences] == ["redis:db0/quantity"]
+
+
+@pytest.mark.long
+def test_the_setup_runs_once_and_a_search_is_resumed_until_its_program_changes(write, tmp_path):
+    setup = "open('setups.log', 'a').write('x')\nstore.set('stock', 5)"
+    write(setup=setup, command="store.set('sold', store.get('stock'))", invariant="assert store.get('stock') == '5'")
+    first = assert_ok(tmp_path, "--faults", "error", "--require-complete", "--out", "first")
+    assert (first["coverage"]["tried"], (tmp_path / "setups.log").read_text()) == (4, "x")
+    options = ("--faults", "error", "--resume", "first")
+    assert assert_ok(tmp_path, *options)["coverage"]["reused"] == 4
+    (tmp_path / "command.py").write_text((tmp_path / "command.py").read_text() + "\n")
+    changed = assert_ok(tmp_path, *options)
+    assert (changed["coverage"]["reused"], "no result of first was reused" in changed["notes"][0]) == (0, True)
