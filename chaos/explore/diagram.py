@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 
 from tenfold.chaos.explore.findings import Finding
 from tenfold.chaos.explore.sentences import fault_clause
-from tenfold.chaos.gating.plan import HOLDS
+from tenfold.chaos.gating.plan import HOLDS, GateFault
 from tenfold.chaos.gating.trace import Event, Incident, Request, Status, Trace
 from tenfold.chaos.report.markup import Content, Html, badge, element, format_count, shorten
+from tenfold.cluster.faults.kinds import Kind
 
 BEFORE = 2
 AFTER = 3
@@ -16,6 +17,8 @@ OTHERS = 3
 INCIDENTS_MAX = 6
 LABEL_CHARACTERS_MAX = 160
 RESULT_CHARACTERS_MAX = 70
+LOST = (Kind.LOSE_REPLY, GateFault.CRASH_AFTER)
+"""The faults whose request runs, and whose reply nobody receives."""
 
 Row = Event | int
 """An event, or the number of events that are left out."""
@@ -110,11 +113,14 @@ def _exchange(request: Request, row: int, sender_line: int, service_line: int, s
     ]
     result = request.result or "ok" if request.status is Status.OK else f"{request.outcome} {request.result}"
     fault = element("mark", fault_clause(request.fault, request)) if request.fault else None
+    is_lost = request.status is Status.DROPPED or (request.fault is not None and request.fault.action.kind in LOST)
     left, right = sorted((sender_line, service_line))
     outward, back = ("right", "left") if sender_line < service_line else ("left", "right")
     return element(
         "div.exchange.hit" if request.fault else "div.exchange",
         element(f"p.arrow.{outward}", label),
-        element(f"p.arrow.reply.{back}", shorten(result, RESULT_CHARACTERS_MAX), " ", fault),
+        element(
+            f"p.arrow.reply.{back}{'.lost' if is_lost else ''}", shorten(result, RESULT_CHARACTERS_MAX), " ", fault
+        ),
         style=f"grid-area: {row} / {left} / {row + 1} / {right}",
     )

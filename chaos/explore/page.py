@@ -65,12 +65,14 @@ def _heading(name: str, exploration: Exploration) -> Heading:
         ("Runs", f"{exploration.runs:,}"),
     ]
     is_incomplete = bool(exploration.shortfall) and not exploration.findings
-    remarks = filter(None, (exploration.shortfall, *exploration.notes.values()))
+    # A page with findings leads with what happened, and says afterwards how much was tried.
+    lead, *others = [*(finding.headline for finding in exploration.findings[:1]), exploration.reason]
+    remarks = filter(None, (*others, exploration.shortfall, *exploration.notes.values()))
     return Heading(
         f"Exploration of {name} · {format_duration(exploration.elapsed_s)}",
         "Incomplete" if is_incomplete else exploration.verdict.capitalize(),
         "warning" if is_incomplete else tones.get(exploration.verdict, "bad"),
-        as_sentence(exploration.reason),
+        as_sentence(shorten(lead, TEXT_CHARACTERS_MAX)),
         [as_sentence(shorten(text, TEXT_CHARACTERS_MAX)) for text in remarks],
         figures,
     )

@@ -34,7 +34,7 @@ def fingerprint(experiment: Experiment) -> Fingerprint | None:
     """Return hashes of the experiment, its files and the installed Python packages, or None if they are too large."""
     described = repr(replace(experiment, seed=0, directory=Path()))
     code = {path.name: _hash_file(path) for path in _named_files(experiment)}
-    data = {}
+    data: dict[str, str] = {}
     size = 0
     for count, path in enumerate(_walk(experiment.directory)):
         is_code = SOURCE_SUFFIXES.fullmatch(path.suffix) or (not path.suffix and os.access(path, os.X_OK))

@@ -64,6 +64,7 @@ class Execution:
 
 def is_at_work_after(log, execution, key, *, may_block=False, is_empty=False):
     request = {"resources": [key], "summary": key, "is_write": True, "may_block": may_block}
+    request |= {"protocol": "redis", "operation": "BRPOP" if may_block else "SADD"}
     log.add(execution, FinishedRequest(request=request, reply={"outcome": "ok", "is_empty": is_empty}))
     return log.is_at_work(execution, is_connected=True)
 
