@@ -12,9 +12,9 @@ from functools import cache, partial
 
 from tenfold.chaos.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.checkers.leaders import FEED_DELAY_MS_MAX, ShardOutages, lag_intervals
-from tenfold.chaos.history import History, Operation
+from tenfold.chaos.history import NEVER_NS, History, Operation
 from tenfold.chaos.workloads.lock.evidence import Evidence
-from tenfold.chaos.workloads.lock.holds import Invariant
+from tenfold.chaos.workloads.lock.holds import RESEND, Invariant
 from tenfold.chaos.workloads.lock.killed_holders import holder_process_of
 
 GRANT_DELAY_MS_MAX = 1500.0
@@ -41,9 +41,10 @@ def check_notifications(evidence: Evidence, history: History) -> None:
         if call.completed is None or evidence.is_part_of_group(call):
             continue
         holder = holder_process_of(call)
-        if not is_late(call.shard or 0, granted_ns, call.done_ns, GRANT_DELAY_MS_MAX, holder):
+        informed_ns = _informed_ns(evidence, call, granted_ns)
+        if not is_late(call.shard or 0, granted_ns, informed_ns, GRANT_DELAY_MS_MAX, holder):
             continue
-        delay_ms = (call.done_ns - granted_ns) / 1e6
+        delay_ms = (informed_ns - granted_ns) / 1e6
         text = f"lease {call.lock_request.lease:x} kept waiting for {delay_ms:.0f} ms after it was granted the lock"
         if not excuses.with_all_lag.has_worker_fault(holder, granted_ns, call.done_ns):
             evidence.report(Invariant.LATE, call.key, text, call)
@@ -57,6 +58,22 @@ def check_notifications(evidence: Evidence, history: History) -> None:
         if is_late(event.shard or 0, committed_ns, event.time, FEED_DELAY_MS_MAX):
             text = f"the change feed reported index {event.lock.index} {(event.time - committed_ns) / 1e6:.0f} ms late"
             evidence.report(Invariant.LATE, event.key or "", text)
+
+
+def _informed_ns(evidence: Evidence, call: Operation, granted_ns: int) -> int:
+    """Return when a waiter learned of its grant, or that the grant had expired.
+
+    A client cannot trust a reply that took longer than its lease lasts, so it sends the request again. If the lease is
+    gone by then, it queues anew within the same call.
+    """
+    request = call.lock_request
+    renewals = (renewal.call for renewal in evidence.renewals[request.lease, call.shard or 0])
+    refusals_ns = (
+        resend.done_ns
+        for resend in renewals
+        if resend.f == RESEND and resend.lock_request.attempt == request.attempt and resend.error == "UNKNOWN_LEASE"
+    )
+    return min(call.done_ns, *(done_ns for done_ns in refusals_ns if done_ns >= granted_ns), NEVER_NS)
 
 
 def _find_grants(evidence: Evidence) -> Iterator[tuple[Operation, int]]:

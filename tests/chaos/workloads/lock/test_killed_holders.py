@@ -223,3 +223,19 @@ def test_a_slow_leader_or_majority_is_allowed_a_multiple_of_its_delay(fault, nod
         script.fault("invoke", fault, node, note)
     (orphan,) = script.play("9400 free 9").check().orphaned_locks
     assert (orphan.allowed_ms, script.violated_invariants()) == (allowed_ms, "late")
+
+
+@pytest.mark.parametrize(
+    ("resend", "is_late"),
+    [
+        ("1700 done again fail error=UNKNOWN_LEASE", False),
+        ("3100 done again fail error=UNKNOWN_LEASE", True),
+        ("1700 done again fail error=UNAVAILABLE", True),
+    ],
+)
+def test_a_waiter_that_is_told_in_time_that_its_grant_has_expired_may_wait_again(resend, is_late):
+    story = (
+        f"{STABLE_LEADER} 100 b:ask B; 1400 again:invoke resend lease=B attempt=1 ttl_ms=1000; held B 5; 1650 free 6"
+    )
+    script = Script().play(f"{story}; {resend}; 5200 done b fail error=TIMED_OUT")
+    assert any("kept waiting" in violation.text for violation in script.check().violations) == is_late
