@@ -61,6 +61,12 @@ LONG = frozenset(
 )
 """Modules whose tests are all marked `long`, in addition to the experiments."""
 
+LONG_PATHS = (
+    *("process/test_access.py", "process/test_behaviours.py", "process/test_metrics.py", "process/test_search.py"),
+    *("process/test_typed_grpc.py", "ui/test_services.py", "elasticsearch/test_dashboards.py"),
+)
+"""The same by path. Each needs a cluster of its own, for a feature that also has quick tests at a lower level."""
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
@@ -83,7 +89,8 @@ def pytest_collection_modifyitems(items):
         is_experiment = item.path.stem in EXPERIMENTS and HERE / "process" in item.path.parents
         is_sweep = is_hypothesis_test(item.obj)
         is_marked = any(map(item.get_closest_marker, ("extended", "alone")))
-        if is_experiment or is_sweep or is_marked or item.path.stem in LONG:
+        is_listed = item.path.stem in LONG or item.path.as_posix().endswith(LONG_PATHS)
+        if is_experiment or is_sweep or is_marked or is_listed:
             item.add_marker(pytest.mark.long)
 
 
