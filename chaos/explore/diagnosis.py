@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import takewhile
 from typing import NamedTuple
 
 from tenfold.chaos.explore import evidence, vocabulary
@@ -188,7 +189,14 @@ def _race(case: _Case) -> Diagnosis | None:
     reads = [request for request in case.before if not request.message.is_write or request.is_refused]
     pairs = [(read, rival) for read in reads for rival in rivals if read.conflicts_with(rival)]
     if write is not None and pairs:
-        read, rival = max(pairs, key=lambda pair: _overwrites(case.late_write or case.hit, pair[1]))
+        # The held write may only precede the one that does the harm, as an upload precedes its manifest.
+        following = takewhile(lambda request: request.message.is_write, case.after)
+        writes = [
+            write,
+            *(request for request in following if request.has_changed_data and not vocabulary.is_commit(request)),
+        ]
+        triples = [(*pair, candidate) for candidate in writes for pair in pairs]
+        read, rival, write = max(triples, key=lambda triple: _overwrites(triple[2], triple[1]))
     elif interleaving := evidence.find_interleaving(case.trace):  # The hold has moved a request into another's gap.
         read, rival, write = interleaving
     else:

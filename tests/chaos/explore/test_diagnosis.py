@@ -92,3 +92,19 @@ def test_a_failure_that_fits_no_pattern_says_so():
     (finding,) = explore(command, "error").findings
     assert (finding.cause.key, finding.story) == ("unknown", [])
     assert finding.headline.startswith("Unknown cause in the command")
+
+
+def test_a_hold_of_an_upload_is_blamed_on_the_blind_write_that_follows_it():
+    def worker(name, delay_s):
+        async def ingest(client):
+            await client.pause(delay_s)
+            files = await client.get("manifest")
+            await client.write("s3", "PutObject", f"lake/{name}", "content", name)
+            await client.set("manifest", sorted([*files, name]))
+
+        return ingest
+
+    workers = {"worker.1": worker("file-1", 0), "worker.2": worker("file-2", 0.2)}
+    program = Program(workers=workers, setup=lambda data: data.keys.update(manifest=["old"]))
+    (finding,) = explore(program, "race:s3").findings
+    assert (finding.cause.key, finding.diagnosis.culprit.message.operation) == ("lost-update", "SET")
