@@ -40,6 +40,8 @@ VIOLATIONS = [
     ("pure", "node/engines/kv/machine.py", "import time", "time"),
     ("pure", "cluster/raft/core.py", "import random", "random"),
     ("pure", "cluster/ring/ring.py", "from os import path", "os"),
+    ("pure-explorer", "chaos/gating/scheduler.py", "import time", "time"),
+    ("chaos", "chaos/user_test/plan_file.py", "import tenfold.chaos.explore", "tenfold.chaos.explore"),
     ("grpc", "client/__init__.py", "import grpc.aio", "grpc"),
     ("grpc", "node/replication/ready_loop.py", "from grpc import aio", "grpc"),
 ]
