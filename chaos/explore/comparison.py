@@ -119,6 +119,10 @@ class Baseline:
                 rule = Rule.VARIES if is_clean else Rule.DEPENDS_ON_ORDER
                 self.masked.append(Excuse(rule, f"{place} is compared {precision.value}", f"{runs} {examples}", place))
 
+    def mask_name(self, name: str) -> str:
+        """Return the same text for all names that differ only in numbers, ids and random words."""
+        return mask_ids(self._masks.mask_name(name))
+
     def compare(self, dump: Dump) -> list[Difference]:
         """Return how a run's data differs from that of the clean runs."""
         actual = self._masks.group(dump)

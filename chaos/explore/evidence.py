@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -130,6 +130,27 @@ def missing_writes(trace: Trace, clean: CleanTraces) -> list[Request]:
         shape for shape in clean.write_counts[-1] if all(counts[shape] < run[shape] for run in clean.write_counts)
     ]
     return [clean.calls[shape][0] for shape in shapes if shape in clean.calls]
+
+
+def find_cache_fill(requests: Sequence[Request], concerns_entry: Callable[[Request], bool]) -> Request | None:
+    """Return a write of an entry that its sender had just missed, and for which it has changed nothing else."""
+    misses: dict[str, list[Request]] = defaultdict(list)  # by actor, since its last write of other data
+    for request in requests:
+        if not request.message.is_write:
+            if request.is_miss and concerns_entry(request):
+                misses[request.actor].append(request)
+        elif concerns_entry(request):
+            if any(map(request.conflicts_with, misses[request.actor])):
+                return request
+        elif request.has_changed_data and not request.holdings:  # A lock may guard the fill against a stampede.
+            misses.pop(request.actor, None)
+    return None
+
+
+def count_calls(writes: Sequence[Request]) -> tuple[Counter[Shape], int]:
+    """Return how many calls of each shape have an attempt among the writes, and how many resources they name."""
+    calls = Counter(point.shape for point in {write.point for write in writes})
+    return calls, len({name for write in writes for name in write.message.resources})
 
 
 def is_applied_twice(fault: PlannedFault, trace: Trace) -> bool:

@@ -109,7 +109,7 @@ def assess(run: Run, knowledge: Knowledge, criteria: Criteria) -> Assessment:
             damage, excused = unintended, [*intended, *excused]
         elif intended and not unintended:
             doubt = intended[0][1].evidence
-        doubt = doubt or _may_be_a_log_of_attempts(case, damage)
+        doubt = doubt or _may_be_a_log_of_attempts(case, damage) or _may_be_disposable(damage)
     else:
         excused = []  # The check has decided, so nothing needed an excuse.
 
@@ -201,10 +201,31 @@ def _is_redelivery(difference: Difference, _case: _Case) -> str:
     return "the copy is identical, and the service may deliver a message twice in any case" if is_allowed else ""
 
 
-def _expires(difference: Difference, _case: _Case) -> str:
-    """An expiry explains why a record is present or absent, but not a wrong value in it."""
-    is_allowed = difference.is_whole_record and difference.record.contract is Contract.EPHEMERAL
-    return "this record expires or may be evicted in any case" if is_allowed else ""
+def _expires(difference: Difference, case: _Case) -> str:
+    """An expiry can explain why a record is present or absent, but not a wrong value in it.
+
+    A TTL alone does not, because it may be the retention period of a payment or the term of a subscription.
+    """
+    record, baseline, clean = difference.record, case.knowledge.baseline, case.knowledge.clean
+    if not _is_expiring_record(difference) or baseline is None:
+        return ""
+    if vocabulary.is_volatile(record):
+        return "this record expires or may be evicted in any case"
+
+    def concerns(request: Request) -> bool:
+        return vocabulary.touches(request, record, baseline.mask_name)
+
+    runs = [trace.requests for trace in (case.run.trace, *clean.traces)]
+    if lease := next((request for run in runs for request in run if request.holdings and concerns(request)), None):
+        return f"it expires, and {describe_request(lease)} takes it as a lease"
+    if fill := next(filter(None, (evidence.find_cache_fill(run, concerns) for run in runs)), None):
+        return f"it expires, and the program fills it again after a miss, with {describe_request(fill)}"
+    writes, *usual_writes = (evidence.count_calls([*filter(concerns, evidence.lasting_writes(run))]) for run in runs)
+    return "it expires, and was written as in a clean run" if writes in usual_writes else ""
+
+
+def _is_expiring_record(difference: Difference) -> bool:
+    return difference.is_whole_record and difference.record.contract is Contract.EPHEMERAL
 
 
 def _is_job_queue_state(difference: Difference, case: _Case) -> str:
@@ -308,6 +329,12 @@ def _may_be_a_log_of_attempts(case: _Case, damage: Sequence[Difference]) -> str:
     if not any(write.point.shape.process in processes and clean.is_application_write(write) for write in others):
         return ""
     return f"{case.repetition}, its other writes took effect once, and the program never reads these records"
+
+
+def _may_be_disposable(damage: Sequence[Difference]) -> str:
+    """A cache that is only written through looks like any other data with a TTL, so a difference there counts."""
+    is_expiring = bool(damage) and all(map(_is_expiring_record, damage))
+    return "the record has a TTL, although no request shows that it is a cache entry or a lease" if is_expiring else ""
 
 
 def _is_only_appended(case: _Case, differences: Sequence[Difference]) -> bool:

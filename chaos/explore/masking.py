@@ -80,8 +80,8 @@ class Masks:
             fields = defaultdict(list)
             for names, value in _leaves(record.value):
                 if not self._is_ignored(*names, exact.place(".".join(names))):
-                    fields[".".join(map(self._mask_name, names))].append(to_text(value))
-            group = Group(record.service, self._mask_name(record.resource), self._mask_name(record.key))
+                    fields[".".join(map(self.mask_name, names))].append(to_text(value))
+            group = Group(record.service, self.mask_name(record.resource), self.mask_name(record.key))
             groups[group].append(Row(record, dict(fields)))
         return dict(groups)
 
@@ -137,7 +137,7 @@ class Masks:
         """Mask what probably varies in a value that no clean run has. This never hides a difference from them."""
         return LONG_ID.sub("*", self._mask_times(text))
 
-    def _mask_name(self, name: str) -> str:
+    def mask_name(self, name: str) -> str:
         name = self._mask_times(name) if self._names_have_times else name
         return MASKED_WORDS.sub("*", WORD.sub(lambda word: "*" if self._may_be_random(word[0]) else word[0], name))
 

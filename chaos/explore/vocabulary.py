@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from types import MappingProxyType
 
 from tenfold.chaos.gating.trace import Request
+from tenfold.client.cache.settings import CACHE_DATABASE
 from tenfold.client.dump import Record
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES
 
@@ -23,6 +25,8 @@ OBJECT_STORES = ("s3", "gcs")
 LOGS = ("kafka",)
 """The services whose records are messages, and which do not duplicate any by themselves."""
 MESSAGE_SERVICES = (*LOGS, "sqs", "sns", "kinesis", "queue")
+VOLATILE_SERVICES = ("lock", "memcached", "s3", "zookeeper")
+"""What expires there is a cache entry, a claim or an unfinished upload. Other services also give lasting data a TTL."""
 PROTOCOL_OF_SERVICE = MappingProxyType({"neo4j": "graph", "kv": "native", "lock": "native", "queue": "native"})
 
 
@@ -59,10 +63,18 @@ def is_dependency(name: str) -> bool:
     return name not in PROTOCOL_NAMES
 
 
-def touches(request: Request, record: Record) -> bool:
-    """Return whether a request may concern a record. It may if it names no resource."""
+def is_volatile(record: Record) -> bool:
+    """Return whether the place of an expiring record is one in which no program can keep data."""
+    return record.service in VOLATILE_SERVICES or (record.service, record.resource) == ("redis", f"db{CACHE_DATABASE}")
+
+
+def touches(request: Request, record: Record, mask: Callable[[str], str] = str) -> bool:
+    """Return whether a request may concern a record, after `mask` has changed the names of both.
+
+    It may if it names no resource.
+    """
     message = request.message
     if message.protocol != PROTOCOL_OF_SERVICE.get(record.service, record.service):
         return False
     names = {record.key, record.resource, re.split(r"[./ ]", record.resource)[-1], record.resource.partition(" ")[2]}
-    return not message.resources or not names.isdisjoint(message.resources)
+    return not message.resources or not set(map(mask, names)).isdisjoint(map(mask, message.resources))

@@ -122,14 +122,50 @@ def test_an_identical_message_in_a_queue_is_excused_but_not_one_with_a_new_id():
     assert_reported(sender(True), "lose-reply")
 
 
-def test_a_missing_cache_entry_is_excused_but_not_a_stale_one():
+def optional_write(*, reads=True, charges=False, ex=True):
     async def command(client):
-        await client.insert("prices", 5, "a")
         with suppress(ConnectionError):
-            await client.set("price", 5, ex=True)
+            if reads and await client.get("entry:7") is not None:
+                return
+        await (client.insert("payments", 5, "a") if charges else client.select("prices"))
+        with suppress(ConnectionError):
+            await client.set("entry:7", 5, nx=ex == "lease", ex=ex)
 
-    assert_excused("expires", command, "error,all-retries")
+    return command
+
+
+def test_a_missing_cache_entry_is_excused_but_not_a_stale_one():
+    assert_excused("expires", optional_write(), "error,all-retries")
     assert assert_reported(programs.cache_aside(naive=True), "race").cause.key == "stale-cache-fill"
+
+
+def test_a_missing_lease_is_excused():
+    assert_excused("expires", optional_write(reads=False, charges=True, ex="lease"), "error,all-retries")
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_a_ttl_does_not_excuse_the_loss_of_what_was_paid_for(reads):
+    finding = assert_reported(optional_write(reads=reads, charges=True), "error,all-retries")
+    assert "lacks entry:7" in finding.summary and "TTL" in finding.doubt
+
+
+def test_a_ttl_does_not_excuse_a_second_charge():
+    async def command(client):
+        client.attempts = 1
+        for _ in range(2):
+            with suppress(ConnectionError):
+                return await client.set(f"charge:{client.new_id()}", 50, ex=True)
+
+    assert "another copy" in assert_reported(command, "lose-reply").summary
+
+
+def test_a_record_that_has_run_out_during_a_slower_run_is_excused():
+    async def command(client):
+        await client.set("status", "busy", ex=True)
+        if client.world.driver.trace.hits:
+            del client.world.data.keys["status"]
+
+    assert_excused("expires", command, "lose-reply")
 
 
 # -- failures ----------------------------------------------------------------------------------------------------------
