@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
 
-from tenfold.chaos.explore.comparison import Baseline, Dump
 from tenfold.chaos.explore.evidence import CleanTraces, find_interleaving
 from tenfold.chaos.explore.excuses import Excuse, Rule
 from tenfold.chaos.explore.exploration import Ending, Exploration
 from tenfold.chaos.explore.judge import Criteria, Knowledge, find_premature_check
 from tenfold.chaos.explore.planner import generic_operations, serial_orders
 from tenfold.chaos.explore.runs import Run, Runner
+from tenfold.chaos.explore.samples import Samples
 from tenfold.chaos.explore.sentences import describe_failure, describe_shape
 from tenfold.chaos.gating.holds import HOLD_S_MAX
 from tenfold.chaos.gating.pacing import PATIENCE_S, Pacing, Shortcut
@@ -54,12 +54,8 @@ class CleanRuns:
         self.compensated: set[Hashable] = set()
         self._perform = perform
         self._exploration = exploration
-        self._clock = clock
         self._criteria = criteria
-        self._ignored = ignored
-        self._dumps: list[Dump] = []
-        self._reordered: list[Dump] = []
-        self._initial: Dump = ()
+        self._samples = Samples(ignored, clock)
         self._has_tried_variations = False
         self._failure_count = 0
         self._knowledge: Knowledge | None = None
@@ -68,17 +64,12 @@ class CleanRuns:
     def knowledge(self) -> Knowledge:
         if self._knowledge is None:
             traces = CleanTraces([run.trace for run in self._exploration.clean])
-            baseline = self._baseline(self._dumps, self._reordered) if self._dumps else None
-            self._knowledge = Knowledge(traces, baseline, self.compensated)
+            self._knowledge = Knowledge(traces, self._samples.baseline(), self.compensated)
         return self._knowledge
 
     @property
     def exact_pacing(self) -> Pacing:
         return replace(self.pacing, shortcuts=self.pacing.shortcuts & EXACT_SHORTCUTS)
-
-    def _baseline(self, dumps: Sequence[Dump], reordered: Sequence[Dump] = ()) -> Baseline:
-        now_s = self._clock.wall_ms() / 1000
-        return Baseline(dumps, self._ignored, now_s=now_s, reordered=reordered, initial=self._initial)
 
     async def run(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
         """Perform a run. If its check came while a process was still at work, perform it again with more patience."""
@@ -113,6 +104,15 @@ class CleanRuns:
                 return False
             self._learn(run)
             self._exploration.clean = [run]  # The others have the shapes with resources.
+        return self._criteria.has_check or await self._seek_runs_without_race(runners[0])
+
+    async def _seek_runs_without_race(self, runner: Runner) -> bool:
+        """Add clean runs while a race among them hides what the right data is."""
+        for _ in range(RACES_MAX):
+            if not self._samples.describe_race():
+                break
+            if not await self.recheck(runner):
+                return False
         return True
 
     async def _run_first(self, runner: Runner) -> Run | None:
@@ -126,7 +126,7 @@ class CleanRuns:
         """Return a clean run that has passed, or None if the search must end."""
         while True:
             run = await self.run(runner, (), pacing)
-            self._initial = run.initial_data or self._initial
+            self._samples.initial = run.initial_data or self._samples.initial
             if self._accept(run):
                 return run
             if not run.failure or self._exploration.cut_short:
@@ -198,7 +198,7 @@ class CleanRuns:
         dumps = [other.data for other in others if other.data is not None]
         if run.data is None or not dumps:
             return ""
-        differences = self._baseline(dumps).compare(run.data)
+        differences = self._samples.baseline_of(dumps).compare(run.data)
         # Processes that are forked start closer together, which may legally change who gets which job.
         is_order = run.trace.is_concurrent
         return next((entry.text for entry in differences if entry.is_whole_record or not is_order), "")
@@ -223,8 +223,7 @@ class CleanRuns:
         self._learn_data(run)
 
     def _learn_data(self, run: Run) -> None:
-        if run.data is not None:
-            self._dumps.append(run.data)
+        self._samples.add_clean(run)
         self._knowledge = None
 
     # -- during the search ---------------------------------------------------------------------------------------------
@@ -252,6 +251,11 @@ class CleanRuns:
             self._learn_data(run)
         return run is not None
 
+    def rule_out_ok_after_race(self) -> None:
+        """Without a check, nothing says which of the results that a race has left in the clean runs is right."""
+        if not self._criteria.has_check and not self._exploration.obstacle:
+            self._exploration.obstacle = self._samples.describe_race()
+
     def drop_shortcuts(self, shortcuts: frozenset[Shortcut]) -> None:
         self.pacing = replace(self.pacing, shortcuts=self.pacing.shortcuts - shortcuts)
 
@@ -275,7 +279,7 @@ class CleanRuns:
             if run.violation:
                 failed.append(run)
             elif run.data is not None and not run.failure and not find_interleaving(run.trace):
-                self._reordered.append(run.data)
+                self._samples.add_reordered(run.data)
                 self._knowledge = None
         return failed
 

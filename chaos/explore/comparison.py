@@ -96,6 +96,8 @@ class Baseline:
         self._samples: dict[Group, list[list[Row]]] = {}  # from the runs that agree on the number of records
         self.masked: list[Excuse] = []
         """What is not compared in full, because it varies without faults."""
+        self.varying: list[tuple[Record, Excuse]] = []
+        """An example of each record that varies in more than order, times and ids, with its entry of `masked`."""
         for group in sorted({group for run in self._runs for group in run}):
             self._learn(group)
 
@@ -105,6 +107,7 @@ class Baseline:
             self._unstable.add(group)
             evidence = f"the clean runs have from {counts[0]:,} to {format_count(counts[-1], 'record')} there"
             self.masked.append(Excuse(Rule.VARIES, f"{_place(group)} is not compared", evidence, _place(group)))
+            self.varying.append((max(clean, key=len)[0].record, self.masked[-1]))
             return
         others = (run.get(group, []) for run in self._reordered)
         samples = self._samples[group] = [*clean, *(rows for rows in others if len(rows) == counts[0])]
@@ -118,6 +121,15 @@ class Baseline:
                 place = _place(group, path)
                 rule = Rule.VARIES if is_clean else Rule.DEPENDS_ON_ORDER
                 self.masked.append(Excuse(rule, f"{place} is compared {precision.value}", f"{runs} {examples}", place))
+                if self._varies_beyond_ids(samples, path):
+                    self.varying.append((samples[0][0].record, self.masked[-1]))
+
+    def _varies_beyond_ids(self, samples: Sequence[list[Row]], path: str) -> bool:
+        first, *others = (
+            Counter(self._masks.without_random(value) for row in rows for value in row.fields.get(path, ()))
+            for rows in samples
+        )
+        return any(values != first for values in others)
 
     def mask_name(self, name: str) -> str:
         """Return the same text for all names that differ only in numbers, ids and random words."""

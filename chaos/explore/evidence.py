@@ -15,6 +15,8 @@ from tenfold.chaos.gating.trace import EVENTS_MAX, IncidentKind, Request, Status
 WORD = re.compile(r"[A-Za-z]{2,}")
 ABSENT_VALUES = frozenset(("NULL", "null", "None", "nil"))
 """A write that has one of these where a clean run has a value is the usual write, and no error handler's."""
+OPEN_READS_MAX = 50
+"""A write seldom rests on a read that lies further back, and the bound keeps a long trace cheap."""
 
 
 class CleanTraces:
@@ -212,15 +214,44 @@ def _is_undone(effect: Request, handler: Sequence[Request]) -> bool:
 
 
 class Interleaving(NamedTuple):
-    """A connection's read, another's conflicting write, and the first one's next write, in that order."""
+    """A client's read, another's conflicting write, and the first one's next write, in that order."""
 
     read: Request
     rival: Request
     write: Request
 
 
+def find_overwrites(trace: Trace) -> list[Interleaving]:
+    """Return the writes that came second, after two clients had sent the same read and got the same answer.
+
+    Threads and tasks swap the connections of a pool, so the requests of a concurrent actor are paired by their order.
+    """
+    reads: dict[str, list[Request]] = defaultdict(list)  # by actor, those that no write has followed yet
+    rivals: dict[Request, Request] = {}
+    lasting = set(lasting_writes(trace.requests))
+    overwrites = []
+    for request in trace.requests:
+        own = reads[request.actor]
+        if not request.message.is_write:
+            if request.actor not in trace.concurrent_actors:
+                own[:] = [read for read in own if not _is_same_read(read, request, by_answer=False)]
+            own[:] = [*own[-OPEN_READS_MAX:], request] if request.status is Status.OK else own
+        elif basis := next((read for read in reversed(own) if read.conflicts_with(request)), None):
+            own.remove(basis)
+            if request not in lasting:
+                continue
+            if basis in rivals and rivals[basis].conflicts_with(request):
+                overwrites.append(Interleaving(basis, rivals[basis], request))
+            rivals |= {read: request for others in reads.values() for read in others if _is_same_read(read, basis)}
+    return overwrites
+
+
+def _is_same_read(first: Request, second: Request, *, by_answer: bool = True) -> bool:
+    return first.message.digest == second.message.digest and (not by_answer or first.result == second.result)
+
+
 def find_interleaving(trace: Trace) -> Interleaving | None:
-    """Return the first write whose connection had read data that another connection has changed since."""
+    """Return the first write whose sender had read data that another client has changed since."""
     reads: dict[object, list[Request]] = defaultdict(list)  # by connection, since its last lasting write
     overtaken: dict[object, tuple[Request, Request]] = {}
     for request in trace.requests:
@@ -237,7 +268,7 @@ def find_interleaving(trace: Trace) -> Interleaving | None:
         if not request.message.in_transaction:  # A write that was refused is followed by a new read.
             overtaken.pop(connection, None)
             reads.pop(connection, None)
-    return None
+    return next(iter(find_overwrites(trace)), None)
 
 
 def count_dropped_jobs(trace: Trace) -> dict[str, int]:

@@ -191,6 +191,7 @@ class Search:
             exploration.cut_short = Ending.FAILS_BY_ITSELF if exploration.failed_clean_run else Ending.BUDGET
         if tried := coverage.tried - coverage.reused:
             exploration.remaining_s = len(self._agenda) * (self._clock.monotonic() - self._planned_s) / tried
+        self._clean.rule_out_ok_after_race()
         if self._untried_choices:
             names = ", ".join(sorted(map(str, self._untried_choices)))
             exploration.add_note("choices", f"these faults of --faults were not tried on any request: {names}")

@@ -1,5 +1,6 @@
 """Each excuse with a correct program that needs it, and with the nearest real bug, which is still reported."""
 
+import asyncio
 import itertools
 from contextlib import suppress
 
@@ -85,6 +86,41 @@ def test_a_late_start_that_loses_an_update_does_not_put_that_into_the_baseline()
     program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.2)})
     program.command = lambda client: client.pause(5)
     assert assert_reported(program, "race").cause.key == "lost-update"
+
+
+def two_tasks(is_close, *, naive=True, value=lambda client, count: count + 1):
+    """Two tasks share a connection. In the runs whose number `is_close`, both read before either writes."""
+
+    async def add(client, delay_s):
+        await client.pause(delay_s)
+        count = await client.get("n") or 0
+        await (client.set("n", value(client, count)) if naive else client.incr("n"))
+
+    async def command(client):
+        await asyncio.gather(add(client, 0), add(client, 0 if is_close(len(program.runs)) else 0.05))
+
+    program = Program(command, has_tasks=True)
+    return program
+
+
+@pytest.mark.parametrize("close_runs", [(), (1,), (2,), (1, 3), (1, 2, 4)])
+def test_an_update_that_some_clean_runs_lose_is_no_harmless_variation(close_runs):
+    finding = assert_reported(two_tasks(close_runs.__contains__), "race")
+    assert finding.cause.key == "lost-update" and "is 1 instead of 2" in finding.summary
+    assert explore(two_tasks(close_runs.__contains__, naive=False), "race").verdict == "ok"
+
+
+def test_an_update_that_nearly_all_clean_runs_lose_rules_out_ok():
+    exploration = explore(two_tasks(lambda number: number != 2), "race")
+    assert exploration.verdict == "unknown"
+    assert "a race without any fault" in exploration.reason and "--ignore redis:db0/n" in exploration.reason
+
+
+def test_a_value_that_also_varies_without_a_race_is_excused():
+    program = two_tasks((1,).__contains__, value=lambda client, _: client.world.random.random())
+    assert_excused("varies-without-faults", program, "race")
+    program = two_tasks(lambda _: True, value=lambda client, _: client.new_id())
+    assert_excused("varies-without-faults", program, "race")
 
 
 @pytest.mark.parametrize(("writers", "verdict"), [(2, "ok"), (1, "differs")])
