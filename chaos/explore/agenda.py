@@ -76,7 +76,10 @@ class Agenda:
         """Add the plans that are new. Of those with two faults, only the first of each class is."""
         for candidate in candidates:
             identity = candidate.plan if len(candidate.plan) == 1 else candidate.class_id
-            if identity in self._known or not self._scope.shard.includes(candidate.plan[0]):
+            if identity in self._known:
+                continue
+            if not self._scope.shard.includes(candidate.plan[0]):
+                self._coverage.in_other_shards += 1
                 continue
             self._known.add(identity)
             if candidate.round is Round.REST and not self._scope.is_thorough:

@@ -24,6 +24,7 @@ class Coverage:
         """The passed plans whose fault a retry absorbed, in a run that also had other faults."""
         self.reused = 0
         """The plans whose results come from the search that this one resumes."""
+        self.in_other_shards = 0
         self._classes: dict[str, Counter[Result]] = defaultdict(Counter)
         self._results: dict[Candidate, Result] = {}
 

@@ -278,13 +278,20 @@ def _repeated_work(case: _Case) -> Diagnosis | None:
         steps = [Step(receipts[-1], "receives a message that was already handled"), _sends(write, " once more")]
         is_named = case.hit is receipts[-1] or case.fault.action.kind in HOLDS
         return Diagnosis(Cause.NON_IDEMPOTENT_CONSUMER, write, steps if is_named else [case.fault_step, *steps])
-    if case.fault.action.kind in HOLDS:
+    if case.fault.action.kind in HOLDS or _was_abandoned(case):
         return None
     remedy = (
         case.hit.rule_for(case.fault.action).remedy if is_own_retry and case.fault.action in case.hit.offered else ""
     )
     steps = [case.fault_step, _sends(write, " again, so it takes effect twice")]
     return Diagnosis(Cause.NON_IDEMPOTENT_RETRY, write, steps, remedy=remedy)
+
+
+def _was_abandoned(case: _Case) -> bool:
+    """Return whether the hit call had no effect and was not made again. A further write is then a handler's."""
+    shape = case.hit.point.shape
+    has_failed = evidence.has_failed_for_caller(case.fault, case.trace) and not case.hit.has_changed_data
+    return has_failed and not case.has_died and case.trace.count_of(shape) <= case.clean.latest.count_of(shape)
 
 
 def _redelivered_during_hold(case: _Case) -> Diagnosis | None:

@@ -164,6 +164,9 @@ class Exploration:
 
     def _explain_nothing_judged(self) -> str:
         coverage = self.coverage
+        if not coverage.planned and coverage.in_other_shards:
+            plans = format_count(coverage.in_other_shards, "plan")
+            return f"no plan was tried, because this shard has none of the program's {plans}; use fewer shards"
         if not coverage.tried:
             cause = (
                 "no fault met its request" if coverage.planned else "the chosen faults apply to none of the requests"

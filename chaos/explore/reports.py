@@ -35,6 +35,7 @@ class ProgressLine:
     def __init__(self) -> None:
         self._logged_s = 0.0
         self._logged_findings = 0
+        self._unlogged = ""
 
     def update(self, exploration: Exploration) -> None:
         coverage = exploration.coverage
@@ -50,11 +51,17 @@ class ProgressLine:
         elif time.monotonic() > self._logged_s + LOG_INTERVAL_S or len(exploration.findings) > self._logged_findings:
             self._logged_s = time.monotonic()
             self._logged_findings = len(exploration.findings)
+            self._unlogged = ""
             note(text)
+        elif coverage.planned and self._logged_s:
+            self._unlogged = text
 
     def close(self) -> None:
+        """Clear the line, or end the log with the last count, since runs add plans to the total."""
         if sys.stderr.isatty():
             print(CLEAR_LINE, end="", file=sys.stderr, flush=True)
+        elif self._unlogged:
+            note(self._unlogged)
 
 
 @dataclass(frozen=True)

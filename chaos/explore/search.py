@@ -270,8 +270,10 @@ class Search:
         """Share the result of a run among the plans whose faults it carried. Only a pass can be shared."""
         has_other_outcome = any(excuse.rule in MAY_BE_INTENDED for excuse in assessment.excuses)
         if assessment.result is Result.PASSED and not has_other_outcome:
+            # The run does not show which of its faults has called for an excuse.
+            self.exploration.add_excuses(assessment.excuses, assessment.run.plan)
             for member in hit:
-                self._record(member, assessment)
+                self._record(member, assessment, is_listed=True)
             self.exploration.coverage.absorbed += sum(member.plan[0] in assessment.run.trace.absorbed for member in hit)
         elif assessment.result not in FINDINGS:
             *absorbed, suspect = hit
@@ -295,8 +297,8 @@ class Search:
             self._agenda.put_back(member)
         return has_failed
 
-    def _record(self, candidate: Candidate, assessment: Assessment) -> None:
-        """Learn from the final assessment of a plan, and count it."""
+    def _record(self, candidate: Candidate, assessment: Assessment, *, is_listed: bool = False) -> None:
+        """Learn from the final assessment of a plan, and count it. `is_listed` says that its excuses are already."""
         run, result = assessment.run, assessment.result
         if len(run.trace.hits) == 1:
             compensated = (entry for entry, excuse in assessment.excused if excuse.rule == Rule.COMPENSATED)
@@ -311,15 +313,15 @@ class Search:
             wait = describe_wait(run.awaited_keys)
             advice = "what happens then was not tested, so shorten that timeout or wait for it in a `drain`"
             self.exploration.add_note(wait, f"after {describe_plan(candidate.plan)}, {wait}; {advice}")
-        self._apply(candidate, entry)
+        self._apply(candidate, entry, is_listed=is_listed)
 
-    def _apply(self, candidate: Candidate, entry: Entry) -> None:
+    def _apply(self, candidate: Candidate, entry: Entry, *, is_listed: bool = False) -> None:
         exploration = self.exploration
         self._agenda.finish(candidate, entry.result)
         self._agenda.add(entry.follow_ups)
         self._journal.append(entry)
         exploration.coverage.judged += entry.is_judged and entry.result in TRIED
-        exploration.add_excuses(entry.excuses, candidate.plan)
+        exploration.add_excuses(() if is_listed else entry.excuses, candidate.plan)
         if entry.result in TRIED:
             last = candidate.plan[-1]
             self._untried_choices = {choice for choice in self._untried_choices if not choice.names(last)}

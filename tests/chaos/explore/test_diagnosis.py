@@ -108,3 +108,16 @@ def test_a_hold_of_an_upload_is_blamed_on_the_blind_write_that_follows_it():
     program = Program(workers=workers, setup=lambda data: data.keys.update(manifest=["old"]))
     (finding,) = explore(program, "race:s3").findings
     assert (finding.cause.key, finding.diagnosis.culprit.message.operation) == ("lost-update", "SET")
+
+
+def test_a_wrong_value_from_an_error_handler_is_not_called_a_retry():
+    async def command(client):
+        for number in range(2):
+            await client.set(f"debit:{number}", 30)
+            try:
+                await client.set(f"ticket:{number}", "ok")
+            except ConnectionError:
+                await client.set(f"debit:{number}", 3000)
+
+    findings = explore(Program(command, attempts=1), "error").findings
+    assert findings and "non-idempotent-retry" not in {finding.cause.key for finding in findings}

@@ -434,6 +434,11 @@ def test_shards_divide_the_plans():
     assert sorted(map(repr, itertools.chain(*map(faults_of, parts)))) == sorted(map(repr, faults_of(whole)))
 
 
+def test_a_shard_without_plans_says_so():
+    reasons = [explore(slow("a"), "lose-reply", scope=Scope(shard=Shard(number, 2))).reason for number in (1, 2)]
+    assert sum("this shard has none of the program's 1 plan" in reason for reason in reasons) == 1
+
+
 @pytest.mark.parametrize("text", ["0/3", "4/3", "1", "a/b", "1/2000", "-1/2", "１/２"])
 def test_a_bad_shard_is_refused(text):
     with pytest.raises(TenfoldError, match="shard: must be I/N"):
