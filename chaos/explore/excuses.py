@@ -18,6 +18,7 @@ class Rule(StrEnum):
     ORPHAN = "orphan-object"
     RESENT = "resent-message"
     ATTEMPT_RECORD = "record-of-attempt"
+    SKIPPED_ID = "skipped-id"
     GAVE_UP = "gave-up"
     DELAYED = "delayed"
     DROPPED_JOB = "job-dropped-by-library"
@@ -26,7 +27,7 @@ class Rule(StrEnum):
     NOT_REPEATED = "difference-not-repeated"
 
 
-MAY_BE_INTENDED = (Rule.COMPENSATED, Rule.ORPHAN, Rule.RESENT, Rule.ATTEMPT_RECORD)
+MAY_BE_INTENDED = (Rule.COMPENSATED, Rule.ORPHAN, Rule.RESENT, Rule.ATTEMPT_RECORD, Rule.SKIPPED_ID)
 """These excuse another outcome that the program seems to have chosen. Only a check can say whether it is right."""
 
 

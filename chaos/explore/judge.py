@@ -16,6 +16,7 @@ from tenfold.chaos.explore.evidence import CleanTraces
 from tenfold.chaos.explore.excuses import MAY_BE_INTENDED, Excuse, Rule
 from tenfold.chaos.explore.runs import FINDINGS, Result, Run
 from tenfold.chaos.explore.sentences import describe_actor, describe_failure, describe_request, describe_shape
+from tenfold.chaos.explore.skipped_ids import find_skipping_call
 from tenfold.chaos.gating.plan import HOLDS
 from tenfold.chaos.gating.trace import IncidentKind, Request
 from tenfold.chaos.gating.waiting_work import describe_wait
@@ -76,6 +77,13 @@ class _Case:
         trace = self.run.trace
         found = (evidence.find_compensation(fault, trace, self.knowledge.clean) for fault in trace.hits)
         return next(filter(None, found), None)
+
+    @cached_property
+    def skipping_call(self) -> Request | None:
+        run, baseline = self.run, self.knowledge.baseline
+        if run.data is None or baseline is None:
+            return None
+        return find_skipping_call(run.trace, self.knowledge.clean.latest, run.data, baseline)
 
     @cached_property
     def repetition(self) -> str:
@@ -318,6 +326,14 @@ def _is_record_of_attempt(difference: Difference, case: _Case) -> str:
     return ""
 
 
+def _has_skipped_id(_difference: Difference, case: _Case) -> str:
+    """A gap harms only a program that also takes the counter for a count."""
+    if case.skipping_call is None:
+        return ""
+    call = describe_request(case.skipping_call)
+    return f"the retry of {call} has skipped a number, and the data is the same under the keys that followed"
+
+
 def _may_be_a_log_of_attempts(case: _Case, damage: Sequence[Difference]) -> str:
     """An equal second row is an audit trail or a second payment. Nothing observable tells them apart, so it counts."""
     if not damage or not _is_only_appended(case, damage):
@@ -357,5 +373,6 @@ INTENTIONS: tuple[tuple[Rule, DifferenceRule], ...] = (
     (Rule.ORPHAN, _is_orphan),
     (Rule.RESENT, _is_resent),
     (Rule.ATTEMPT_RECORD, _is_record_of_attempt),
+    (Rule.SKIPPED_ID, _has_skipped_id),
 )
 assert tuple(name for name, _ in INTENTIONS) == MAY_BE_INTENDED

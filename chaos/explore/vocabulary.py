@@ -16,6 +16,7 @@ ACKNOWLEDGEMENTS = ("DeleteMessage", "DeleteMessageBatch", "OffsetCommit", "XACK
 FETCHES = ("Fetch", "GetRecords", "ReceiveMessage", "XREAD", "XREADGROUP")
 """These deliver messages that stay until they are acknowledged, or for ever."""
 POPS = re.compile(r"B?(?:[LR]POP|LMPOP|LMOVE|RPOPLPUSH|ZPOPMIN|ZPOPMAX|ZMPOP)|SPOP")
+INCREMENTS = ("INCR", "INCRBY", "HINCRBY")
 INSERTIONS = ("INSERT", "insert")
 OFFSET_CLAUSE = re.compile(r"(?i)\b(?:OFFSET|SKIP) [?$]")
 OFFSET_FIELD = re.compile(r"^\{(?:.* )?(?:skip|from)[ }]")

@@ -465,3 +465,22 @@ def test_a_record_that_tells_of_a_refused_repetition_may_be_intended_and_an_equa
     assert "--ignore postgres:audit" in finding.reservations[0]
     assert exploration.is_complete
     assert not assert_reported(programs.consumer(naive=True), "crash").doubt
+
+
+def numbered(*, key="user:{}", content=lambda number: 2, step=1):
+    async def command(client):
+        for name in ("ana", "ben"):
+            number = await client.incr("counter", step)
+            await client.set(key.format(number, name), {"name": name, "rank": content(number)})
+            await client.set(f"by-name:{name}", number)
+
+    return command
+
+
+def test_a_gap_in_the_ids_from_a_counter_may_be_intended():
+    assert_excused("skipped-id", numbered(), "lose-reply")
+
+
+@pytest.mark.parametrize("mistake", [{"key": "user:{1}"}, {"content": lambda number: 100 * number}, {"step": 50}])
+def test_a_counter_that_names_no_key_or_changes_other_data_or_adds_an_amount_hands_out_no_ids(mistake):
+    assert assert_reported(numbered(**mistake), "lose-reply").cause.key == "non-idempotent-retry"
