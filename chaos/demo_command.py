@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
 import sys
 from importlib.util import find_spec
 from pathlib import Path
@@ -14,6 +13,7 @@ import typer
 from tenfold.chaos.run_directory import create_run_directory
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, fail
+from tenfold.cluster.installation import install_command
 
 SHOP_CLIENTS = ("boto3", "elasticsearch", "redis")
 """The packages that the ticket shop imports, and that a plain installation of Tenfold lacks."""
@@ -32,16 +32,9 @@ async def demo(
     The demo takes about two minutes, and starts temporary clusters. It needs the extra `examples`.
     """
     if missing := [package for package in SHOP_CLIENTS if find_spec(package) is None]:
-        fail(Exit.FAILED, f"the demo's ticket shop needs more packages; run `{_install_command(missing)}`")
+        fail(Exit.FAILED, f"the demo's ticket shop needs more packages; run `{install_command(*missing)}`")
     from tenfold.chaos.demo import run_demo
 
     # The shop's commands call `python`, which must be this one even if its virtual environment is not activated.
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     return await run_demo(create_run_directory(out, "demo").absolute())
-
-
-def _install_command(packages: list[str]) -> str:
-    """Return the command that installs packages beside Tenfold. The environments of uv and pipx have no pip."""
-    if find_spec("pip") is None:
-        return shlex.join(["uv", "pip", "install", "--python", sys.executable, *packages])
-    return shlex.join([sys.executable, "-m", "pip", "install", *packages])

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import shlex
 import shutil
+import sys
 from pathlib import Path
 from typing import Annotated
 
@@ -13,6 +14,7 @@ import typer
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail, render_table
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.installation import install_command
 
 EXPERIMENT = "experiment.yaml"
 NOT_COPIED = ("__init__.py", "__pycache__", "build", ".*")
@@ -29,6 +31,19 @@ def find_examples() -> dict[str, Path]:
 def _read_summary(folder: Path) -> str:
     docstring = ast.get_docstring(ast.parse((folder / "__init__.py").read_text(encoding="utf-8"))) or ""
     return docstring.partition("\n")[0]
+
+
+def _preparation_steps() -> list[str]:
+    """Return the shell commands after which an example's `python` finds its clients.
+
+    That must be Tenfold's own interpreter, which uv and pipx do not put on the PATH.
+    """
+    steps = [install_command("tenfold[examples]")]
+    programs = Path(sys.executable).parent
+    python = shutil.which("python")
+    if python is None or Path(python).parent != programs:
+        steps.append(f'export PATH={shlex.quote(str(programs))}:"$PATH"')
+    return steps
 
 
 @command(app)
@@ -61,7 +76,7 @@ def example(
         fail(Exit.FAILED, f"cannot copy the example to {destination}: {error.strerror or error}")
     lines = [
         f"Copied the example to {destination}. Read its README.md, or see its naive version fail:",
-        "  pip install 'tenfold[examples]'",
+        *(f"  {step}" for step in _preparation_steps()),
         f"  cd {shlex.quote(str(destination))}",
         f"  tenfold chaos test {EXPERIMENT} -- --naive",
     ]

@@ -5,7 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-NO_PLOT = "skipping plots because matplotlib is not installed: pip install 'tenfold[plots]'"
+from tenfold.cluster.installation import install_command
+
+NO_PLOT = f"skipping the SVG plots, which need matplotlib: {install_command('matplotlib')}"
 
 COLOURS = ("#0072b2", "#d55e00", "#009e73")
 """From the palette of Okabe and Ito, which colour-blind readers can tell apart."""

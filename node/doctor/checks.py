@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.installation import install_command
 from tenfold.cluster.limits import DEFAULT, FILES_MAX, max_clients_for
 from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.protocols import STANDARD_PORTS
@@ -240,5 +241,6 @@ def _check_standard_ports() -> Outcome:
 def _check_example_clients() -> Outcome:
     """Check for the third-party clients that the examples import."""
     if missing := [package for package in _required_packages("examples") if not _is_installed(package)]:
-        return ABSENT, f"only examples need them; install the extra `tenfold[examples]` for {', '.join(missing)}"
+        command = install_command("tenfold[examples]")
+        return ABSENT, f"only examples need them; run `{command}` for {', '.join(missing)}"
     return OK, "installed"

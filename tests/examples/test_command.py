@@ -4,7 +4,10 @@ import json
 import subprocess
 import sys
 
-from tenfold.examples.command import find_examples
+import pytest
+
+from tenfold.cluster import installation
+from tenfold.examples.command import _preparation_steps, find_examples
 
 
 def example(*words):
@@ -33,3 +36,21 @@ def test_a_copy_is_not_overwritten(tmp_path):
 def test_an_unknown_name_is_refused_with_the_choices(tmp_path):
     result = example("../bugs", "--out", tmp_path / "mine")
     assert result.returncode == 64 and "tickets" in result.stderr and not (tmp_path / "mine").exists()
+
+
+@pytest.mark.parametrize(
+    ("has_pip", "is_activated", "steps"),
+    [
+        (True, True, ["{0}/python -m pip install 'tenfold[examples]'"]),
+        (False, False, ["uv pip install --python {0}/python 'tenfold[examples]'", 'export PATH={0}:"$PATH"']),
+    ],
+    ids=["venv", "uv tool"],
+)
+def test_the_advice_reaches_the_environment_of_tenfold(has_pip, is_activated, steps, tmp_path, monkeypatch):
+    for environment in ("tool", "system"):
+        (tmp_path / environment).mkdir()
+        (tmp_path / environment / "python").touch(0o755)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "tool/python"))
+    monkeypatch.setenv("PATH", str(tmp_path / ("tool" if is_activated else "system")))
+    monkeypatch.setattr(installation, "find_spec", lambda _: has_pip or None)
+    assert _preparation_steps() == [step.format(tmp_path / "tool") for step in steps]
