@@ -56,9 +56,16 @@ def render_rows(columns: Sequence[Column], rows: Sequence[Document]) -> str:
 
 
 def publish(
-    output: Output, directory: Path, name: str, results: Document, text: str, failure: str, *plots: Path
+    output: Output,
+    directory: Path,
+    name: str,
+    results: Document,
+    text: str,
+    failure: str,
+    *plots: Path,
+    summary: str = "",
 ) -> None:
-    """Write the report to NAME.json and NAME.txt in `directory`, and print it.
+    """Write the report to NAME.json and NAME.txt in `directory`, and print it, or its `summary` if it has one.
 
     `plots` are files that the caller has already written. If `failure` is not empty, the command fails with it.
     """
@@ -69,7 +76,7 @@ def publish(
     text_path = directory / f"{name}.txt"
     text_path.write_text(text + "\n", encoding="utf-8")
     note(f"bench: wrote {', '.join(str(path) for path in (json_path, text_path, *plots))}")
-    output.result(document, text)
+    output.result(document, summary or text)
     if failure:
         fail(Exit.FAILED, failure)
 

@@ -20,7 +20,7 @@ import typer
 from tenfold.bench.cluster import VALUE_BYTES
 from tenfold.bench.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
 from tenfold.bench.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
-from tenfold.bench.replication.page import build_sections, render_text, write_page
+from tenfold.bench.replication.page import build_sections, render_summary, render_text, write_page
 from tenfold.bench.replication.plan import GRID_CALLERS, Plan
 from tenfold.bench.replication.plots import plot_by_callers, plot_latency_by_throughput
 from tenfold.bench.replication.results import Results
@@ -62,6 +62,11 @@ GRID_COLUMNS = (
     Column("client CPU us/op", "client_cpu_us_per_operation", ".1f"),
     Column("failed", "failed"),
 )
+GRID_NOTE = (
+    "The table above adds up the rounds of each case, and those below show the median round. The question on replicas "
+    "has longer rounds of its own. The figures of one case therefore differ by noise."
+)
+QUICK_CAUTION = "This was a short trial, so its figures are noisy. Leave out --quick for figures to quote."
 
 Replicas = Annotated[str, typer.Option("--replicas", help="Compare these replication factors. 3 is always included.")]
 Rtts = Annotated[str, typer.Option("--rtt", help="Add these round trips between nodes, in milliseconds.")]
@@ -148,7 +153,7 @@ async def replication(
     if find_spec("matplotlib") is None:  # Importing it before the run would affect the figures.
         note(f"bench: {NO_PLOT}")
     out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
-    _write_report(output, out, await run_plan(plan))
+    _write_report(output, out, await run_plan(plan), is_quick=quick)
 
 
 def _with_baseline(baseline: Number, values: Iterable[Number]) -> tuple[Number, ...]:
@@ -170,8 +175,8 @@ def _choose_services(option: str | None) -> list[str]:
     return services
 
 
-def _write_report(output: Output, out: Path, results: Results) -> None:
-    """Write the page and the plots, and publish the figures as JSON and text."""
+def _write_report(output: Output, out: Path, results: Results, *, is_quick: bool) -> None:
+    """Write the page, the plots, and the figures as JSON and text. Print a summary."""
     sections = build_sections(results)
     write_page(out / PAGE, results, sections)
     cells: list[Document] = [results.to_row(case) for case in results.plan.grid()]
@@ -180,7 +185,9 @@ def _write_report(output: Output, out: Path, results: Results) -> None:
         if write_plot(out / name, cells):  # False if matplotlib is missing.
             plots.append(out / name)
     grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
-    text = f"{grid}\n\n{render_text(results, sections)}\n\nOpen {out / PAGE} for the charts."
+    text = f"{grid}\n\n{GRID_NOTE}\n\n{render_text(results, sections)}"
+    caution = f"{QUICK_CAUTION}\n" if is_quick else ""
+    summary = f"{render_summary(results, sections)}\n\n{caution}Open {out / PAGE} for the charts."
     document = {
         "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
         "cells": cells,
@@ -203,4 +210,4 @@ def _write_report(output: Output, out: Path, results: Results) -> None:
         "page": str(out / PAGE),
     }
     failure = "; ".join(f"“{result.mode}” broke its guarantee" for result in results.modes if result.is_violation)
-    publish(output, out, "replication", document, text, failure, out / PAGE, *plots)
+    publish(output, out, "replication", document, text, failure, out / PAGE, *plots, summary=summary)

@@ -6,6 +6,7 @@ under an injected delay with the theoretical minimum plus the latency without th
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +22,7 @@ from tenfold.chaos.report.page import CurveChart, Heading, Page, Series
 from tenfold.client.cli.output import render_table
 
 HEADLINE_TOPICS = ("replicas", "rtt", "followers")
+SUMMARY_WIDTH = 100
 CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
 NUMERIC_CHECK_COLUMNS = ("minimum", "without delay", "their sum", "measured")
 
@@ -79,6 +81,17 @@ def _format_check(check: Check) -> list[str]:
     delay = f"round trip {setup.rtt_ms:g} ms" if setup.rtt_ms else f"fsync {setup.fsync_ms:g} ms"
     latencies = map(format_ms, (check.minimum_ms, check.undelayed_ms, check.expected_ms, check.measured_ms))
     return [check.case.work_name, delay, *latencies, check.verdict]
+
+
+def render_summary(results: Results, sections: Sequence[Section]) -> str:
+    """Return the answers that head the page, as plain text. A figure that two of them share has the same value."""
+    answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
+    headlines = [part for part in sections if part.topic in HEADLINE_TOPICS]
+    blocks = [f"{part.question}\n{answer.fill(part.findings[0])}" for part in headlines]
+    blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
+    if failures := results.count_failures():
+        blocks.append(f"Failed requests: {failures:,}.")
+    return "\n\n".join(blocks)
 
 
 def render_text(results: Results, sections: Sequence[Section]) -> str:

@@ -48,6 +48,8 @@ FACTOR_WINDOWS = 2
 """A round that compares replication factors runs this many times longer than the others."""
 SETTLE_S = 0.5
 """The time in which a busy leader finds out which follower answers first. See cluster/raft/thrift.py."""
+PROGRESS_STEP = 0.2
+"""A line of progress is printed after this share of the measurements."""
 FSYNC_SAMPLES = 50
 FSYNC_WRITE_BYTES = 128
 
@@ -62,9 +64,9 @@ async def run_plan(plan: Plan) -> Results:
     total_measurements = sum(len(cases) for cases in steps)
     rounds: dict[Case, list[Phase]] = defaultdict(list)
     async with AsyncExitStack() as stack:
+        note(f"bench: starting {len(works_by_cluster)} clusters")
         testbeds = {}
         for setup, works in works_by_cluster.items():
-            note(f"bench: starting a cluster with {describe_setup(setup)}")
             testbeds[setup] = await stack.enter_async_context(open_testbed(setup, works))
         factor_rounds = await _sample_factors(plan, testbeds)
         note("bench: counting messages, bytes and fsyncs")
@@ -74,12 +76,13 @@ async def run_plan(plan: Plan) -> Results:
             counts[case] = await count_per_write(testbed.cluster, testbed.operation(case), case.callers)
         note("bench: the share of fresh reads by the time since a write")
         freshness = [await measure_freshness(testbeds[Setup()], rtt_ms, plan) for rtt_ms in plan.rtts_ms]
+        next_note_at = 0.0
         for cases in steps:
             progress = sum(len(case_rounds) for case_rounds in rounds.values()) / total_measurements
-            first = cases[0]
-            load = "under load" if first.is_heavy else "one caller"
-            note(f"bench: {progress:4.0%}  round {len(rounds[first]) + 1}, {load}: {describe_setup(first.setup)}")
-            phases = await measure_setup(testbeds[first.setup.without_faults], cases, plan.seconds)
+            if progress >= next_note_at:
+                note(f"bench: varying one setting at a time, {progress:.0%} done")
+                next_note_at = progress + PROGRESS_STEP
+            phases = await measure_setup(testbeds[cases[0].setup.without_faults], cases, plan.seconds)
             for case, phase in phases.items():
                 rounds[case].append(phase)
     modes = await measure_modes(plan.rounds, plan.seconds)
@@ -101,7 +104,8 @@ async def _sample_factors(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict
     rounds: dict[Case, list[Phase]] = {}
     for position, (metric, cases) in enumerate(series.items()):
         limit_s = max(0.0, end - time.monotonic()) / (len(series) - position)
-        note(f"bench: comparing replication factors with {format_callers(cases[0].callers)}, for up to {limit_s:.0f} s")
+        duration = f", for up to {limit_s:.0f} s" if limit_s >= 1 else ""  # The fewest rounds run in any case.
+        note(f"bench: comparing replication factors with {format_callers(cases[0].callers)}{duration}")
         rounds |= await sample_until_narrow(cases, metric, measure_case, limit_s)
     for cases in plan.other_factor_series():
         note(f"bench: comparing replication factors: {cases[0].work_name}")

@@ -100,6 +100,16 @@ def test_the_report_is_json_text_a_page_and_plots_if_matplotlib_is_installed(run
         assert any(str(tag.get("id")).startswith("axes_") for tag in ElementTree.parse(path).iter())
 
 
+def test_the_terminal_gets_a_short_summary_and_the_text_file_every_table(tmp_path, monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    monkeypatch.setattr(replication, "run_plan", AsyncMock(side_effect=lambda plan: model_results(plan, ideal_ms)))
+    arguments = ["bench", "replication", "--quick", "--service=keys", "--out", str(tmp_path)]
+    assert run_app(compose(arguments), arguments) == 0
+    summary = capsys.readouterr().out
+    assert len(summary.splitlines()) < 25 and "a put takes 1.67 times as long" in summary and "--quick" in summary
+    assert "Puts per second" not in summary and "Puts per second" in (tmp_path / "replication.txt").read_text()
+
+
 def test_the_sentences_answer_the_three_questions(run):
     report = run()
     assert "instead of 3, a put takes 1.67 times as long (95% confidence: 1.67 to 1.67" in findings(report, "replicas")
