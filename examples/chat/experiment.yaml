@@ -13,7 +13,6 @@ command: |
   tenfold edge route /chat $(cat "$TENFOLD_SCRATCH"/server.*) --dir "$TENFOLD_DIR"
   python members.py simulate
 check: python members.py check
-explore: {preload: [aiohttp.web, aiokafka, redis]}
 
 until: command
 duration: 60s

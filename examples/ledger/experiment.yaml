@@ -6,7 +6,6 @@ processes:
   projection: python ledger.py project "$@"
 command: python ledger.py simulate "$@"
 check: python ledger.py check
-explore: {preload: boto3}
 
 until: command
 duration: 60s

@@ -13,7 +13,6 @@ processes:
     ready: test -s "$TENFOLD_SCRATCH/url"
 command: python photos.py upload "$(cat "$TENFOLD_SCRATCH/url")"
 check: python photos.py check "$(cat "$TENFOLD_SCRATCH/url")"
-explore: {preload: [boto3, PIL.Image]}
 
 until: command
 duration: 60s

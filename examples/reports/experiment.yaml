@@ -9,7 +9,6 @@ processes:
     wait: true
 command: python reports.py office "$@"
 check: python reports.py check
-explore: {preload: [boto3, redis]}
 
 until: command
 timeline:

@@ -8,7 +8,6 @@ processes:
     replicas: 2
 command: python rides.py request
 check: python rides.py check
-explore: {preload: [boto3, redis]}
 
 until: command
 timeline:
