@@ -309,6 +309,21 @@ def _redelivered_during_hold(case: _Case) -> Diagnosis | None:
     return Diagnosis(Cause.NON_IDEMPOTENT_CONSUMER, excess[0], [*steps, _sends(case.hit, " for the same message")])
 
 
+def _delayed_retry(case: _Case) -> Diagnosis | None:
+    """The back-off before a retry has left time for another client's write, as a hold would have."""
+    first, *retries = case.trace.attempts(case.fault)
+    if not retries or not retries[-1].has_changed_data or not case.trace.is_concurrent:
+        return None
+    last = retries[-1]
+    between = [other for other in case.trace.requests_before(last) if other in case.trace.requests_after(first)]
+    rivals = (other for other in evidence.lasting_writes(between) if other not in retries and _overwrites(last, other))
+    rival = next(rivals, None)
+    if rival is None or not any(entry.is_shortfall and vocabulary.touches(last, entry.record) for entry in case.damage):
+        return None
+    steps = [case.fault_step, _sends(rival), _sends(last, " again, which overwrites that change")]
+    return Diagnosis(Cause.LOST_UPDATE, last, steps)
+
+
 def _refused_retry(case: _Case) -> Diagnosis | None:
     first, *retries = case.trace.attempts(case.fault)
     # All commits look alike, so what seems to be a retry belongs to another transaction.
@@ -380,6 +395,7 @@ HOLD_RULES: tuple[Rule, ...] = (
 FAILURE_RULES: tuple[Rule, ...] = (
     _special_reply,
     _forgotten_compensation,
+    _delayed_retry,
     _repeated_work,
     _refused_retry,
     _early_acknowledgement,

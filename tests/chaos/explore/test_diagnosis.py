@@ -121,3 +121,14 @@ def test_a_wrong_value_from_an_error_handler_is_not_called_a_retry():
 
     findings = explore(Program(command, attempts=1), "error").findings
     assert findings and "non-idempotent-retry" not in {finding.cause.key for finding in findings}
+
+
+def test_a_retry_that_overwrites_another_clients_write_is_a_lost_update():
+    async def add(client, delay_s):
+        await client.pause(delay_s)
+        await client.set("n", (await client.get("n") or 0) + 1)
+
+    workers = {"worker.1": lambda client: add(client, 0), "worker.2": lambda client: add(client, 0.005)}
+    (finding,) = explore(Program(workers=workers), "lose-reply").findings
+    assert finding.cause.key == "lost-update"
+    assert finding.story[-1].endswith("sends SET n again, which overwrites that change.")
