@@ -437,6 +437,7 @@ class MongoOp(_message.Message):
     IS_UPGRADED_FIELD_NUMBER: _builtins.int
     VIEW_FIELD_NUMBER: _builtins.int
     TRANSACTION_FIELD_NUMBER: _builtins.int
+    IS_LOST_FIELD_NUMBER: _builtins.int
     kind: Global___MongoOp.Kind.ValueType
     ordered: _builtins.bool
     """stop at the first statement that fails"""
@@ -449,6 +450,8 @@ class MongoOp(_message.Message):
     """a document whose field `indexes` is that of the client's command"""
     is_upgraded: _builtins.bool
     """every node has the feature flag for MongoDB transactions"""
+    is_lost: _builtins.bool
+    """WRITE: return its outcomes, but roll it back, for a `lose-write` fault"""
     @_builtins.property
     def statements(self) -> _containers.RepeatedCompositeFieldContainer[Global___MongoStatement]: ...
     @_builtins.property
@@ -470,10 +473,11 @@ class MongoOp(_message.Message):
         is_upgraded: _builtins.bool = ...,
         view: Global___MongoView | None = ...,
         transaction: Global___MongoTransaction | None = ...,
+        is_lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction", "view", b"view"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_statement", b"first_statement", "indexes", b"indexes", "is_upgraded", b"is_upgraded", "kind", b"kind", "ordered", b"ordered", "session", b"session", "statements", b"statements", "transaction", b"transaction", "txn_number", b"txn_number", "view", b"view"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_statement", b"first_statement", "indexes", b"indexes", "is_lost", b"is_lost", "is_upgraded", b"is_upgraded", "kind", b"kind", "ordered", b"ordered", "session", b"session", "statements", b"statements", "transaction", b"transaction", "txn_number", b"txn_number", "view", b"view"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,6 +8,7 @@ from contextlib import closing, suppress
 
 import boto3
 import confluent_kafka
+import confluent_kafka.admin
 import elasticsearch
 import psycopg
 import pymongo
@@ -439,6 +440,29 @@ def test_mongodb_secondaries_cursors_and_write_concerns(cluster, faults):
             list(names.find(batch_size=2))
 
 
+def test_mongodb_loses_only_writes_that_wait_for_no_majority(cluster, faults):
+    with pymongo.MongoClient(cluster.env()["MONGODB_URI"]) as client, client.start_session() as session:
+        safe = client.test.get_collection("lost", write_concern=pymongo.WriteConcern("majority"))
+        weak = safe.with_options(write_concern=pymongo.WriteConcern(1, j=True))
+        with faults.lose_write("mongodb"):
+            assert weak.insert_one({"_id": "before its collection"}).acknowledged
+            assert "lost" not in client.test.list_collection_names()
+            safe.insert_many({"_id": number, "n": 0} for number in range(50))
+            client.test.lost.insert_one({"_id": "default"})
+            safe.with_options(write_concern=pymongo.WriteConcern(2)).insert_one({"_id": "two"})
+            session.with_transaction(lambda _: weak.insert_one({"_id": "transaction"}, session=session))
+            before = list(safe.find())
+            assert len(before) == 53
+            assert weak.update_many({"n": 0}, {"$inc": {"n": 1}}).modified_count == 50
+            assert weak.find_one_and_update({"_id": 1}, {"$inc": {"n": 5}}, return_document=True)["n"] == 5
+            assert weak.delete_one({"_id": 2}).deleted_count == 1
+            with pytest.raises(pymongo.errors.DuplicateKeyError):
+                weak.insert_one({"_id": 3})
+            assert list(safe.find()) == before
+        weak.insert_one({"_id": "after the fault"})
+        assert safe.count_documents({}) == 54
+
+
 def test_mongodb_transactions_and_change_streams_get_their_retry_labels(cluster, faults):
     with pymongo.MongoClient(cluster.env()["MONGODB_URI"]) as client, client.start_session() as session:
         orders = client.test.orders
@@ -481,6 +505,31 @@ def test_a_cassandra_page_is_short(cluster, faults):
 
 
 @pytest.mark.long
+def test_kafka_loses_only_records_that_wait_for_no_follower(cluster, faults):
+    with DRIVERS["kafka"](cluster, cluster.env()) as driver:
+        admin = confluent_kafka.admin.AdminClient(driver.config)
+        admin.create_topics([confluent_kafka.admin.NewTopic("lost", 1)])["lost"].result(60)
+
+        def produce(acks, values):
+            """Send each value in a request of its own, without waiting for replies. Return the offsets."""
+            producer = confluent_kafka.Producer(driver.config | {"acks": acks, "batch.num.messages": 1})
+            reports = []
+            for value in values:
+                producer.produce("lost", value, on_delivery=lambda error, sent: reports.append(error or sent.offset()))
+            assert producer.flush(60) == 0
+            return reports
+
+        with faults.lose_write("kafka", skip=2, first=1) as fault:
+            assert produce("all", "ABC") == [0, 1, 2]
+            assert produce(1, "abcde") == [3, 4, 5, 5, 6]
+            assert len(fault.hits()) == 1
+        with faults.lose_write("kafka"):
+            assert produce("all", "D") == [7]
+        with closing(confluent_kafka.Consumer(driver.config | {"group.id": "lost"})) as consumer:
+            consumer.assign([confluent_kafka.TopicPartition("lost", 0, 0)])
+            assert b"".join(consumer.poll(60).value() for _ in range(8)) == b"ABCabdeD"
+
+
 def test_a_kafka_member_and_a_transaction_expire(cluster, faults):
     with DRIVERS["kafka"](cluster, cluster.env()) as driver:
         driver.create()

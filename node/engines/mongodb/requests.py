@@ -28,6 +28,8 @@ def run_op(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes | MongoRe
     begin_work()
     try:
         match op.kind:
+            case MongoOp.WRITE if op.is_lost:
+                return writes.run_and_roll_back(sql, name, op, now_ms)
             case MongoOp.WRITE:
                 changes.trim(sql)
                 return writes.run_write(sql, name, op, now_ms)

@@ -104,6 +104,8 @@ class Router:
         self._transaction: MongoTransaction | None = None
         self.lag_ms = 0
         """How old a state the queries see, under a `stale-reads` fault."""
+        self.loses_writes = False
+        """Whether the shard rolls back each write that it reports, under a `lose-write` fault."""
 
     def with_commit_timeout(self, timeout_s: float) -> Router:
         """Return a router that raises CommitTimeout if a single operation takes longer. A write may have many."""
@@ -293,6 +295,7 @@ class Router:
         while len(outcomes) < len(statements):
             op = MongoOp(ordered=ordered, session=retry.session, txn_number=retry.txn_number, view=self._view(name))
             op.first_statement = len(outcomes)
+            op.is_lost = self.loses_writes
             _add_statements(op, statements[len(outcomes) : len(outcomes) + statements_per_op])
             try:
                 result = await self.run(name, op)

@@ -78,6 +78,15 @@ def run_write(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes:
     return serialised
 
 
+def run_and_roll_back(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes:
+    """Return the result of `run_write`, but keep neither its changes nor its receipt."""
+    sql("SAVEPOINT lost_write")
+    try:
+        return run_write(sql, name, op, now_ms)
+    finally:
+        sql("ROLLBACK TO lost_write; RELEASE lost_write")
+
+
 def _store_receipt(sql: Execute, op: MongoOp, result: bytes, now_ms: int) -> None:
     """Store an operation's serialised result. If it begins a write, delete the receipts of the session's older ones."""
     row = (op.session, op.first_statement, op.txn_number, now_ms, result)

@@ -41,7 +41,7 @@ class Caller:
     credential: Credential | None = None
     """The credential with which the client has logged in. None for the cluster's owner, who may do everything."""
     lookup_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while a request looks up topic ids or partitions, so that the requests behind it cannot overtake it."""
+    """Held while a request looks up topic ids, partitions or faults, so that later requests cannot overtake it."""
 
     def may(self, right: Right, name: str) -> bool:
         """Return whether the client has a right on a topic or a group."""

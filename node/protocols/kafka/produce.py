@@ -8,7 +8,7 @@ batches of a request that belong to the same shard are proposed to Raft as one c
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple, cast
 
@@ -17,9 +17,11 @@ from kio.schema.produce.v8.request import PartitionProduceData, ProduceRequest
 from kio.schema.produce.v8.response import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
 from kio.static.primitive import TZAware, i64
 
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats.record_batches import LOG_APPEND_TIME, partition_name, read_header, with_append_time
-from tenfold.node.engines.stream.error_codes import SEQUENCE_GAP
+from tenfold.node.engines.stream.error_codes import NOT_LEADER_OR_FOLLOWER, SEQUENCE_GAP
 from tenfold.node.engines.stream.proposals import propose_locally
+from tenfold.node.faults.ticket import choose_fault, current_ticket
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.batches import check_batch
 from tenfold.node.protocols.kafka.broker import Broker
@@ -48,7 +50,7 @@ class ProduceHandler:
         self._broker = broker
 
     async def produce(self, request: ProduceRequest, caller: Caller) -> ProduceResponse | None:
-        """Append batches. They are proposed before the first `await`, so a connection's batches keep their order.
+        """Append batches. Those of one connection are proposed in the order of their arrival.
 
         Returns None with `acks=0`. An error then closes the connection, since no response can report it.
         """
@@ -65,7 +67,9 @@ class ProduceHandler:
             command = commands.setdefault(replica, StreamCommand())
             command.ops.add(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
             positions.setdefault(replica, []).append(position)
-        results_by_replica = await propose_locally(commands, request.timeout.total_seconds())
+        timeout_s = request.timeout.total_seconds()
+        lost = await _lose_if_hit(commands, caller, timeout_s) if current_ticket() is not None else None
+        results_by_replica = lost or await propose_locally(commands, timeout_s)
         for replica, op_results in results_by_replica.items():
             for position, op, op_result in zip(positions[replica], commands[replica].ops, op_results, strict=True):
                 results[position] = _outcome(op, op_result, replica)
@@ -93,6 +97,28 @@ class ProduceHandler:
         if uses_append_time(partition.row.settings):
             batch = with_append_time(batch, self._broker.node.faults.clock.wall_ms())
         return replica, batch
+
+
+async def _lose_if_hit(
+    commands: Mapping[Replica, StreamCommand], caller: Caller, timeout_s: float
+) -> dict[Replica, Sequence[StreamOpResult]] | None:
+    """If a `lose-write` fault hits the request, return the offsets that its batches would get, and store nothing.
+
+    Choosing a fault may ask another node. The lock keeps the connection's later batches from overtaking meanwhile.
+    """
+    async with caller.lookup_lock:
+        if not commands or not await choose_fault(Kind.LOSE_WRITE):
+            return None
+        # An empty command waits for the batches that were proposed before, whose offsets come first.
+        await propose_locally({replica: StreamCommand() for replica in commands}, timeout_s)
+        return {replica: [_end_of(op, replica) for op in command.ops] for replica, command in commands.items()}
+
+
+def _end_of(op: StreamOp, replica: Replica) -> StreamOpResult:
+    """Return the result of an append at the current end of the operation's partition."""
+    name = partition_name(op.topic, op.partition)
+    partition = stream_machine_of(replica).partition(name, replica.state.view("stream")) if replica.leading else None
+    return StreamOpResult(error=NOT_LEADER_OR_FOLLOWER) if partition is None else StreamOpResult(offset=partition.end)
 
 
 def _append_time(op: StreamOp, offset: int, replica: Replica) -> datetime | None:

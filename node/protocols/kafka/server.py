@@ -62,6 +62,8 @@ API_KEY_BYTES = 2
 """A request starts with its API key, a big-endian integer of this size."""
 NO_ACKS = 0
 """The value of `acks` with which a producer expects no response."""
+LEADER_ONLY = 1
+"""The value of `acks` with which Kafka responds before any follower has the records."""
 ALL_REPLICAS = -1
 """The value of `acks=all`."""
 
@@ -194,6 +196,7 @@ class KafkaServer(StreamServer["Connection"], Pipeline[KafkaCall, Entity | None]
     async def traits(self, call: KafkaCall) -> Mapping[str, bool]:
         return {
             "acks=all": getattr(call.request, "acks", None) == ALL_REPLICAS,
+            "acks=0 or 1": getattr(call.request, "acks", None) in (NO_ACKS, LEADER_ONLY),
             "member of a group": bool(getattr(call.request, "member_id", "")),
         }
 

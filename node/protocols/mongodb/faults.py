@@ -28,6 +28,7 @@ def traits_of(command: Command) -> dict[str, bool]:
         "takes effect at once": is_alone or command.name == "commitTransaction",
         "in a transaction": command.is_in_transaction,
         "wtimeout, and w above 1": command.commit_timeout_s is not None and awaits_replicas,
+        "w: 0 or 1": is_alone and not awaits_replicas,
         "may read from a secondary": is_alone and is_query and prefers_secondary and not is_causal,
     }
 

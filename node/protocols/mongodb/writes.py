@@ -10,9 +10,11 @@ A loop over statements calls `Pacer.next_document` for each one, which lets othe
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import copy
 
 from bson.raw_bson import RawBSONDocument
 
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.engines.mongodb.failures import error_of
 from tenfold.node.engines.mongodb.language import values
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, refuse_other_fields
@@ -21,6 +23,7 @@ from tenfold.node.engines.mongodb.language.values import Document, Value
 from tenfold.node.engines.mongodb.language.work_limit import begin_work
 from tenfold.node.engines.mongodb.router import RetryKey
 from tenfold.node.engines.mongodb.sorting import Pacer
+from tenfold.node.faults.ticket import choose_fault
 from tenfold.node.protocols.mongodb import wire
 from tenfold.node.protocols.mongodb.command import Command, Fields, Handler
 from tenfold.node.protocols.mongodb.reads import encode_result
@@ -99,7 +102,11 @@ async def _run_statements(command: Command, statements: list[MongoStatement]) ->
     Returns the outcomes in order. The statements that have not run have none, so the list may be shorter.
     """
     is_ordered = command.flag("ordered", default=True) or command.is_in_transaction
-    return await command.router.write(command.namespace, statements, _retry_key(command), ordered=is_ordered)
+    router = command.router
+    if await choose_fault(Kind.LOSE_WRITE):
+        router = copy(router)
+        router.loses_writes = True
+    return await router.write(command.namespace, statements, _retry_key(command), ordered=is_ordered)
 
 
 def _affected_count(outcome: MongoOutcome) -> int:

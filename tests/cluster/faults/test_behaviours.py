@@ -21,7 +21,7 @@ from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operat
 @pytest.mark.parametrize(
     ("inject", "message"),
     [
-        (lambda faults: faults.lose_write("s3"), "'s3' has no lose-write fault; choose from redis"),
+        (lambda faults: faults.lose_write("s3"), "'s3' has no lose-write fault; choose from kafka, redis, mongodb"),
         (lambda faults: faults.partial("sqs", op="SendMessage"), "partial does not affect sqs SendMessage"),
         (lambda faults: faults.reorder("sqs", resource="a.fifo"), "is a FIFO queue"),
         (lambda faults: faults.error("redis", op="GET", code="READONLY"), "^code: redis GET has no .*'READONLY'"),
