@@ -6,6 +6,7 @@ docs/internals/dump.md lists the records of each service.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
@@ -17,13 +18,36 @@ from google.protobuf.message import Message
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
-from tenfold.proto.gen.dump_pb2 import DumpReadReply, DumpReadRequest, DumpSettleReply, DumpSettleRequest
+from tenfold.proto.gen.dump_pb2 import (
+    BrowsedRecord,
+    BrowseReply,
+    BrowseRequest,
+    DumpReadReply,
+    DumpReadRequest,
+    DumpSettleReply,
+    DumpSettleRequest,
+)
 
 JSON: TypeAlias = Any
 """None, a bool, a number, a string, or a list or dict of these."""
 
 TIMEOUT_S = 30.0
 RETRY_PAUSE_S = 0.01
+
+BROWSED_SERVICES = {
+    "mongodb": "protocols.mongodb",
+    "cassandra": "protocols.cassandra",
+    "neo4j": "engines.graph",
+    "zookeeper": "protocols.zookeeper",
+    "sns": "engines.fanout",
+    "redis": "protocols.redis",
+    "memcached": "protocols.redis",
+}
+"""The services that `browse` reads, each with the package of the node that has its records."""
+BROWSED_MAX = 500
+"""`browse` returns at most this many resources or records."""
+BROWSED_CHARACTERS_MAX = 4096
+BROWSE_TIMEOUT_S = 10.0
 
 
 class Contract(StrEnum):
@@ -68,6 +92,43 @@ async def dump(client: Client) -> list[Record]:
         raise TenfoldError(Code.DEADLINE_EXCEEDED, f"the dump did not finish in {TIMEOUT_S:g} s: {reason}") from None
     records = [decode(record) for reply in replies for record in reply.records]
     return sorted(records, key=lambda record: (record.service, record.resource, record.key))
+
+
+@dataclass(frozen=True, slots=True)
+class Excerpt:
+    """The beginning of a service's data. `missing_shards` had no leader that answered, so their data is left out."""
+
+    counts: dict[str, int]
+    """The number of matching records in each resource."""
+    records: list[BrowsedRecord]
+    missing_shards: list[int]
+
+
+async def browse(client: Client, nodes: Iterable[str], request: BrowseRequest) -> Excerpt:
+    """Ask `nodes` for a service's resources, or for the records of one. This needs admin rights, and changes nothing.
+
+    Raises InvalidArgument if a node has too much data.
+    """
+    router = client._router
+
+    async def call(node: str) -> BrowseReply:
+        try:
+            reply: BrowseReply = await router.channel(node).call("Dump", "Browse", request, timeout_s=BROWSE_TIMEOUT_S)
+        except (ChannelBroken, TimeoutError):
+            return BrowseReply()
+        return reply
+
+    replies = await asyncio.gather(*map(call, sorted(router.placement.addresses.keys() & set(nodes))))
+    counts = Counter[str]()
+    records: list[BrowsedRecord] = []
+    unread = set(range(1, router.shards + 1))
+    for reply in replies:
+        if unread.issuperset(reply.shards):  # A deposed leader may not know yet, and its records would appear twice.
+            unread.difference_update(reply.shards)
+            counts.update(reply.counts)
+            records += reply.records
+    records.sort(key=lambda record: record.key)
+    return Excerpt(dict(sorted(counts.items())[:BROWSED_MAX]), records[:BROWSED_MAX], sorted(unread))
 
 
 async def _try_to_read(client: Client) -> list[DumpReadReply] | None:

@@ -1,1 +1,1 @@
-"""Follows one request through the replicas of its shard. docs/explain.md describes the method."""
+"""Explains a request, a shard's logs and elections, and moved replicas. docs/explain.md describes the method."""

@@ -11,7 +11,8 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.explain.recording import Gap, Recording, record
+from tenfold.cluster.explain.recording import GAPS_BY_STATE, Gap, Recording, record
+from tenfold.cluster.explain.shard import require_shard_map
 from tenfold.cluster.explain.steps import Step, Timeline, join_names
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.limits import DEFAULT
@@ -19,7 +20,7 @@ from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 from tenfold.cluster.ring.ring import routing_key, shard_of
 from tenfold.cluster.telemetry.sampler import Sampler
-from tenfold.cluster.telemetry.samples import NodeState, ShardSample
+from tenfold.cluster.telemetry.samples import Sample, ShardSample
 from tenfold.cluster.types import AGE_UNKNOWN_MS
 from tenfold.cluster.validation import require_in_range
 from tenfold.proto.gen import kv_pb2, node_pb2
@@ -32,7 +33,6 @@ RETRY_PAUSE_S = 0.2
 DEADLINE_S = 10.0
 FOLLOWER_WAIT_S = 3.0
 """How long after the reply a follower may still answer."""
-GAPS_BY_STATE = {NodeState.DOWN: Gap.DOWN, NodeState.UNRESPONSIVE: Gap.SILENT}
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +46,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     steps: list[Step]
     majority: list[str]
     absent: dict[str, str]
+    late: dict[str, str]
     summary: str
     error: str
     version: int
@@ -71,6 +72,12 @@ class _Result:
     node: str
     reply: node_pb2.SubReply
     timeline: Timeline
+
+
+async def take_sample(cluster: ClusterHandle) -> Sample:
+    """Poll all nodes once. The sample has all the events that they remember."""
+    async with Sampler(cluster.addresses, timeout_s=POLL_TIMEOUT_S, dial=cluster.dial) as sampler:
+        return await sampler.sample()
 
 
 async def explain_put(cluster: ClusterHandle, key: bytes, value: bytes) -> Explanation:
@@ -128,6 +135,7 @@ def _explain(
         elif code in (Code.UNKNOWN_OUTCOME, Code.DEADLINE_EXCEEDED):
             summary = "The outcome is unknown: no majority acknowledged the entry in time, but it may yet be committed."
     absent = result.timeline.absences
+    late = result.timeline.late
     return Explanation(
         hash=f"{xxh3_64_intdigest(routing_key(key)):016x}",
         shard=result.shard.shard,
@@ -137,7 +145,8 @@ def _explain(
         steps=result.timeline.finish(request, reply),
         majority=[] if error else result.timeline.majority,
         absent=absent,
-        summary=" ".join([summary, *(f"{sentence}." for sentence in absent.values())]),
+        late=late,
+        summary=" ".join([summary, *(f"{sentence}." for sentence in (late | absent).values())]),
         error=error,
         version=0 if error else version,
         value=value,
@@ -168,9 +177,7 @@ async def _open_shard(cluster: ClusterHandle, key: bytes) -> AsyncIterator[_Shar
     """Ask all nodes about the key's shard, and connect to its replicas."""
     async with Sampler(cluster.addresses, timeout_s=POLL_TIMEOUT_S, dial=cluster.dial) as sampler:
         sample = await sampler.sample()
-    if not sample.shards:
-        problem = "no node reports its state; see `tenfold status`, and check that you have admin rights"
-        raise TenfoldError(Code.UNREACHABLE, problem)
+    require_shard_map(sample)
     shard = sample.shards[shard_of(key, len(sample.shards) - 1)]
     nodes = [node for node in sample.nodes if any(replica.node == node.node for replica in shard.replicas)]
     async with AsyncExitStack() as stack:

@@ -9,6 +9,7 @@ from enum import StrEnum
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.cluster.telemetry.samples import NodeState
 from tenfold.proto.gen.explain_pb2 import Observation, ObserveRequest
 
 START_TIMEOUT_S = 5.0
@@ -22,6 +23,9 @@ class Gap(StrEnum):
     SILENT = "does not respond"
     OLD_RELEASE = "runs an older release"
     NO_REPLICA = "has no working replica of this shard"
+
+
+GAPS_BY_STATE = {NodeState.DOWN: Gap.DOWN, NodeState.UNRESPONSIVE: Gap.SILENT}
 
 
 def gap_of(error: Exception) -> Gap:

@@ -60,6 +60,8 @@ class Timeline:
         """The replicas that had stored the write when it was committed, or that confirmed the read."""
         self.absences: dict[str, str] = {}
         """A sentence for each follower whose answer has not arrived."""
+        self.late: dict[str, str] = {}
+        """A sentence for each follower whose answer arrived after the reply."""
         self._node = node
         self._followers = followers
         self._call = call
@@ -105,6 +107,8 @@ class Timeline:
                 self._add("ack", answer, f"has the confirmation of {follower}", since=sent, peer=follower)
                 if answer.time_s <= self._call.replied_s:
                     self.majority.append(follower)
+                else:
+                    self._note_late(follower, sent, answer)
             else:
                 self.absences[follower] = self._describe_absence(follower)
         self.majority.sort()
@@ -136,9 +140,12 @@ class Timeline:
             return
         appended = _first(remote, Observation.APPENDED, lambda append: append.index >= index)
         detail = f" ({follower} {self._gaps[follower]}, so its steps are unknown)" if follower in self._gaps else ""
+        shares = ""
         if received and appended and synced:
             network_s = max(0.0, (answer.time_s - sent.time_s) - (synced.time_s - received.time_s))
             detail = f" ({network_s * 1000:.2f} ms of the round trip were spent between the nodes)"
+            shares = f", with {_ms(appended.time_s, synced.time_s):.1f} ms for its fsync"
+            shares += f" and {network_s * 1000:.1f} ms between the nodes"
             for kind, start, end, text in (
                 ("append", received, appended, "appends the entry to its log"),
                 ("fsync", appended, synced, "has written and fsynced the entry, and acknowledges it"),
@@ -148,6 +155,13 @@ class Timeline:
                 at_ms = _ms(self._call.received_s, at_s)
                 self.steps.append(Step(follower, kind, at_ms, text, _ms(start.time_s, end.time_s), is_estimate=True))
         self._add("ack", answer, f"has the acknowledgement of {follower}{detail}", since=sent, peer=follower)
+        if answer.time_s > self._call.replied_s:
+            self._note_late(follower, sent, answer, shares)
+
+    def _note_late(self, follower: str, sent: Observation, answer: Observation, shares: str = "") -> None:
+        asked = "was asked only after the reply, and " if sent.time_s > self._call.replied_s else ""
+        took = f"took {_ms(sent.time_s, answer.time_s):.1f} ms to answer"
+        self.late[follower] = f"The reply did not wait for {follower}, which {asked}{took}{shares}"
 
     def _describe_absence(self, follower: str) -> str:
         if (gap := self._gaps.get(follower)) not in (None, Gap.OLD_RELEASE):

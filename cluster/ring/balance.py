@@ -64,10 +64,14 @@ class RingPreference:
 
     def includes(self, shard: int, node: str) -> bool:
         """Return whether the ring prefers `node` for `shard`."""
+        return node in self.first_nodes(shard)
+
+    def first_nodes(self, shard: int) -> Sequence[str]:
+        """Return as many nodes as a shard has replicas, clockwise from the start of its range."""
         if shard not in self._first_nodes and self._ring is not None:
             start, _ = hash_range(shard, self._shards)
             self._first_nodes[shard] = list(islice(self._ring.walk(start), self._replicas))
-        return node in self._first_nodes.get(shard, ())
+        return self._first_nodes.get(shard, ())
 
 
 class Assignment:
@@ -230,6 +234,19 @@ def _best_shard_to_move(assignment: Assignment, source: str, to: str) -> int | N
     prefers = assignment.preference.includes
     # Best is a shard that the ring places on `to`, then one that it does not place on `source`.
     return min(movable, key=lambda shard: (not prefers(shard, to), prefers(shard, source), shard), default=None)
+
+
+def explain_balancing(assignment: Assignment, move: ReplicaMove) -> str:
+    """Say why `balance_replicas` chose the move that it has just yielded. This follows `_best_shard_to_move`."""
+    shard, _, source, to = move
+    loads = f"{source} had {assignment.load[source] + 1} replicas, and {to} only {assignment.load[to] - 1}."
+    preference = assignment.preference
+    ring = f"Clockwise from this shard, the hash ring first meets {', '.join(preference.first_nodes(shard))}"
+    if preference.includes(shard, to):
+        return f"{loads} {ring}, so {to} should hold it."
+    if not preference.includes(shard, source):
+        return f"{loads} {ring}, so {source} need not hold it."
+    return f"{loads} The hash ring favours none of the shards that could move, so the first of them does."
 
 
 def balance_leaders(assignment: Assignment) -> dict[int, list[str]]:

@@ -17,7 +17,7 @@ is a reason why a needed move is impossible.
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -30,6 +30,7 @@ from tenfold.cluster.ring.balance import (
     RingPreference,
     balance_leaders,
     balance_replicas,
+    explain_balancing,
     spread_zones,
 )
 from tenfold.cluster.ring.shard_map import (
@@ -66,7 +67,8 @@ class MoveReason(StrEnum):
 class Move:
     """A new replica on the node `to` that replaces the replica with the id `replaces` on the node `source`.
 
-    If `replaces` is NO_REPLICA, the move only adds a replica. If `to` is empty, it only removes one.
+    If `replaces` is NO_REPLICA, the move only adds a replica. If `to` is empty, it only removes one. `why` says
+    in sentences why a rebalance chose this move.
     """
 
     shard: int
@@ -74,6 +76,7 @@ class Move:
     source: str
     to: str
     reason: MoveReason
+    why: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,8 +185,11 @@ class _PlanBuilder:
             self._evacuate(shard, MemberState.LEAVING, MoveReason.DRAIN)
         orders: dict[int, list[str]] = {}
         if rebalance:
-            for replica_move in (*spread_zones(self.assignment), *balance_replicas(self.assignment)):
-                self._moves.append(Move(*replica_move, MoveReason.REBALANCE))
+            for move in spread_zones(self.assignment):
+                why = f"{move.source} shared its zone with another replica of this shard."
+                self._moves.append(Move(*move, MoveReason.REBALANCE, why))
+            for move in balance_replicas(self.assignment):
+                self._moves.append(Move(*move, MoveReason.REBALANCE, explain_balancing(self.assignment, move)))
             orders = balance_leaders(self.assignment)
         self._moves.sort(key=lambda move: list(MoveReason).index(move.reason))
         return Plan(self._moves, "; ".join(self._obstacles), orders)

@@ -22,6 +22,7 @@ class Category(StrEnum):
 LEADER_ELECTED = "leader elected"
 MEMBER_ADDED = "member added"
 MEMBER_REMOVED = "member removed"
+MOVE_STARTED = "move started"
 NODE_DOWN = "node down"
 NODE_UNRESPONSIVE = "node unresponsive"
 NODE_BACK = "node back"
@@ -36,6 +37,7 @@ SENTENCES = {
     "member": "{member} is now {state} in the shard map (was {was})",
     MEMBER_ADDED: "{member} joined the cluster",
     MEMBER_REMOVED: "{member} was removed from the cluster",
+    MOVE_STARTED: "{to} gets a replica of shard {shard} ({reason})",
     "replica dropped": "{node} dropped its replica of shard {shard}",
     "replica quarantined": "{node} quarantined its replica of shard {shard}: {reason}",
     "voters changed": "The voters of shard {shard} are now {voters}",

@@ -11,7 +11,7 @@ and must then be replaced.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -20,8 +20,9 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Channel, ChannelBroken, Clock, Dial
-from tenfold.cluster.ring.placement import Plan, Planner, ReplicaKey
+from tenfold.cluster.ring.placement import Move, Plan, Planner, ReplicaKey
 from tenfold.cluster.ring.shard_map import is_changing
+from tenfold.cluster.telemetry.events import MOVE_STARTED, Category
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.meta_leader import MetaLeader
@@ -209,7 +210,7 @@ class PlacementDriver:
         """Propose the commands in order, until leadership is lost. A later round replans those that fail."""
         for command in decision.commands:
             try:
-                await self._meta.propose(command)
+                result = await self._meta.propose(command)
             except TenfoldError as error:
                 if error.code is not Code.MAP_CHANGED:
                     log.info("placement command refused", command=command.WhichOneof("command"), reason=error.message)
@@ -217,6 +218,8 @@ class PlacementDriver:
                     return
             else:
                 log.info("done", **_log_fields(command))
+                if command.HasField("add_replica"):
+                    _log_move(command.add_replica, decision.waiting, result.epoch)
 
     async def _poll_members(self, shard_map: meta_pb2.ShardMap) -> list[node_pb2.StatusReply]:
         """Return the status of this node and of every reachable member that replies."""
@@ -261,6 +264,14 @@ class PlacementDriver:
         unneeded = [node for node in self._channels if node not in nodes]
         for node in unneeded:
             await self._channels.pop(node).channel.close()
+
+
+def _log_move(command: meta_pb2.AddReplica, planned: Iterable[Move], epoch: int) -> None:
+    """Log the event for the planned move that a command has started."""
+    started = (command.shard, command.node, command.replaces)
+    move = next(move for move in planned if (move.shard, move.to, move.replaces) == started)
+    fields = {"shard": move.shard, "source": move.source, "to": move.to, "reason": move.reason.value, "why": move.why}
+    log.info(MOVE_STARTED, category=Category.MEMBERSHIP, epoch=epoch, **fields)
 
 
 def _log_fields(command: meta_pb2.MetaCommand) -> dict[str, object]:

@@ -267,6 +267,7 @@ class Reconciler:
             return
         try:
             if isinstance(step, HandOver):
+                replica.elections.note_transfer(step.target, "its own replica is being moved away")
                 core.transfer_leadership(step.target)
             else:
                 core.propose_configuration(step)
@@ -306,6 +307,7 @@ class Reconciler:
             return False
         del self._ready_leaders[shard]  # If the transfer fails, wait again before retrying.
         log.info("transferring leadership to the preferred leader", shard=shard, replica=target)
+        replica.elections.note_transfer(target, "the shard map prefers that node, to spread the leaders evenly")
         core.transfer_leadership(target)
         replica.mark_dirty()
         return True

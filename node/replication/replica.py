@@ -27,6 +27,7 @@ from tenfold.cluster.raft.state import NEVER
 from tenfold.cluster.ring.shard_map import voters
 from tenfold.cluster.types import META_SHARD, EntryKind, Role
 from tenfold.node.replication.catch_up import CatchUpThrottle
+from tenfold.node.replication.elections import ELECTION_KINDS, ElectionHistory
 from tenfold.node.replication.executor import RUN_SLICES, LeaderExecutor
 from tenfold.node.replication.freshness import Freshness
 from tenfold.node.replication.observer import Observer
@@ -98,6 +99,7 @@ class Replica:
         self.listeners: list[Callable[[Proposal], None]] = []  # Called with each proposal just before it is queued.
         self.writers: list[Callable[[], None]] = []  # Called before each step, so that they can propose in time.
         self.observers: list[Observer] = []  # Empty unless `tenfold explain` is running.
+        self.elections = ElectionHistory(core, lambda peer: self.node_of.get(peer, ""), now, limits.tick_ms)
 
         self._on_dirty = on_dirty
         self._inbox: list[Message] = []
@@ -318,6 +320,7 @@ class Replica:
             core.wake()
             core.peer_disconnected(self._disconnected.pop())
         self.freshness.update()
+        self.elections.observe()
         self._handle_role_change()
         if self.leading:
             self.clock.wall_ms = wall_ms
@@ -343,6 +346,9 @@ class Replica:
         core = self.core
         inbox, self._inbox = self._inbox, []
         for message in inbox:
+            if message.kind in ELECTION_KINDS:
+                self.elections.step(message)
+                continue
             core.step(message)
             is_from_leader = message.sender == core.leader and message.term == core.term
             # In these messages `hint_index` is the leader's commit index. A leader that has not heard from a quorum
@@ -387,8 +393,10 @@ class Replica:
             self._process_inbox(now)
         was_quiescent = core.quiescent
         core.tick(ticks)
-        if not was_quiescent and core.has_ready():
-            self.mark_dirty()
+        if not was_quiescent:
+            self.elections.observe()
+            if core.has_ready():
+                self.mark_dirty()
         if self.leading:
             if not core.quiescent:
                 self._tick_throttle(ticks)

@@ -11,10 +11,12 @@ from tenfold.cluster.validation import require_in_range
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.observer import Observer
 from tenfold.node.replication.replica import Replica
+from tenfold.node.services.inspection import report_replica
 from tenfold.node.services.node_service import CallContext, NodeService
-from tenfold.proto.gen.explain_pb2 import Observations, ObserveRequest, TimedCall
+from tenfold.proto.gen.explain_pb2 import InspectRequest, Observations, ObserveRequest, ReplicaReport, TimedCall
 from tenfold.proto.gen.node_pb2 import CallRequest
 
+ENTRIES_MAX = 256
 SEND_EVERY_S = 0.05
 OBSERVE_S_MAX = 60.0
 """An observer is removed after this long, even if its client has stopped reading."""
@@ -58,6 +60,11 @@ class ExplainService:
         reply = await self._node_service.call(request, context)
         replied_s = self._clock.monotonic()
         return TimedCall(reply=reply, received_s=received_s, replied_s=replied_s, peers_up=self._peers_up(), term=term)
+
+    async def inspect(self, request: InspectRequest, context: object) -> ReplicaReport:
+        """Describe the shard's local replica."""
+        require_in_range("indexes", len(request.indexes), 0, ENTRIES_MAX)
+        return report_replica(self._replica(request.shard), request)
 
     def _replica(self, shard: int) -> Replica:
         replica = self._shards.replicas.get(shard)

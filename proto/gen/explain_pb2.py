@@ -25,13 +25,19 @@ _sym_db = _symbol_database.Default()
 from tenfold.proto.gen import node_pb2 as tenfold_dot_proto_dot_gen_dot_node__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ftenfold/proto/gen/explain.proto\x12\ntenfold.v1\x1a\x1ctenfold/proto/gen/node.proto\"\x95\x02\n\x0bObservation\x12*\n\x04kind\x18\x01 \x01(\x0e\x32\x1c.tenfold.v1.Observation.Kind\x12\x0e\n\x06time_s\x18\x02 \x01(\x01\x12\r\n\x05peers\x18\x03 \x03(\t\x12\x13\n\x0b\x66irst_index\x18\x04 \x01(\x04\x12\r\n\x05index\x18\x05 \x01(\x04\x12\x0c\n\x04term\x18\x06 \x01(\x04\x12\r\n\x05stamp\x18\x07 \x01(\x04\x12\x14\n\x0cis_rejection\x18\x08 \x01(\x08\"d\n\x04Kind\x12\x08\n\x04SENT\x10\x00\x12\x0c\n\x08RECEIVED\x10\x01\x12\x0c\n\x08\x41PPENDED\x10\x02\x12\n\n\x06SYNCED\x10\x03\x12\r\n\tCOMMITTED\x10\x04\x12\x0b\n\x07\x41PPLIED\x10\x05\x12\x0e\n\nREAD_INDEX\x10\x06\"\x1f\n\x0eObserveRequest\x12\r\n\x05shard\x18\x01 \x01(\r\"=\n\x0cObservations\x12-\n\x0cobservations\x18\x01 \x03(\x0b\x32\x17.tenfold.v1.Observation\"x\n\tTimedCall\x12$\n\x05reply\x18\x01 \x01(\x0b\x32\x15.tenfold.v1.CallReply\x12\x12\n\nreceived_s\x18\x02 \x01(\x01\x12\x11\n\treplied_s\x18\x03 \x01(\x01\x12\x10\n\x08peers_up\x18\x04 \x03(\t\x12\x0c\n\x04term\x18\x05 \x01(\x04\x32\x84\x01\n\x07\x45xplain\x12\x41\n\x07Observe\x12\x1a.tenfold.v1.ObserveRequest\x1a\x18.tenfold.v1.Observations0\x01\x12\x36\n\x04Time\x12\x17.tenfold.v1.CallRequest\x1a\x15.tenfold.v1.TimedCallb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1ftenfold/proto/gen/explain.proto\x12\ntenfold.v1\x1a\x1ctenfold/proto/gen/node.proto\"\x95\x02\n\x0bObservation\x12*\n\x04kind\x18\x01 \x01(\x0e\x32\x1c.tenfold.v1.Observation.Kind\x12\x0e\n\x06time_s\x18\x02 \x01(\x01\x12\r\n\x05peers\x18\x03 \x03(\t\x12\x13\n\x0b\x66irst_index\x18\x04 \x01(\x04\x12\r\n\x05index\x18\x05 \x01(\x04\x12\x0c\n\x04term\x18\x06 \x01(\x04\x12\r\n\x05stamp\x18\x07 \x01(\x04\x12\x14\n\x0cis_rejection\x18\x08 \x01(\x08\"d\n\x04Kind\x12\x08\n\x04SENT\x10\x00\x12\x0c\n\x08RECEIVED\x10\x01\x12\x0c\n\x08\x41PPENDED\x10\x02\x12\n\n\x06SYNCED\x10\x03\x12\r\n\tCOMMITTED\x10\x04\x12\x0b\n\x07\x41PPLIED\x10\x05\x12\x0e\n\nREAD_INDEX\x10\x06\"\x1f\n\x0eObserveRequest\x12\r\n\x05shard\x18\x01 \x01(\r\"=\n\x0cObservations\x12-\n\x0cobservations\x18\x01 \x03(\x0b\x32\x17.tenfold.v1.Observation\"x\n\tTimedCall\x12$\n\x05reply\x18\x01 \x01(\x0b\x32\x15.tenfold.v1.CallReply\x12\x12\n\nreceived_s\x18\x02 \x01(\x01\x12\x11\n\treplied_s\x18\x03 \x01(\x01\x12\x10\n\x08peers_up\x18\x04 \x03(\t\x12\x0c\n\x04term\x18\x05 \x01(\x04\"\xc7\x02\n\x08\x43\x61mpaign\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\r\n\x05\x63\x61use\x18\x02 \x01(\t\x12\x0f\n\x07\x62\x65gan_s\x18\x03 \x01(\x01\x12\x0e\n\x06voters\x18\x04 \x03(\t\x12\x35\n\tpre_votes\x18\x05 \x03(\x0b\x32\".tenfold.v1.Campaign.PreVotesEntry\x12\x13\n\x0bhas_started\x18\x06 \x01(\x08\x12.\n\x05votes\x18\x07 \x03(\x0b\x32\x1f.tenfold.v1.Campaign.VotesEntry\x12\r\n\x05won_s\x18\x08 \x01(\x01\x12\x13\n\x0bis_transfer\x18\t \x01(\x08\x1a/\n\rPreVotesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x08:\x02\x38\x01\x1a,\n\nVotesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x08:\x02\x38\x01\"c\n\x06\x42\x61llot\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x11\n\tcandidate\x18\x02 \x01(\t\x12\x13\n\x0bis_pre_vote\x18\x03 \x01(\x08\x12\x12\n\nis_granted\x18\x04 \x01(\x08\x12\x0f\n\x07refusal\x18\x05 \x01(\t\"t\n\nLeadership\x12\x0c\n\x04term\x18\x01 \x01(\x04\x12\x0e\n\x06leader\x18\x02 \x01(\t\x12\x0f\n\x07since_s\x18\x03 \x01(\x01\x12\x11\n\tsuccessor\x18\x04 \x01(\t\x12\x17\n\x0ftransfer_reason\x18\x05 \x01(\t\x12\x0b\n\x03\x65nd\x18\x06 \x01(\t\"\x9b\x01\n\x0f\x45lectionRecords\x12\r\n\x05now_s\x18\x01 \x01(\x01\x12\'\n\tcampaigns\x18\x02 \x03(\x0b\x32\x14.tenfold.v1.Campaign\x12#\n\x07\x62\x61llots\x18\x03 \x03(\x0b\x32\x12.tenfold.v1.Ballot\x12+\n\x0bleaderships\x18\x04 \x03(\x0b\x32\x16.tenfold.v1.Leadership\"5\n\x08LogEntry\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x0c\n\x04text\x18\x03 \x01(\t\";\n\tKeySample\x12\r\n\x05\x63ount\x18\x01 \x01(\x04\x12\x10\n\x08has_more\x18\x02 \x01(\x08\x12\r\n\x05\x66irst\x18\x03 \x03(\t\"[\n\x0eInspectRequest\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0f\n\x07indexes\x18\x02 \x03(\x04\x12\x16\n\x0ewith_elections\x18\x03 \x01(\x08\x12\x11\n\twith_keys\x18\x04 \x01(\x08\"\x8c\x03\n\rReplicaReport\x12\x0c\n\x04role\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x12\n\nbase_index\x18\x03 \x01(\x04\x12\x12\n\nlast_index\x18\x04 \x01(\x04\x12\x15\n\rdurable_index\x18\x05 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x06 \x01(\x04\x12\x15\n\rapplied_index\x18\x07 \x01(\x04\x12\x42\n\rmatch_indexes\x18\x08 \x03(\x0b\x32+.tenfold.v1.ReplicaReport.MatchIndexesEntry\x12%\n\x07\x65ntries\x18\t \x03(\x0b\x32\x14.tenfold.v1.LogEntry\x12.\n\telections\x18\n \x01(\x0b\x32\x1b.tenfold.v1.ElectionRecords\x12#\n\x04keys\x18\x0b \x01(\x0b\x32\x15.tenfold.v1.KeySample\x1a\x33\n\x11MatchIndexesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\xc6\x01\n\x07\x45xplain\x12\x41\n\x07Observe\x12\x1a.tenfold.v1.ObserveRequest\x1a\x18.tenfold.v1.Observations0\x01\x12\x36\n\x04Time\x12\x17.tenfold.v1.CallRequest\x1a\x15.tenfold.v1.TimedCall\x12@\n\x07Inspect\x12\x1a.tenfold.v1.InspectRequest\x1a\x19.tenfold.v1.ReplicaReportb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'tenfold.proto.gen.explain_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
+  _globals['_CAMPAIGN_PREVOTESENTRY']._loaded_options = None
+  _globals['_CAMPAIGN_PREVOTESENTRY']._serialized_options = b'8\001'
+  _globals['_CAMPAIGN_VOTESENTRY']._loaded_options = None
+  _globals['_CAMPAIGN_VOTESENTRY']._serialized_options = b'8\001'
+  _globals['_REPLICAREPORT_MATCHINDEXESENTRY']._loaded_options = None
+  _globals['_REPLICAREPORT_MATCHINDEXESENTRY']._serialized_options = b'8\001'
   _globals['_OBSERVATION']._serialized_start=78
   _globals['_OBSERVATION']._serialized_end=355
   _globals['_OBSERVATION_KIND']._serialized_start=255
@@ -42,6 +48,28 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_OBSERVATIONS']._serialized_end=451
   _globals['_TIMEDCALL']._serialized_start=453
   _globals['_TIMEDCALL']._serialized_end=573
-  _globals['_EXPLAIN']._serialized_start=576
-  _globals['_EXPLAIN']._serialized_end=708
+  _globals['_CAMPAIGN']._serialized_start=576
+  _globals['_CAMPAIGN']._serialized_end=903
+  _globals['_CAMPAIGN_PREVOTESENTRY']._serialized_start=810
+  _globals['_CAMPAIGN_PREVOTESENTRY']._serialized_end=857
+  _globals['_CAMPAIGN_VOTESENTRY']._serialized_start=859
+  _globals['_CAMPAIGN_VOTESENTRY']._serialized_end=903
+  _globals['_BALLOT']._serialized_start=905
+  _globals['_BALLOT']._serialized_end=1004
+  _globals['_LEADERSHIP']._serialized_start=1006
+  _globals['_LEADERSHIP']._serialized_end=1122
+  _globals['_ELECTIONRECORDS']._serialized_start=1125
+  _globals['_ELECTIONRECORDS']._serialized_end=1280
+  _globals['_LOGENTRY']._serialized_start=1282
+  _globals['_LOGENTRY']._serialized_end=1335
+  _globals['_KEYSAMPLE']._serialized_start=1337
+  _globals['_KEYSAMPLE']._serialized_end=1396
+  _globals['_INSPECTREQUEST']._serialized_start=1398
+  _globals['_INSPECTREQUEST']._serialized_end=1489
+  _globals['_REPLICAREPORT']._serialized_start=1492
+  _globals['_REPLICAREPORT']._serialized_end=1888
+  _globals['_REPLICAREPORT_MATCHINDEXESENTRY']._serialized_start=1837
+  _globals['_REPLICAREPORT_MATCHINDEXESENTRY']._serialized_end=1888
+  _globals['_EXPLAIN']._serialized_start=1891
+  _globals['_EXPLAIN']._serialized_end=2089
 # @@protoc_insertion_point(module_scope)

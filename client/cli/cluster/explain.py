@@ -1,4 +1,4 @@
-"""`tenfold explain`, which shows the way of one write or read through the replicas of its shard."""
+"""`tenfold explain`, which shows the way of one request, the logs and elections of a shard, and moved replicas."""
 
 from __future__ import annotations
 
@@ -11,21 +11,25 @@ import typer
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
 from tenfold.client.cli.commands.kv import Consistency, Key
 from tenfold.client.cli.lookup import open_cluster
-from tenfold.client.cli.output import Exit, Output
+from tenfold.client.cli.output import Exit, Output, render_table
 from tenfold.client.cli.typer_classes import Group
 from tenfold.client.cli.values import bytes_field, parse_text_or_stdin
 from tenfold.cluster.errors import Code
 
 if TYPE_CHECKING:
     from tenfold.cluster.explain.explainer import Explanation
+    from tenfold.cluster.explain.moves import Arrival, Keys
+    from tenfold.cluster.explain.shard import LogCell, ShardExplanation
+    from tenfold.cluster.handle import ClusterHandle
 
 SUMMARY_COLUMNS = 100
 VALUE_BYTES_SHOWN = 200
+HASH_DIGITS_SHOWN = 8
 UNKNOWN_OUTCOMES = (Code.UNKNOWN_OUTCOME.name, Code.DEADLINE_EXCEEDED.name)
 
 app = typer.Typer()
 group = typer.Typer()
-app.add_typer(group, name="explain", cls=Group, help="Show each step of one write or read, with measured times.")
+app.add_typer(group, name="explain", cls=Group, help="Show the steps of a write, a read, an election or a move.")
 
 
 @command(group)
@@ -67,6 +71,79 @@ async def get(
 
     async with open_cluster(directory) as cluster:
         return _report(output, await explain_get(cluster, key, consistency, node))
+
+
+@command(group)
+async def shard(
+    cluster: ClusterHandle,
+    output: Output,
+    number: Annotated[int, typer.Argument(metavar="SHARD", help="The shard's number. 0 is the metadata shard.")],
+) -> None:
+    """Show the logs of a shard's replicas side by side, and its latest elections with their causes and votes.
+
+    It needs admin rights.
+    """
+    from tenfold.cluster.explain.explainer import take_sample
+    from tenfold.cluster.explain.shard import explain_shard
+
+    explanation = await explain_shard(await take_sample(cluster), cluster.dial, number)
+    output.result(msgspec.to_builtins(explanation), _format_shard(explanation))
+
+
+@command(group)
+async def moves(cluster: ClusterHandle, output: Output) -> None:
+    """Show which shards and keys have moved to each node, and why those.
+
+    It needs admin rights.
+    """
+    from tenfold.cluster.explain.explainer import take_sample
+    from tenfold.cluster.explain.moves import explain_moves
+
+    sample = await take_sample(cluster)
+    arrivals = await explain_moves(sample, cluster.dial, sample.events)
+    text = "\n\n".join(map(_format_arrival, arrivals)) or "No running node remembers a move. Try `tenfold node add`."
+    output.result({"nodes": msgspec.to_builtins(arrivals)}, text)
+
+
+def _format_shard(explanation: ShardExplanation) -> str:
+    contents = (
+        "the keys whose hashes are {} to {}".format(*explanation.hashes) if explanation.hashes else "the shard map"
+    )
+    headings = [
+        f"{replica.node} {replica.absence or f'({replica.role}, term {replica.term})'}"
+        for replica in explanation.replicas
+    ]
+    rows = [[row.index, *map(_format_cell, row.cells)] for row in explanation.log]
+    lines = [f"Shard {explanation.shard} stores {contents}.", "", render_table(["ENTRY", *headings], rows)]
+    for election in reversed(explanation.elections):
+        age = "" if election.age_s is None else f", {election.age_s:,.0f} s ago"
+        lines += ["", f"Term {election.term}, candidate {election.candidate}: {election.outcome}{age}"]
+        lines.append(textwrap.fill(election.summary, SUMMARY_COLUMNS))
+        lines += [f"    {step.node} {step.text}" for step in election.steps]
+    return "\n".join(lines)
+
+
+def _format_cell(cell: LogCell) -> str:
+    if not cell.term:
+        return f"({cell.state})"
+    return f"term {cell.term}: {cell.text}" + ("" if cell.state == "committed" else f" ({cell.state})")
+
+
+def _format_arrival(arrival: Arrival) -> str:
+    lines = [textwrap.fill(arrival.summary, SUMMARY_COLUMNS)]
+    for move in arrival.moves:
+        hashes = " to ".join(bound[:HASH_DIGITS_SHOWN] for bound in move.hashes) or "none"
+        source = f"from {move.source}" if move.source else "an additional replica"
+        lines += ["", f"Shard {move.shard} (hashes {hashes}), {source}: {move.state}"]
+        lines += [f"    {line}" for line in (*_format_keys(move.keys), move.why)]
+    return "\n".join(lines)
+
+
+def _format_keys(keys: Keys | None) -> list[str]:
+    if keys is None:
+        return []
+    examples = f", such as {', '.join(keys.first)}" if keys.first else ""
+    return [f"Keys: {'at least ' if keys.has_more else ''}{keys.count:,}{examples}"]
 
 
 def _report(output: Output, explanation: Explanation) -> int:

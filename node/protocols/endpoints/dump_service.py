@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from pathlib import Path
 
 import msgspec
 
+from tenfold.client.dump import BROWSED_CHARACTERS_MAX, BROWSED_MAX, BROWSED_SERVICES, Record
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.types import META_SHARD
 from tenfold.node import engines
 from tenfold.node.engines.two_phase_commit.recovery import finish_now
 from tenfold.node.late_imports import load_module
 from tenfold.node.protocols.endpoints.registry import PROTOCOLS_PACKAGE, Endpoints
 from tenfold.node.replication.replica import Replica
-from tenfold.proto.gen.dump_pb2 import DumpReadReply, DumpReadRequest, DumpSettleReply, DumpSettleRequest
+from tenfold.proto.gen.dump_pb2 import (
+    BrowsedRecord,
+    BrowseReply,
+    BrowseRequest,
+    DumpReadReply,
+    DumpReadRequest,
+    DumpSettleReply,
+    DumpSettleRequest,
+)
 
 RECORDS_PER_TURN = 200
 """A dump yields to the event loop after this many records."""
@@ -65,10 +77,65 @@ class DumpService:
             await collect(f"{engines.__name__}.{name}")
         return reply if source.replicas == self._led_replicas() else DumpReadReply()
 
+    async def browse(self, request: BrowseRequest, context: object) -> BrowseReply:
+        """Count one service's records in the shards that this node leads, and return the first ones of a resource.
+
+        The caller must know that some node uses the service's protocol, because this starts it here too. Raises
+        InvalidArgument for an unknown service, and if the records exceed a limit.
+        """
+        if request.service not in BROWSED_SERVICES:
+            raise invalid("service", f"is unknown; choose from {', '.join(BROWSED_SERVICES)}")
+        replicas = self._led_replicas()
+        counts = Counter[str]()
+        records: list[Record] = []
+        has_resource = request.HasField("resource")
+        async for record in self._read_service(request.service, replicas):
+            if not has_resource and record.resource.startswith(request.prefix):
+                counts[record.resource] += 1
+            elif has_resource and record.resource == request.resource and record.key.startswith(request.prefix):
+                counts[record.resource] += 1
+                records.append(record)
+                if len(records) > 2 * BROWSED_MAX:
+                    records = _first_by_key(records)
+        return BrowseReply(
+            shards=[replica.shard for replica in replicas],
+            counts=dict(sorted(counts.items())[:BROWSED_MAX]),
+            records=map(_shorten, _first_by_key(records)),
+        )
+
+    async def _read_service(self, service: str, replicas: list[Replica]) -> AsyncIterator[Record]:
+        """Yield the records of one of the BROWSED_SERVICES, and let other tasks run meanwhile."""
+        await load_module("tenfold.node.engines.dump_source")
+        from tenfold.node.engines import dump_source
+
+        layer, _, name = BROWSED_SERVICES[service].partition(".")
+        if layer == "protocols":
+            await self._endpoints.start_and_wait(name)
+        module = await load_module(f"tenfold.node.{layer}.{name}.dump")
+        count = 0
+        async with aclosing(module.dump(dump_source.DumpSource(self._endpoints, replicas))) as records:
+            async for record in records:
+                count += 1
+                if count > dump_source.RECORDS_MAX:
+                    raise dump_source.too_much_data()
+                if count % RECORDS_PER_TURN == 0:
+                    await asyncio.sleep(0)
+                if record.service == service:
+                    yield record
+
     def _led_replicas(self) -> list[Replica]:
         """Return the data shards that this node leads, and in which it has applied the entries of earlier leaders."""
         replicas = self._endpoints.node.shards.led_replicas() if self._endpoints.is_open else []
         return [replica for replica in replicas if replica.shard != META_SHARD and replica.clock.running]
+
+
+def _first_by_key(records: list[Record]) -> list[Record]:
+    return sorted(records, key=lambda record: record.key)[:BROWSED_MAX]
+
+
+def _shorten(record: Record) -> BrowsedRecord:
+    value = msgspec.json.format(msgspec.json.encode(record.value), indent=0).decode()
+    return BrowsedRecord(key=record.key[:BROWSED_CHARACTERS_MAX], value=value[:BROWSED_CHARACTERS_MAX])
 
 
 def protocols_with_dump() -> list[str]:
