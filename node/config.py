@@ -31,7 +31,7 @@ ADDRESS_PATTERN = re.compile(r".+:[0-9]{1,5}")
 
 
 PEER_HELLO_TLS_MS = 4000
-"""The time for connecting to another host, which takes up to nine round trips: two TLS connections and the Hello."""
+"""The time for connecting to another host, which takes up to five round trips: a TLS connection and the Hello."""
 CERTIFICATE_LIFETIME_S = 30 * 86_400.0
 CERTIFICATE_LIFETIME_S_MIN = 3.0
 CERTIFICATE_LIFETIME_S_MAX = 10 * 365 * 86_400.0

@@ -34,6 +34,7 @@ DESCRIPTOR_ATTEMPTS_MAX = 20
 PARTIAL_FRAME_PONG_S = 0.25  # well below any keepalive interval
 QUIET_CHECKS_MAX = 2
 """The peer is considered dead after this many liveness checks without receiving anything."""
+_PING = FRAME.pack(PING, 0)
 _PONG = FRAME.pack(PONG, 0)
 _END = FRAME.pack(END, 0)
 
@@ -106,7 +107,7 @@ class FrameStream(asyncio.Protocol):
             self._transport.abort()
             return
         if self._quiet_checks:
-            self._write_frame(PING, b"")
+            self._transport.write(_PING)
         self._quiet_checks += 1
         self._schedule_liveness_check()
 
@@ -150,7 +151,7 @@ class FrameStream(asyncio.Protocol):
         now = asyncio.get_running_loop().time()
         if now - self._acknowledged_at >= PARTIAL_FRAME_PONG_S:
             self._acknowledged_at = now
-            self._write_frame(PONG, b"")
+            self._transport.write(_PONG)
 
     def _handle_frame(self, kind: int, body: bytes) -> None:
         """Answer a ping, or queue a message, an error or the end of the stream (None) for `read`.
@@ -166,7 +167,7 @@ class FrameStream(asyncio.Protocol):
                 self._unread.append(message)
                 reader.set_result(None)
         elif kind == PING:
-            self._write_frame(PONG, b"")
+            self._transport.write(_PONG)
         elif kind == PONG:
             self._on_pong()
         else:

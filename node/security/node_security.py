@@ -33,7 +33,6 @@ from tenfold.cluster.wire.credentials import BEARER, Credentials
 from tenfold.cluster.wire.services import Method
 from tenfold.node.security.policy import Level, level_of
 from tenfold.node.transport.callers import Caller
-from tenfold.node.transport.peer_channel import PeerChannel
 
 if TYPE_CHECKING:
     import ssl
@@ -77,7 +76,6 @@ class NodeSecurity:
         self.recheck_streams: Callable[[], None] = lambda: None
         """Ends the open streams whose credential is no longer valid. The server of the node port sets it."""
         self._peer_credentials = Credentials(unix_socket=nodes_use_unix_socket)
-        self._raft_tls_context: ssl.SSLContext | None = None
 
     # -- TLS -----------------------------------------------------------------------------------------------------------
 
@@ -107,7 +105,7 @@ class NodeSecurity:
 
     def peer_dial(self, address: str) -> Channel:
         """Open a channel to another node, for Raft and placement."""
-        return PeerChannel(address, DEFAULT, self._peer_credentials, self._raft_tls_context)
+        return GrpcChannel(address, DEFAULT, self._peer_credentials)
 
     def client_dial(self, address: str) -> Channel:
         """Open a channel to a node for the Python client through which this node's own endpoints reach the data."""
@@ -229,7 +227,6 @@ class HostSecurity(NodeSecurity):
         settings.secret = self.secrets.secret
         self._address = address
         self._peer_credentials = Credentials(certificate.peer_tls, unix_socket=False)
-        self._raft_tls_context = self.peer_client_context()
         self._proof = ""  # The cached result of `ca_certificate_proof`, or "".
 
     def client_dial(self, address: str) -> Channel:

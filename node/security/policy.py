@@ -45,7 +45,6 @@ LEVELS = {
     "Chunk/Write": Level.BLOB_WRITER,
     "Node/Join": Level.NODE,
     "Peer": Level.NODE,
-    "RaftListener": Level.NODE,
     "Trust": Level.OWNER,
     "Trust/ReadSecrets": Level.SECRET,
 }

@@ -79,7 +79,6 @@ def create_server(handlers: Handlers, config: NodeConfig, security: NodeSecurity
             certificate.authority.certificate,
             lambda: certificate.current,
             security.ca_certificate_proof,
-            certificate.create_context(server_side=True, mutual=True),
             admits_own_user=not _is_exposed(config),
         )
     server = Server(handlers, address=config.address, limits=limits, listen=config.listen, gatekeeper=security, tls=tls)

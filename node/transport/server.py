@@ -41,7 +41,6 @@ from tenfold.node.transport.calls import CallMultiplexer
 from tenfold.node.transport.context import Context, GrpcServerStream, ServerStream
 from tenfold.node.transport.in_process import UnaryHandler
 from tenfold.node.transport.local import LocalServer
-from tenfold.node.transport.raft_listener import RAFT_STREAM, RaftListener
 from tenfold.node.transport.tls_port import BACKLOG, ServerTls, TlsPort
 
 PUBLIC_PACKAGE = "tenfold.api."
@@ -130,11 +129,6 @@ class Server:
         # Building the tables also fills `multiplexed_handlers` and `_local_routes`.
         tables = {_full_name(service): self._method_table(service, handler) for service, handler in handlers}
         self._services = list(tables)
-        self._raft_listener: RaftListener | None = None
-        if RAFT_STREAM.path in self._local_routes:
-            _, serve_raft_stream = self._local_routes[RAFT_STREAM.path]
-            self._raft_listener = RaftListener(serve_raft_stream, limits)
-            tables[_full_name("RaftListener")] = self._method_table("RaftListener", self._raft_listener)
         self._local_server = LocalServer(self._local_routes, limits)
         self._health: Any = health_aio.HealthServicer()
         self._server: Any = grpc.aio.server(options=options(limits))
@@ -159,8 +153,6 @@ class Server:
             raise OSError(errno.EINVAL, f"cannot listen on {self._listen}: it must be host:port") from None
         if self._tls_port is None:
             port = self._bind_plaintext(host, port)
-            if self._raft_listener is not None:
-                await self._raft_listener.start_plaintext(_bind_listener(host, 0))
             self._local_server.start(f"{self.address.rpartition(':')[0]}:{port}")
             await self._server.start()
         else:
@@ -169,8 +161,6 @@ class Server:
             self._plaintext_address = self._tls_port.plaintext_address
             self._local_server.start(self.address)
             await self._server.start()
-            if self._raft_listener is not None:
-                await self._raft_listener.start_tls(self._tls_port.raft_socket, self._tls_port.tls.raft_context)
             await self._tls_port.start(listener)
         for full_name in self._services:
             await self._health.set(full_name, health_pb2.HealthCheckResponse.SERVING)
@@ -195,8 +185,6 @@ class Server:
         if self._tls_port is not None:
             self._tls_port.stop_accepting()
         await asyncio.gather(self._local_server.stop(grace_s), self._server.stop(grace_s))
-        if self._raft_listener is not None:
-            await self._raft_listener.stop()
         if self._tls_port is not None:
             self._tls_port.close_connections()
 
@@ -282,8 +270,6 @@ class Server:
         The wrapper also rejects calls while the server is stopping.
         """
         limit = self._calls
-        if method.service == "RaftListener":  # The calls of clients may all be waiting for this peer to connect.
-            limit = _ConcurrencyLimit(limit.maximum, "peers connecting")
 
         async def serve(request: Any, context: Any) -> Any:
             """Run the handler unless the limit is reached or the server is stopping. Convert unexpected errors."""

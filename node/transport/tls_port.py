@@ -3,7 +3,7 @@
 gRPC's Python server either requires a certificate from every caller or from none. Nodes have certificates and clients
 do not. So gRPC listens on two Unix sockets, one of each kind, and this module relays each TCP connection to one of
 them, still encrypted. It chooses by the server name in the TLS ClientHello. That choice grants nothing: gRPC performs
-the handshake and verifies the caller. Raft streams go to a third socket in the same way (see raft_listener.py).
+the handshake and verifies the caller.
 
 A node that only this host can reach also relays plaintext from its own operating-system user, as in a local cluster.
 
@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 import socket
-import ssl
 from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
@@ -24,7 +23,6 @@ import grpc
 from tenfold.cluster.security.certificates import PEER_NAME, KeyPair
 from tenfold.cluster.security.discovery import CA_PATH, PROOF_PATH, format_reply
 from tenfold.cluster.security.local_user import is_own_user
-from tenfold.node.transport.raft_listener import RAFT_ALPN
 
 TLS_HANDSHAKE_RECORD = 0x16  # the first byte of every TLS connection
 TLS_HEADER_BYTES = 5  # the record's type, version and length
@@ -41,14 +39,12 @@ class ServerTls(NamedTuple):
 
     `ca_pem` is the certificate of the cluster's CA. A token normally contains its hash, but a short token does not.
     `proof` returns the value with which the holder of a short token verifies the CA instead (see `prove_certificate`).
-    `raft_context` accepts only other nodes, for their Raft streams.
     With `admits_own_user`, the node's own user may connect in plaintext over loopback.
     """
 
     ca_pem: bytes
     current_key_pair: Callable[[], KeyPair]
     proof: Callable[[], str]
-    raft_context: ssl.SSLContext
     admits_own_user: bool = False
 
 
@@ -64,7 +60,6 @@ class TlsPort:
         self.connections_max = connections_max
         self.peer_socket = _add_listener(grpc_server, tls, require_certificate=True)
         self.client_socket = _add_listener(grpc_server, tls, require_certificate=False)
-        self.raft_socket = f"\0tenfold-raft-{secrets.token_hex(16)}"
         self.plaintext_address: tuple[str, int] | None = None
         """Where gRPC serves plaintext, if it does. The server also checks the user of direct connections there."""
         if tls.admits_own_user:
@@ -187,15 +182,10 @@ class _AcceptedConnection(_Relay):
 
         The target is the socket for other nodes if the hello contains PEER_NAME, the server name that nodes ask for,
         and otherwise the socket for clients. A substring search is enough, because the choice grants nothing.
-        A hello that offers RAFT_ALPN goes to the Raft listener instead.
         """
         record_bytes = TLS_HEADER_BYTES + int.from_bytes(self._greeting[TLS_LENGTH_FIELD])
-        if len(self._greeting) < record_bytes:
-            return
-        is_peer = PEER_NAME.encode() in self._greeting
-        if is_peer and RAFT_ALPN.encode() in self._greeting:
-            self._relay_to(self._port.raft_socket)
-        else:
+        if len(self._greeting) >= record_bytes:
+            is_peer = PEER_NAME.encode() in self._greeting
             self._relay_to(self._port.peer_socket if is_peer else self._port.client_socket)
 
     def _relay_plaintext_of_own_user(self) -> None:

@@ -28,6 +28,8 @@ INTERNAL = re.compile(
 )
 """Like the client's context, the arguments or the receivers of these are objects that programs never hold."""
 NOW_SET_ON_INSTANCES = ("tenfold.client.lock_held:Held.lost",)
+UNSERVED_PROTOBUF = ("tenfold.v1.RaftListener", "tenfold.v1.LocateRequest", "tenfold.v1.LocateReply")
+"""Only the nodes of 0.4.0 call this service, and they do without it. test_rolling_upgrade.py shows that."""
 
 
 @pytest.fixture(scope="module", params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1"])
@@ -116,7 +118,10 @@ def test_every_released_command_accepts_the_same_arguments_and_options(release):
 
 
 def test_every_released_protobuf_field_keeps_its_number_and_type(release):
-    assert_no_breaks(release["protobuf"], surface.describe_protobuf(), protobuf_breaks)
+    released = {name: entry for name, entry in release["protobuf"].items() if name not in UNSERVED_PROTOBUF}
+    today = surface.describe_protobuf()
+    assert_no_breaks(released, today, protobuf_breaks)
+    assert today.keys().isdisjoint(UNSERVED_PROTOBUF)
 
 
 @pytest.mark.parametrize(

@@ -15,18 +15,28 @@ from tenfold.chaos.checkers.result import Verdict
 from tenfold.chaos.experiment import Options, run_on
 from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
+from tests.process.hosts.cluster import running_hosts
+from tests.process.hosts.network import why_unavailable
 
 pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
+COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
 
 
 @pytest.fixture
-def old_cluster(commit, tmp_path):
-    """Start three nodes with the code of a release, and yield their directory."""
-    archive, checkout, directory = (tmp_path / name for name in ("release.tar", commit, "cluster"))
+def checkout(commit, tmp_path):
+    """Return a directory with the code of a release."""
+    archive = tmp_path / "release.tar"
     subprocess.run(["git", "archive", "--output", archive, commit], cwd=REPOSITORY, check=True)
-    shutil.unpack_archive(archive, checkout)
+    shutil.unpack_archive(archive, tmp_path / commit)
+    return tmp_path / commit
+
+
+@pytest.fixture
+def old_cluster(checkout, tmp_path):
+    """Start three nodes with the code of a release, and yield their directory."""
+    directory = tmp_path / "cluster"
     up = [sys.executable, "-m", "tenfold", "up", "--nodes", "3", "--shards", "3", "--dir", directory]
     try:
         subprocess.run(up, cwd=checkout, env=os.environ | {"PYTHONPATH": str(checkout)}, check=True, timeout=LIMIT_S)
@@ -75,6 +85,30 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
     results = {"kv": result} if workloads == "kv" else result.loads
     verdicts = {workload: results[workload].verdict for workload in options.workloads}
     assert verdicts == dict.fromkeys(verdicts, Verdict.OK), [*outcome.check.violations, *outcome.check.undecided]
+
+
+@pytest.mark.parametrize("commit", ["8f1661e1"])
+def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, tmp_path):
+    if reason := why_unavailable():
+        pytest.skip(reason)
+    with running_hosts(tmp_path, checkout=checkout) as cluster:
+        assert {host.running_checkout() for host in cluster.hosts.values()} == {checkout}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+        load = cluster.client.start(sys.executable, COUNTERS, env=cluster.environment | cluster.login(), **pipes)
+
+        def check_counters():
+            load.stdin.write(b"\n")
+            assert load.stdout.readline() == b"ok\n"
+
+        check_counters()
+        for host in cluster.hosts.values():
+            host.stop()
+            check_counters()  # While n2 is down, every majority consists of an old node and a new one.
+            host.start()
+            cluster.wait_until_healthy()
+        load.stdin.close()
+        assert load.wait(LIMIT_S) == 0
+        assert {host.running_checkout() for host in cluster.hosts.values()} == {REPOSITORY}
 
 
 @pytest.mark.parametrize("commit", ["23879dc1"])

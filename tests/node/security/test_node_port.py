@@ -13,20 +13,16 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
-from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.certificates import NODE_NAME, PEER_NAME, create_authority, issue_certificate
 from tenfold.cluster.security.host_directory import Secrets
 from tenfold.cluster.security.identity import OWNER, SECRET, Identity, Kind
 from tenfold.cluster.types import Transport
-from tenfold.cluster.wire.channel import GrpcChannel, dial
+from tenfold.cluster.wire.channel import GrpcChannel, GrpcStream, dial
 from tenfold.cluster.wire.credentials import Credentials, Tls
-from tenfold.cluster.wire.frames import ClientFrameStream
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.node.security import certificate
-from tenfold.node.transport.http2 import Http2ClientStream
-from tenfold.node.transport.raft_listener import RAFT_ALPN, RAFT_STREAM
 from tenfold.proto.gen import node_pb2, peer_pb2, trust_pb2
 from tests.refused import refused
 
@@ -65,30 +61,6 @@ async def test_a_node_is_known_by_its_certificate(open_port, closing):
     body = os.urandom(3_000_000)  # more than the sockets buffer, so the relay has to pause
     assert (await call(channel, body)).replies[0].body == body
     assert port.callers == [NODE, NODE]
-
-
-@pytest.mark.parametrize("issuer", ["cluster", "foreign", None])
-async def test_the_raft_listener_needs_the_certificate_of_a_node(open_port, issuer, monkeypatch):
-    monkeypatch.setattr("tenfold.node.transport.server.GrpcServerStream", None)  # grpcio must not get the stream.
-    port = await open_port()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    if issuer:
-        authority = port.security.certificate.authority if issuer == "cluster" else create_authority("00" * 16)
-        context = certificate.NodeCertificate(authority, "n1", [], 3600).create_context(server_side=False, mutual=True)
-    context.load_verify_locations(port.security.ca_file)
-    context.set_alpn_protocols(["h2", RAFT_ALPN])
-    frame, echo = peer_pb2.Frame(messages=[{"configuration": os.urandom(3_000_000)}]), None
-    with suppress(ChannelBroken, OSError):
-        _, stream = await asyncio.get_running_loop().create_connection(
-            lambda: Http2ClientStream(RAFT_STREAM, port.address, DEFAULT),
-            *split_address(port.address),
-            ssl=context,
-            server_hostname=PEER_NAME,
-        )
-        await stream.write(frame)
-        echo = await stream.read()
-        stream.cancel()
-    assert (echo, port.callers) == ((frame, [NODE]) if issuer == "cluster" else (None, []))
 
 
 async def test_a_client_logs_in_with_the_token_in_either_form_or_with_the_secret(open_port, closing):
@@ -257,7 +229,7 @@ async def test_nodes_of_a_local_cluster_talk_grpc_unless_told_otherwise(open_por
     await send_frame(channel)
     stream = channel.stream("Peer", "Frames")
     stream.cancel()
-    assert isinstance(stream, ClientFrameStream) is not uses_grpc and port.callers[0] == OWNER
+    assert isinstance(stream, GrpcStream) is uses_grpc and port.callers[0] == OWNER
 
 
 async def test_the_token_of_a_remote_cluster_is_never_sent_to_a_local_one(open_port, closing):

@@ -7,9 +7,9 @@ import xxhash
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.messages import Entry, Message, MessageKind
+from tenfold.cluster.wire.channel import GrpcChannel
 from tenfold.cluster.wire.credentials import Credentials
 from tenfold.node.faults.node_faults import NodeFaults
-from tenfold.node.transport.peer_channel import PeerChannel
 from tenfold.node.transport.peer_service import PeerService
 from tenfold.node.transport.peers import Peers
 from tenfold.node.transport.server import Server
@@ -100,7 +100,7 @@ class Recorder:
                 await self.changed.wait()
 
 
-class CountingChannel(PeerChannel):
+class CountingChannel(GrpcChannel):
     """A real channel that reports each attempt to open a stream."""
 
     attempted: Callable[[], None]

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import time
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 import psutil
 
@@ -27,6 +28,7 @@ class Host:
         self.log_path = root / f"{self.node}.log"
         self.options = []
         self.environment = {}
+        self.checkout = REPOSITORY  # the code that the next start runs
         self._process = None
 
     def start(self):
@@ -37,8 +39,16 @@ class Host:
         command = [*TENFOLD, "serve", "--dir", self.directory, "--listen", listen, "--advertise", self.address]
         command += ["--name", self.node, "--alias", SERVICE_NAME, *self.options]
         with self.log_path.open("ab") as log:
-            options = {"env": self.environment, "stdout": log, "stderr": log, "start_new_session": True}
-            self._process = self.machine.start(*command, cwd=REPOSITORY, **options)
+            environment = self.environment | {"PYTHONPATH": str(self.checkout)}
+            options = {"env": environment, "stdout": log, "stderr": log, "start_new_session": True}
+            self._process = self.machine.start(*command, cwd=self.checkout, **options)
+
+    def running_checkout(self):
+        return Path(psutil.Process(self._process.pid).environ()["PYTHONPATH"].split(os.pathsep)[0])
+
+    def stop(self):
+        self._process.terminate()
+        self._process.wait(TIMEOUT_S)
 
     def kill(self):
         kill_with_descendants(self._process)
@@ -142,10 +152,17 @@ class Cluster:
 
 
 @contextmanager
-def running_hosts(root, shards=3, before_start=lambda client: None):
-    """Yield a healthy `Cluster` whose files are below `root`. `before_start` gets the client machine."""
+def running_hosts(root, shards=3, before_start=lambda client: None, checkout=REPOSITORY):
+    """Yield a healthy `Cluster` whose files are below `root`. `before_start` gets the client machine.
+
+    The nodes first run the code in `checkout`, and today's code after a restart.
+    """
     with create_network(root) as (client, machines):
         cluster = Cluster(client, [Host(number, machine, root) for number, machine in enumerate(machines, 1)], root)
         before_start(client)
+        for host in cluster.hosts.values():
+            host.checkout = checkout
         cluster.start(shards)
+        for host in cluster.hosts.values():
+            host.checkout = REPOSITORY
         yield cluster
