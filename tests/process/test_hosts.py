@@ -21,7 +21,12 @@ from tests.process.hosts.network import BRIDGE, SERVICE_NAME, TIMEOUT_S, why_una
 
 pytestmark = pytest.mark.long
 
-CLIENTS = sorted((REPOSITORY / "tests/node/protocols/clients").glob("*.py"))
+SLOWEST_CLIENTS = ("sqs", "redis_workers", "s3")
+"""These start first, so that the others run while they wait."""
+CLIENTS = sorted(
+    (REPOSITORY / "tests/node/protocols/clients").glob("*.py"),
+    key=lambda path: (path.stem not in SLOWEST_CLIENTS, path.stem),
+)
 PROGRAMS_AT_ONCE = 4
 """More would starve the nodes, whose elections would then fail the programs that do not retry."""
 ACROSS_HOSTS = Path(__file__).parent / "hosts/across_hosts.py"
@@ -73,7 +78,8 @@ def start_capture(client, path):
 def run_program(cluster, call, variables, program):
     """Evaluate `program.call` on the client machine, and run the result if it is a coroutine. Return any failure."""
     script = f"import asyncio, {program.stem} as program; result = program.{call}; result and asyncio.run(result)"
-    command = cluster.client.command("nice", sys.executable, "-c", script, cwd=program.parent)
+    # At a lower priority, the programs would get almost no CPU time beside other tests.
+    command = cluster.client.command(sys.executable, "-c", script, cwd=program.parent)
     log = cluster.root / f"{program.stem}.log"
     with log.open("wb") as output:
         options = {"env": cluster.environment | variables, "stdout": output, "stderr": output, "timeout": TIMEOUT_S}

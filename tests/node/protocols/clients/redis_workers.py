@@ -20,7 +20,7 @@ MODULE = Path(__file__).stem
 SCRIPTS_FOLDER = Path(sys.executable).parent
 WORKERS = (f"{SCRIPTS_FOLDER}/rq worker --url {URL} powers", f"{SCRIPTS_FOLDER}/celery -A {MODULE} worker -P solo")
 TIMEOUT_S = 150
-"""It includes the start of the workers, which is slow at a low priority on a busy machine."""
+"""It includes the start of the workers, which is slow on a busy machine."""
 WORKER_LIFETIME_S = 900
 """Ends workers that a failed test leaves behind. It must outlast everything between `before` and `after`."""
 
