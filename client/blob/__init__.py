@@ -28,6 +28,7 @@ from tenfold.client.blob.file_objects import (
     open_object,
 )
 from tenfold.client.blob.files import FileTransfers
+from tenfold.client.blob.locations import StoredFile, locate_files
 from tenfold.client.blob.operations import Fields, Pieces
 from tenfold.client.blob.state import (
     Bucket,
@@ -250,6 +251,11 @@ class Blob(FileTransfers):
         record = await self._find_if_exists(bucket, key, version, brief=True)
         return object_from_record(record) if record is not None else None
 
+    async def locate(self, bucket: str, key: str, *, version: str = "") -> Sequence[StoredFile] | None:
+        """Return the files that hold an object's data and the nodes that have them, or None if it does not exist."""
+        record = await self._find_if_exists(bucket, key, version)
+        return await locate_files(self.bodies.stores, record.bodies) if record is not None else None
+
     async def get(self, bucket: str, key: str, *, version: str = "") -> bytes | None:
         """Return an object's content, or None if it does not exist. Use `open` to stream a large object.
 
@@ -417,6 +423,7 @@ class SyncBlob(SyncWrapper[Blob]):
     put = blocking(Blob.put)
     get = blocking(Blob.get)
     stat = blocking(Blob.stat)
+    locate = blocking(Blob.locate)
     update_metadata = blocking(Blob.update_metadata)
     delete = blocking(Blob.delete)
     list = blocking(Blob.list)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from tenfold.client.cache.connection import Connection, ConnectionPool, pack
+from tenfold.client.cache.connection import Connection, ConnectionPool, RedisReply, pack
 from tenfold.client.cache.read_through import Lifetime, Loader, LoadRequest, ReadThrough
 from tenfold.client.cache.settings import (
     CACHE_DATABASE,
@@ -196,6 +196,16 @@ class Cache:
         """List the Redis commands and whether each is supported."""
         (rows,) = await self._pool.execute(ANY_DATABASE, (b"COMMAND", b"SUPPORT"), deadline_s=deadline_s)
         return [Command(*(field.decode() for field in row)) for row in rows]
+
+    async def run(self, *words: str | bytes, db: int = 0, deadline_s: float | None = None) -> RedisReply:
+        """Send one Redis command, such as `run("GET", "greeting")`, and return its reply. Strings are bytes.
+
+        The command is not retried. Raises InvalidArgument for an error reply, and UnknownOutcome if no reply arrives.
+        Each call opens a connection, so a program that sends many commands should use a Redis client.
+        """
+        if not words:
+            raise invalid("words", "must have a command")
+        return await self._pool.execute_once(db, tuple(as_bytes(word, "words") for word in words), deadline_s)
 
     async def load(
         self,

@@ -91,6 +91,25 @@ class ConnectionPool:
                     ) from None
                 await asyncio.sleep(RETRY_PAUSE_S)
 
+    async def execute_once(self, db: int, command: RedisCommand, deadline_s: float | None = None) -> RedisReply:
+        """Send any command once, and return its reply. Raises UnknownOutcome if none arrives.
+
+        It gets a connection of its own, because it may change the connection's state, as SELECT does.
+        """
+        remaining_s = self._context.deadline(deadline_s) - self._context.clock.monotonic()
+        connection = None
+        try:
+            async with asyncio.timeout(remaining_s):
+                connection = await self._connect(check_database(db))
+                (reply,) = await connection.execute(command)
+                return reply
+        except OSError as error:
+            code = Code.UNAVAILABLE if connection is None else Code.UNKNOWN_OUTCOME
+            raise TenfoldError(code, f"no node answered the command ({error!r}); run `tenfold status`") from None
+        finally:
+            if connection is not None:
+                connection.writer.close()
+
     @asynccontextmanager
     async def borrow(self, db: int) -> AsyncIterator[Connection]:
         """Lend one caller a connection on which database `db` is selected, and open one if none is idle.

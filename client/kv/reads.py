@@ -7,21 +7,26 @@ its *outcome* is its part of the reply. An *item* is the reply's record for one 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal, get_args
+from typing import Literal
 
 from tenfold.client.core.request import Request, RequestKind
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import KIB, Limits
 from tenfold.proto.gen import kv_pb2, node_pb2
 
-Consistency = Literal["linearizable", "lease", "stale"]
+Consistency = Literal["linearizable", "lease", "stale", "eventual"]
 """The consistency level of a read.
 
 "linearizable" sees every completed write. "lease" gives the same guarantee more cheaply, as long as clock drift stays
-within its limit. "stale" reads from any replica.
+within its limit. "stale" reads from any replica, and "eventual" is another name for it.
 """
 
-CONSISTENCIES = {name: node_pb2.Consistency.Value(name.upper()) for name in get_args(Consistency)}
+CONSISTENCIES = {
+    "linearizable": node_pb2.LINEARIZABLE,
+    "lease": node_pb2.LEASE,
+    "stale": node_pb2.STALE,
+    "eventual": node_pb2.STALE,
+}
 ITEM_BYTES_INITIAL = 4 * KIB  # the assumed size of an item before any reply has been seen
 ITEM_BYTES_MIN = 64  # the lowest that the estimated size of an item can fall
 

@@ -34,7 +34,17 @@ from tenfold.client.search.shards import LEASE_S, Json, ShardMethods
 from tenfold.client.txn import Transactions
 from tenfold.cluster.errors import SHOWN_CHARS_MAX, SHOWN_NAME_CHARS_MAX, Code, TenfoldError, VersionMismatch, invalid
 
-__all__ = ["ATTACHMENT_PREFIX", "LEASE_S", "AttachmentState", "Hit", "Index", "Search", "SearchResult", "SyncSearch"]
+__all__ = [
+    "ATTACHMENT_PREFIX",
+    "LEASE_S",
+    "AttachmentState",
+    "Hit",
+    "Index",
+    "Postings",
+    "Search",
+    "SearchResult",
+    "SyncSearch",
+]
 
 PAGE_DOCUMENTS = 500
 """The number of documents per bulk request, and per page of a scan."""
@@ -88,6 +98,18 @@ class AttachmentState(msgspec.Struct, omit_defaults=True):
 
 
 Follows = AttachmentState  # Deprecated alias from the first release.
+
+
+class Postings(NamedTuple):
+    """An entry of the inverted index: the `term` that a `word` becomes, and the `total` documents that contain it.
+
+    `ids` has the IDs of the first of them.
+    """
+
+    word: str
+    term: str
+    total: int
+    ids: Sequence[str]
 
 
 class Index(NamedTuple):
@@ -161,14 +183,21 @@ class Search(ShardMethods):
         """The connection to the Elasticsearch endpoint."""
 
     async def create(
-        self, index: str, *, fields: list[str] | None = None, shards: int = 1, deadline_s: float | None = None
+        self,
+        index: str,
+        *,
+        fields: list[str] | None = None,
+        shards: int = 1,
+        analyzer: str = "",
+        deadline_s: float | None = None,
     ) -> None:
         """Create an index, or add fields to an existing one.
 
         This is optional, because the first write creates an index and its fields. Use `fields` to set field types as
-        NAME:TYPE, for example level:keyword. `shards` applies only to a new index.
+        NAME:TYPE, for example level:keyword. `shards` applies only to a new index. `analyzer`, such as "english",
+        splits the text fields among `fields` into terms.
         """
-        mapping = _build_mapping(fields or ())
+        mapping = _build_mapping(fields or (), as_text(analyzer, "analyzer"))
         body = {"mappings": mapping, "settings": {"number_of_shards": as_int(shards, "shards", 1)}}
         created = await self._request(
             "PUT", _api_path(index), body, ignored_error=ALREADY_EXISTS, deadline_s=deadline_s
@@ -361,6 +390,27 @@ class Search(ShardMethods):
         total = hits["total"]["value"] if "total" in hits else NOT_COUNTED
         return SearchResult(total, Hit.from_response(response), response.get("aggregations"))
 
+    async def terms(
+        self, index: str, field: str, text: str, *, limit: int = 10, deadline_s: float | None = None
+    ) -> Sequence[Postings]:
+        """Split `text` into terms as `field` does when it is indexed, and look each up in the inverted index.
+
+        Words that the analyzer drops, such as stop words, are left out. `limit` bounds the IDs of each term.
+        """
+        mapping_path = _api_path(index, f"_mapping/field/{quote(as_text(field, 'field'), safe='')}")
+        mappings = await self._request("GET", mapping_path, deadline_s=deadline_s) if field else {}
+        if not any(field in entry["mappings"] for entry in mappings.values()):
+            raise invalid("field", f"the index has no field {field[:SHOWN_NAME_CHARS_MAX]!r}")
+        request = {"field": field, "text": as_text(text, "text")}
+        analyzed = await self._request("POST", _api_path(index, "_analyze"), request, deadline_s=deadline_s)
+        entries = []
+        for token in analyzed["tokens"]:
+            query = {"query": {"term": {field: token["token"]}}, "track_total_hits": True}
+            result = await self.search(query, index=index, limit=limit, deadline_s=deadline_s)
+            word = text[token["start_offset"] : token["end_offset"]]
+            entries.append(Postings(word, token["token"], result.total, sorted(hit.id for hit in result.hits)))
+        return entries
+
     async def scan(self, query: Query, *, index: str = "") -> AsyncIterator[Hit]:
         """Yield every match for a query once. The order is unspecified unless the request body has a sort."""
         async for response in self._scroll(_search_body(query), index):
@@ -429,7 +479,7 @@ def _encode_pages(changes: Changes) -> Iterator[Changes]:
         yield page
 
 
-def _build_mapping(fields: Sequence[str]) -> Json:
+def _build_mapping(fields: Sequence[str], analyzer: str) -> Json:
     """Return the Elasticsearch mapping for fields that are written as NAME:TYPE."""
     properties = {}
     for field in as_sequence(fields, "fields"):
@@ -437,6 +487,12 @@ def _build_mapping(fields: Sequence[str]) -> Json:
         if not name:
             raise invalid("fields", "each must be NAME:TYPE, as in level:keyword")
         properties[name] = {"type": field_type}
+    if analyzer:
+        text_fields = [definition for definition in properties.values() if definition["type"] == "text"]
+        if not text_fields:
+            raise invalid("analyzer", "applies to text fields, so define one, as in title:text")
+        for definition in text_fields:
+            definition["analyzer"] = analyzer
     return {"properties": properties}
 
 
@@ -475,6 +531,7 @@ class SyncSearch(SyncWrapper[Search]):
     get = blocking(Search.get)
     delete = blocking(Search.delete)
     search = blocking(Search.search)
+    terms = blocking(Search.terms)
     scan = blocking(Search.scan, blocking_iterator)
     attach = blocking(Search.attach)
     detach = blocking(Search.detach)

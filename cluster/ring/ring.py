@@ -38,6 +38,11 @@ def routing_key(key: bytes) -> bytes:
     return key[start + 1 : end] if end > start + 1 else key
 
 
+def key_hash(key: bytes) -> int:
+    """Return the position of `key` on the ring."""
+    return xxh3_64_intdigest(routing_key(key))
+
+
 def shard_of(key: bytes, shards: int) -> int:
     """Return the data shard (1..shards) of `key`. This runs for every request, so it avoids calls where it can."""
     # Multiplying and shifting scales the 64-bit hash to the range 0..shards-1.
@@ -89,12 +94,16 @@ class Ring:
 
     def walk(self, position: int) -> Iterator[str]:
         """Yield every node once, in the order of its first virtual node clockwise from `position`."""
+        return (node for _, node in self.next_points(position))
+
+    def next_points(self, position: int) -> Iterator[tuple[int, str]]:
+        """Yield the position and the name of each node's first virtual node clockwise from `position`, in order."""
         start = bisect_left(self._points, (position, ""))
         seen: set[str] = set()
-        for _, node in self._points[start:] + self._points[:start]:
+        for point, node in self._points[start:] + self._points[:start]:
             if node not in seen:
                 seen.add(node)
-                yield node
+                yield point, node
 
     def preference_lists(self, replicas: int) -> list[list[str]]:
         """Return the nodes that should hold each of the shards 1..shards, the preferred leader first.

@@ -454,7 +454,14 @@ async def env(cluster: ClusterHandle, output: Output) -> None:
 
 
 @command(app)
-async def ring(cluster: ClusterHandle, output: Output) -> None:
+async def ring(
+    cluster: ClusterHandle,
+    output: Output,
+    positions: Annotated[
+        bool,
+        typer.Option("--positions", help="Show instead the nodes that follow each shard's start on the ring."),
+    ] = False,
+) -> None:
     """Show each shard's hash range, leader, replicas and replication lag.
 
     Lag is counted in log entries. In the list of replicas, +n4 is a learner that is catching up, -n4 is being removed,
@@ -463,5 +470,10 @@ async def ring(cluster: ClusterHandle, output: Output) -> None:
     from tenfold.client.cli.cluster.status_view import RING_COLUMNS, ring_documents, ring_row
 
     shard_map = await cluster.fetch_shard_map()  # The newest map that any node reports. It needs no quorum.
+    if positions:
+        from tenfold.client.cli.cluster.ring_positions import print_positions
+
+        print_positions(shard_map, output)
+        return
     shards = ring_documents(shard_map, await cluster.status())
     output.table({"epoch": shard_map.epoch, "shards": shards}, RING_COLUMNS, [ring_row(shard) for shard in shards])

@@ -162,6 +162,32 @@ async def stat(client: Client, output: Output, where: ObjectPlace, version: Vers
 
 
 @command(app)
+async def locate(client: Client, output: Output, where: ObjectPlace, version: Version = "") -> None:
+    """Show the files that hold an object's data, and the nodes that have them.
+
+    A file is a full `copy`, or an erasure-coded `data` or `parity` fragment. A part of up to 32 KiB is `inline`: it is
+    stored with the bucket's metadata. A file is missing on a node that should have it, but is down or still lacks it.
+    """
+    if not where.key:
+        raise typer.BadParameter("must name an object, as in photos/cat.jpg", param_hint="BUCKET/KEY")
+    files = await client.blob.locate(*where, version=version)
+    if files is None:
+        fail(Exit.FAILED, f"{where} does not exist")
+    rows = [
+        (
+            file.part,
+            file.name or "-",
+            file.kind,
+            "yes" if file.encrypted else "no",
+            " ".join(file.nodes) or "-",
+            " ".join(node for node in file.belongs_on if node not in file.nodes) or "-",
+        )
+        for file in files
+    ]
+    output.table(to_document(files), ("part", "file", "kind", "encrypted", "on", "missing on"), rows)
+
+
+@command(app)
 async def rm(
     client: Client,
     output: Output,

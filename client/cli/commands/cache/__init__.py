@@ -18,7 +18,7 @@ from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.client.cli.command import command, method_command
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
 from tenfold.client.cli.output import Output
-from tenfold.client.cli.values import JsonObject, parse_duration
+from tenfold.client.cli.values import Json, JsonObject, parse_duration, parse_text
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -115,6 +115,38 @@ async def change_settings(
         db, policy=policy, max_memory=max_memory, write=write, store=store, ttl=ttl, jitter=jitter
     )
     output.table(_settings_document(db, settings), SETTINGS_COLUMNS, [_settings_row(db, settings)])
+
+
+@command(app, context_settings={"ignore_unknown_options": True})  # for negative numbers, as in LRANGE jobs 0 -1
+async def run(
+    client: Client,
+    output: Output,
+    words: Annotated[
+        list[bytes], typer.Argument(metavar="WORD...", parser=parse_text, help="The command and its arguments.")
+    ],
+    db: Annotated[int, typer.Option(help="Use this database, from 0 to 15.")] = 0,
+) -> None:
+    """Send one Redis command, and print its reply.
+
+    For example, run `tenfold cache run SET greeting hello`. Each element of a list gets a line, a missing value is
+    `(nil)`, and bytes that are not UTF-8 are escaped.
+    """
+    reply = _decode(await client.cache.run(*words, db=db))
+    output.result({"reply": reply}, _format_reply(reply))
+
+
+def _decode(reply: Json) -> Json:
+    if isinstance(reply, list):
+        return [_decode(element) for element in reply]
+    if isinstance(reply, Exception):  # an error within a list
+        return f"(error) {reply}"
+    return reply.decode(errors="backslashreplace") if isinstance(reply, bytes) else reply
+
+
+def _format_reply(reply: Json) -> str:
+    if isinstance(reply, list):
+        return "\n".join(map(_format_reply, reply))
+    return "(nil)" if reply is None else str(reply)
 
 
 @command(app)

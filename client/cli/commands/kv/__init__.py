@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from tenfold.client.client import Client
     from tenfold.client.kv.scan import Scan
     from tenfold.client.kv.watch import Watch, WatchEvent
+    from tenfold.cluster.handle import ClusterHandle
 
 TOKEN_DIGITS_MAX = 20  # A fencing token is an unsigned 64-bit integer.
 
@@ -56,11 +57,12 @@ TextOption = partial(typer.Option, parser=parse_text, metavar="TEXT", show_defau
 Key = Annotated[bytes, typer.Argument(metavar="KEY", parser=parse_text, help="The key.")]
 Prefix = Annotated[bytes, TextOption("--prefix", help="Include only keys that start with this prefix.")]
 Consistency = Annotated[
-    Literal["linearizable", "lease", "stale"],
+    Literal["linearizable", "lease", "stale", "eventual"],
     typer.Option(
         "--consistency",
+        callback=lambda level: "stale" if level == "eventual" else level,
         help="Choose the read consistency. `linearizable` always returns the latest write. `lease` is faster, "
-        "but assumes that clock rates differ by less than 10%. `stale` reads from any replica.",
+        "but assumes that clock rates differ by less than 10%. `stale`, or `eventual`, reads from any replica.",
     ),
 ]
 IfFence = Annotated[
@@ -120,6 +122,31 @@ async def get(client: Client, output: Output, key: Key, consistency: Consistency
         else:
             note("age unknown: the replica has not heard from a leader since it started")
     sys.stdout.buffer.write(item.value + b"\n")
+
+
+@command(app)
+async def locate(
+    cluster: ClusterHandle,
+    output: Output,
+    keys: Annotated[list[bytes], typer.Argument(metavar="KEY...", parser=parse_text, help="The keys.")],
+) -> None:
+    """Show the hash, the shard and the replicas of keys.
+
+    The keys need not exist. If a key has a hash tag, as in {user1}/cart, only the tag is hashed.
+    """
+    from tenfold.cluster.ring.ring import key_hash, shard_of
+    from tenfold.cluster.ring.shard_map import data_shards, get_shard, voters
+
+    shard_map = await cluster.fetch_shard_map()  # The newest map that any node reports. It needs no quorum.
+    documents = []
+    rows = []
+    for key in keys:
+        hash_text = f"{key_hash(key):016x}"
+        shard = shard_of(key, data_shards(shard_map))
+        replicas = [replica.node for replica in voters(get_shard(shard_map, shard))]
+        documents.append({**bytes_field("key", key), "hash": hash_text, "shard": shard, "replicas": replicas})
+        rows.append((key.decode(errors="backslashreplace"), hash_text, shard, " ".join(replicas)))
+    output.table(documents, ("key", "hash", "shard", "replicas"), rows)
 
 
 @command(app)

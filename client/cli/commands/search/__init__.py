@@ -157,7 +157,23 @@ method_command(
         "index": "The name of the index.",
         "fields": "Define a field as NAME:TYPE, such as level:keyword. May be repeated.",
         "shards": "Spread a new index over this many shards.",
+        "analyzer": "Split the text fields of --fields with this analyzer, such as english, which stems words.",
     },
+)
+method_command(
+    app,
+    Search.terms,
+    """Split a text into terms, and show each term's entry in the inverted index.
+
+    The text is analyzed as the field's values are. Words that the analyzer drops, such as stop words, are left out.
+    """,
+    {
+        "index": "The name of the index.",
+        "field": "The name of the field.",
+        "text": "The words to look up.",
+        "limit": "Show at most this many document IDs for each term.",
+    },
+    headings={"total": "documents"},
 )
 method_command(
     app,

@@ -1,0 +1,72 @@
+"""Finds the files that hold an object's data, by asking every node which of them it has."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterator, Sequence
+from typing import Literal, NamedTuple
+
+from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, ChunkStores
+from tenfold.client.blob.coding import ErasureCode
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, fragment_names
+from tenfold.proto.gen.blob_pb2 import BlobBody, ListChunks
+
+NAMES_PER_REQUEST = 500
+
+
+class StoredFile(NamedTuple):
+    """A file with some of an object's data.
+
+    `part` counts the parts of a multipart upload from 1. `kind` is "copy" for a full replica, "data" or "parity" for an
+    erasure-coded fragment, and "inline" for a small part that is stored with the metadata and has no file. `nodes` are
+    the nodes that have confirmed that they have the file, and `belongs_on` those that should have it.
+    """
+
+    part: int
+    name: str
+    kind: Literal["copy", "data", "parity", "inline"]
+    encrypted: bool
+    nodes: Sequence[str] = ()
+    belongs_on: Sequence[str] = ()
+
+
+async def locate_files(stores: ChunkStores, bodies: Sequence[BlobBody]) -> list[StoredFile]:
+    """Return the files of these bodies in order. A node that does not answer counts as having none."""
+    files = [file for part, body in enumerate(bodies, 1) for file in _files_of(part, body)]
+    names = [file.name for file in files if file.name]
+    nodes = sorted(stores.nodes())
+    inventories = await asyncio.gather(*(_names_on(stores, node, names) for node in nodes))
+    return [
+        file._replace(
+            nodes=[node for node, inventory in zip(nodes, inventories, strict=True) if file.name in inventory],
+            belongs_on=sorted(stores.holders(file.name)) if file.name else [],
+        )
+        for file in files
+    ]
+
+
+def _files_of(part: int, body: BlobBody) -> Iterator[StoredFile]:
+    encrypted = bool(body.key or body.customer_salt)
+    if body.small:
+        yield StoredFile(part, "", "inline", encrypted)
+        return
+    code = ErasureCode(body.coding) if body.coding else None
+    for number in range(math.ceil(body.size / (code.chunk_bytes if code else CHUNK_BYTES))):
+        chunk = f"{body.name}.{number}"
+        if code is None:
+            yield StoredFile(part, chunk, "copy", encrypted)
+            continue
+        for position, name in enumerate(fragment_names(chunk, code.name)):
+            yield StoredFile(part, name, "data" if position < code.data_fragments else "parity", encrypted)
+
+
+async def _names_on(stores: ChunkStores, node: str, names: list[str]) -> set[str]:
+    present: set[str] = set()
+    try:
+        for start in range(0, len(names), NAMES_PER_REQUEST):
+            reply = await stores.for_node(node).list(ListChunks(chunks=names[start : start + NAMES_PER_REQUEST]))
+            present.update(reply.chunks)
+    except CHUNK_STORE_ERRORS:
+        return set()
+    return present
