@@ -21,6 +21,7 @@ from tenfold.client.core.request import raise_if_error
 from tenfold.client.core.retry import backoff_s, final_error, should_retry
 from tenfold.client.lock.attempt import NEVER, Attempt
 from tenfold.client.lock.calls import Fields, Reply
+from tenfold.client.lock.deadlock import deadlock_error
 from tenfold.client.lock.lease import Lease, ShardLease
 from tenfold.client.lock.owner import Owner
 from tenfold.client.lock.release import roll_back
@@ -218,6 +219,8 @@ class _Acquisition:
 
         `shard_lease` is the lease's state in the shard from when the request was sent, or None if it had none there.
         """
+        if error.code is Code.DEADLOCK:
+            error = deadlock_error(error.message)
         if error.code is Code.UNKNOWN_LEASE:
             # This may mark the lease as lost, and `check_alive` then raises. Otherwise the shard has an expired
             # remnant of the lease, which it will soon remove, so the request is retried.

@@ -23,13 +23,14 @@ better than reporting a false deadlock.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from tenfold.client.lock.attempt import Attempt
 from tenfold.client.lock.calls import LockCalls
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockEdges, LockQuery, LockRelease
 
 SLOWDOWN_MAX = 8
@@ -38,6 +39,7 @@ JITTER = 0.25
 """Each interval is randomly longer or shorter by up to this fraction, so that clients do not probe in step."""
 QUERY_DEADLINE_S = 0.5
 """The time that a shard has to list its edges. It grows by the same factor as the interval."""
+CYCLE_STEP = re.compile(r"(?P<lock>.+): (?P<waiter>.+) -> (?P<holder>.+)")
 
 
 class QueuedAt(NamedTuple):
@@ -223,3 +225,14 @@ def _format_cycle(cycle: list[Edge]) -> str:
         f"{edge.name}: {edge.waiter_owner} -> {next_edge.waiter_owner}"
         for edge, next_edge in zip(cycle, next_edges, strict=True)
     )
+
+
+def deadlock_error(cycle: str) -> TenfoldError:
+    """Return the error for a cycle in the form of `_format_cycle`, which it keeps as `details["cycle"]`.
+
+    The message is a sentence, unless a name contains a separator of that form.
+    """
+    steps = [CYCLE_STEP.fullmatch(step) for step in cycle.split(", ")]
+    sentences = [f"{step['waiter']} waits for {step['lock']!r}, which {step['holder']} holds" for step in steps if step]
+    waits = "; ".join(sentences) if all(steps) else cycle
+    return TenfoldError(Code.DEADLOCK, f"{waits}. Release your locks, and take them in a fixed order", cycle=cycle)

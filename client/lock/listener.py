@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from tenfold.client.core.cursor import FeedPosition
 from tenfold.client.lock.attempt import Attempt
 from tenfold.client.lock.calls import LockCalls
+from tenfold.client.lock.deadlock import deadlock_error
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.lock_pb2 import LockCheck, LockEvent, LockQuery
 
@@ -91,7 +92,7 @@ def _error_from_event(event: LockEvent) -> TenfoldError:
         case LockEvent.TIMED_OUT:
             return TenfoldError(Code.DEADLINE_PASSED, f"timed out waiting for lock {event.name!r}; it was not acquired")
         case LockEvent.DEADLOCK:
-            return TenfoldError(Code.DEADLOCK, event.reason, cycle=event.reason)
+            return deadlock_error(event.reason)
         case LockEvent.CANCELLED:
             return TenfoldError(Code.LEASE_LOST, f"{event.name!r}: the wait was cancelled")
         case _:

@@ -43,8 +43,9 @@ async def test_the_youngest_waiter_is_the_only_victim_of_a_deadlock(cluster, fir
     with pytest.raises(Deadlock) as caught:
         await waiting["z"]
     assert now() - started_at < 2.0
-    for step in (f"{b}: x -> y", f"{c}: y -> z", f"{a}: z -> x"):
-        assert step in caught.value.message
+    for lock, waiter, holder in ((b, "x", "y"), (c, "y", "z"), (a, "z", "x")):
+        assert f"{lock}: {waiter} -> {holder}" in caught.value.details["cycle"]
+        assert f"{waiter} waits for {lock!r}, which {holder} holds" in caught.value.message
     await advance_time(20.0)
     assert not waiting["x"].done() and not waiting["y"].done(), "only the youngest waiter is the victim"
     await held["z"].release()
@@ -69,7 +70,7 @@ async def test_a_deadlock_is_found_though_a_shard_has_no_leader(cluster, first_c
     started_at = now()
     with pytest.raises(Deadlock) as caught:
         await start_waiting(other, second, "y", **how)
-    assert now() - started_at < 6.0 and caught.value.message == f"{second}: y -> x, {first}: x -> y"
+    assert now() - started_at < 6.0 and caught.value.details["cycle"] == f"{second}: y -> x, {first}: x -> y"
     assert not waiting.done()
     await held[2].release()
     assert (await waiting).token
@@ -126,7 +127,7 @@ async def test_a_deadlock_error_names_owners(cluster, first_client, other, in_on
         await cluster.wait_for_waiters(y)
         with pytest.raises(Deadlock) as caught:
             await other.lock.acquire(x, TTL_MS, 60_000, how=LockOptions(owner="bob"))
-        assert caught.value.message == f"{x}: bob -> ann, again, {y}: ann, again -> bob"
+        assert caught.value.message.startswith(f"{x}: bob -> ann, again, {y}: ann, again -> bob.")
     await background
 
 
