@@ -226,6 +226,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     first_word = next((argument for argument in arguments if not argument.startswith("-") and argument != "help"), "")
     if first_word not in groups:
         from tenfold.chaos import demo_command
+        from tenfold.chaos.learn import command as learn
         from tenfold.chaos.pytest_explore import command as pytest_command
         from tenfold.client.cli.cluster import (
             dashboard,
@@ -261,6 +262,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             example,
             pytest_command,
             demo_command,
+            learn,
         ):
             app.add_typer(module.app)
     import_all = complete or COMPLETION_VARIABLE in os.environ

@@ -8,7 +8,7 @@ from types import MappingProxyType
 SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         "Start here": ("up", "env", "status", "kill", "down"),
-        "Learn": ("demo", "example", "explain"),
+        "Learn": ("learn", "demo", "example", "explain"),
         "Test under faults": ("pytest", "chaos", "fault", "pause", "resume", "heal", "sim"),
         "Observe and measure": ("ui", "trace", "logs", "ring", "bench", "doctor"),
         "Use a service": (

@@ -34,4 +34,4 @@ def test_an_example_starts_a_temporary_cluster():
 
 def test_every_example_is_tested():
     programs = {path.stem for path in (REPOSITORY / "examples").glob("*.py")}
-    assert programs - {"__init__", "command", "connection"} == EXAMPLES.keys()
+    assert programs - {"__init__", "command", "connection", "web_server"} == EXAMPLES.keys()  # The lessons run that.

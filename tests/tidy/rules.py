@@ -11,6 +11,7 @@ NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers
 
 ADAPTERS = (
     "chaos/in_process/",
+    "chaos/learn/",
     "chaos/pytest_explore/",
     "cluster/wire/",
     "cluster/local/",

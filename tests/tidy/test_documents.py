@@ -9,7 +9,6 @@ output. Every `tenfold` command that a document shows on a line of its own must 
 import contextlib
 import os
 import re
-import shlex
 import subprocess
 import sys
 from functools import cache
@@ -17,11 +16,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from typer.main import get_command
 
-from tenfold import compose
 from tenfold.node.engines.postgres import programs
 from tests.tidy import tree
+from tests.tidy.command_lines import parse
 
 BLOCK = re.compile(
     r"^```(sh|python) run( slow)?( fails)?\n(.*?)^```$(?:\n\n```text output\n(.*?)^```$)?", re.MULTILINE | re.DOTALL
@@ -117,25 +115,6 @@ def test_the_index_links_to_every_page():
 def test_a_failing_block_is_detected(tmp_path):
     assert execute("sh", "false\ntrue\n", tmp_path).returncode != 0
     assert execute("python", "raise SystemExit(3)", tmp_path).returncode == 3
-
-
-@cache
-def command_tree(first_word):
-    return get_command(compose([first_word]))
-
-
-def parse(line):
-    """Parse a command as the shell and the command line would, without running it."""
-    lexer = shlex.shlex(line.translate({ord("["): "", ord("]"): ""}), posix=True, punctuation_chars=True)
-    lexer.whitespace_split = True
-    words = list(iter(lambda: (lexer.get_token() or "|").lstrip("|&<>;"), ""))
-    name, command, context = "tenfold", command_tree(words[0]), None
-    while command is not None:
-        context = command.make_context(name, list(words), parent=context)
-        remaining = [*context._protected_args, *context.args]
-        name, command, words = (
-            command.resolve_command(context, remaining) if hasattr(command, "commands") else ("", None, [])
-        )
 
 
 def test_every_documented_command_parses():

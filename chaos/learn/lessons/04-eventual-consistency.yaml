@@ -1,0 +1,44 @@
+topic: Replication
+summary: Read an old value from a replica that is cut off, and watch it converge.
+introduction: >
+  A strongly consistent (linearizable) read returns the latest write, but needs a majority. An eventually consistent
+  read asks any one replica. It works during a network partition, but may be out of date. The CAP theorem says that no
+  system can offer both during a partition.
+steps:
+  - say: Start three nodes, and write a key.
+    run: |
+      tenfold up --nodes 3 --shards 1 --protocols none
+      tenfold kv put status online
+    quiet: true
+  - say: Read the key from the replica on n3.
+    run: tenfold explain get status --consistency eventual --node n3 | tail -2
+    repeat: true
+    expect: ["The value is 'online'"]
+  - say: Cut n3 off from the others, and change the value.
+    run: |
+      tenfold fault partition n3
+      tenfold kv put status away --deadline 30 > /dev/null
+      tenfold kv get status --deadline 30
+    expect: ['^away$']
+  - say: The write is acknowledged, and a linearizable read returns it. Now ask n3 again.
+    run: tenfold explain get status --consistency eventual --node n3 | tail -2
+    expect: ["The value is 'online'", 'at most (?P<age>\d+) ms old']
+    then: >
+      This is a stale read: you do not see your own write. n3 is available, but all that it can promise is that its
+      answer was right <<age>> ms ago.
+  - say: Ask n3 for a linearizable read instead.
+    run: tenfold explain get status --node n3
+    fails: true
+    expect: ['(?i)leader|majority']
+    then: Now n3 is consistent, but not available.
+  - say: End the partition.
+    run: tenfold heal
+    quiet: true
+  - run: tenfold explain get status --consistency eventual --node n3 | tail -2
+    repeat: true
+    expect: ["The value is 'away'"]
+conclusion: >
+  n3 has caught up. That is all that "eventually" promises: once writes stop and messages arrive, the replicas agree.
+  Here they only lag, because every write goes through one leader. Leaderless stores also let replicas diverge, which
+  `tenfold bench quorums` simulates.
+reading: [keys.md, quorums.md]
