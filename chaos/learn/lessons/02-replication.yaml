@@ -9,12 +9,12 @@ steps:
     quiet: true
   - say: Write a key, and follow it to the replicas.
     run: tenfold explain put greeting hello
+    repeat: true
     expect: [a majority of the replicas had it on disk]
   - say: Kill a node, and write again.
-    run: |
-      tenfold kill n3
-      tenfold kv put warm-up 1 > /dev/null  # waits for an election, in case n3 was the leader
-      tenfold explain put greeting hi
+    run: tenfold kill n3
+  - run: tenfold explain put greeting hi
+    repeat: true
     expect: ['had it on disk: n[12] and n[12]']
     then: Two of three replicas are still a majority, so the write did not need n3.
   - say: Kill a second node.

@@ -12,16 +12,20 @@ steps:
       tenfold explain put price 10 > first.txt
       grep -E 'replicas are|in term' first.txt
       old=$(grep -oP 'n\d(?= \(leader)' first.txt)
+    repeat: true
     expect: ['(?P<old>n\d) \(leader\)', 'in term (?P<old_term>\d+)']
   - say: >
       Cut the network between <<old>> and the other nodes. <<old>> keeps running and clients still reach it, but its
       heartbeats no longer arrive.
     run: tenfold fault partition $old
-  - run: tenfold explain put price 12 | grep -E 'replicas are|in term|succeeded'
+  - run: tenfold explain put price 12 | grep -E 'replicas are|in term|commits'
     repeat: true
-    expect: ['(?P<new>n\d) \(leader\)', 'in term (?P<new_term>\d+)', The write succeeded]
+    expect: ['(?P<new>n\d) \(leader\)', 'in term (?P<new_term>\d+)', commits the entry]
     require: [new != old, new_term > old_term]
-    then: The other two missed the heartbeats, and elected <<new>> for term <<new_term>>. Writes continue without <<old>>.
+    then: Writes continue without <<old>>, because <<new>> leads term <<new_term>>.
+  - say: Why was the leader replaced? Compare the logs, and read the record of the election.
+    run: tenfold explain shard 1
+    expect: ['Term \d+, candidate n\d']
   - say: <<old>> still has the price 10. Ask it for the current value.
     run: tenfold explain get price --node $old
     fails: true

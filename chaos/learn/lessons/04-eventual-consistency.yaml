@@ -10,35 +10,38 @@ steps:
       tenfold up --nodes 3 --shards 1 --protocols none
       tenfold kv put status online
     quiet: true
-  - say: Read the key from the replica on n3.
-    run: tenfold explain get status --consistency eventual --node n3 | tail -2
-    repeat: true
-    expect: ["The value is 'online'"]
-  - say: Cut n3 off from the others, and change the value.
+  - say: Read the key from a follower.
     run: |
-      tenfold fault partition n3
+      tenfold explain get status --consistency eventual | tee read.txt
+      follower=$(grep -oP 'n\d(?= receives)' read.txt)
+    repeat: true
+    expect: ['(?P<follower>n\d) asked no other replica, so', "The value is 'online'"]
+  - say: Cut <<follower>> off from the others, and change the value.
+    run: |
+      tenfold fault partition $follower
       tenfold kv put status away --deadline 30 > /dev/null
       tenfold kv get status --deadline 30
     expect: ['^away$']
-  - say: The write is acknowledged, and a linearizable read returns it. Now ask n3 again.
-    run: tenfold explain get status --consistency eventual --node n3 | tail -2
+  - say: The write is acknowledged, and a linearizable read returns it. Now ask <<follower>> again.
+    run: tenfold explain get status --consistency eventual --node $follower | sed '1,/replies/d'
+    repeat: true
     expect: ["The value is 'online'", 'at most (?P<age>\d+) ms old']
     then: >
-      This is a stale read: you do not see your own write. n3 is available, but all that it can promise is that its
-      answer was right <<age>> ms ago.
-  - say: Ask n3 for a linearizable read instead.
-    run: tenfold explain get status --node n3
+      This is a stale read: you do not see your own write. <<follower>> is available, but it can only promise that its
+      answer is at most <<age>> ms old.
+  - say: Ask it for a linearizable read instead.
+    run: tenfold explain get status --node $follower | sed '1,/replies/d'
     fails: true
-    expect: ['(?i)leader|majority']
-    then: Now n3 is consistent, but not available.
+    expect: [refused]
+    then: It refuses, because it cannot know the latest value. This is consistent, but not available.
   - say: End the partition.
     run: tenfold heal
     quiet: true
-  - run: tenfold explain get status --consistency eventual --node n3 | tail -2
+  - run: tenfold explain get status --consistency eventual --node $follower | tail -1
     repeat: true
     expect: ["The value is 'away'"]
 conclusion: >
-  n3 has caught up. That is all that "eventually" promises: once writes stop and messages arrive, the replicas agree.
+  <<follower>> has caught up. That is all that "eventually" promises: once writes stop and messages arrive, the replicas agree.
   Here they only lag, because every write goes through one leader. Leaderless stores also let replicas diverge, which
   `tenfold bench quorums` simulates.
 reading: [keys.md, quorums.md]

@@ -19,12 +19,12 @@ steps:
   - say: Whom does Ann follow? That is one partition. Its documents need not have the same fields.
     run: tenfold items query plain ann
     expect: ['"follows": ?"bob"', from school]
-  - say: Who follows Dee? Try to filter on that attribute.
-    run: tenfold items query plain dee --when 'follows = :who' --value 'who="dee"' 2>&1 | wc -l
-    expect: ['^[01]$']
-    then: >
-      There is no answer. Dee's followers are spread over other users' partitions, so only a scan of the whole table
-      would find them.
+  - say: Who follows Dee? Her followers are in other users' partitions, so you must scan the whole table.
+    run: |
+      tenfold items dump plain > all.json
+      echo "read $(wc -l < all.json) documents to find $(grep -c '"dee"' all.json)"
+    expect: ['read (?P<read>\d+) documents to find 2']
+    then: With <<read>> documents that is cheap. With a billion, it reads every shard for each such question.
   - say: A secondary index stores the same documents again, under another partition key.
     run: |
       tenfold items create indexed --partition user --sort follows --index followers=follows,user

@@ -66,7 +66,8 @@ def describe_deadlock(error: Exception) -> str:
     """
     if not isinstance(error, TenfoldError) or error.code is not Code.DEADLOCK:
         return ""
-    return OWNER_NAME.sub(lambda match: f"{history_lease_id(match[0]):x}", str(error.details.get("cycle", error.message)))
+    cycle = str(error.details.get("cycle", error.message))
+    return OWNER_NAME.sub(lambda match: f"{history_lease_id(match[0]):x}", cycle)
 
 
 class HistoryIds(NamedTuple):
