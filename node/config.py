@@ -113,12 +113,12 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
         """The address of each node that this file names."""
         return {member.node: member.address for member in [*self.members, *self.peers]}
 
-    def first_map(self) -> meta_pb2.ShardMap:
+    def first_map(self, nodes_max: int = DEFAULT.nodes_max) -> meta_pb2.ShardMap:
         """Return the shard map to start from: the cluster's first one, or an empty one at epoch 0 when joining."""
         if self.join:
             return meta_pb2.ShardMap(cluster_id=self.cluster)
         members = [(member.node, member.address, member.zone) for member in self.members]
-        shard_map = first_map(self.cluster, members, self.shards, min(self.replication_factor, len(members)))
+        shard_map = first_map(self.cluster, members, self.shards, min(self.replication_factor, len(members)), nodes_max)
         shard_map.replication_factor = self.replication_factor  # Missing replicas are added as nodes join.
         shard_map.defaults = self.defaults
         return shard_map

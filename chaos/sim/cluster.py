@@ -480,16 +480,14 @@ class SimCluster:
     def client(self, name: str, addresses: list[str], clock: Clock, **options: Any) -> Client:
         """Create a client, which the caller starts in the process that will use it. `options` go to `Client`.
 
-        `name` seeds its random stream. It draws limits of its own unless the cluster runs with the defaults.
+        `name` seeds its random stream. Unless it is given limits, it draws its own if the cluster does.
         """
         rng = random.Random(f"{self._seed}/client/{name}")
+        if "limits" not in options:
+            is_default = self.limits is DEFAULT
+            options["limits"] = DEFAULT if is_default else draw_limits(rng, prefix="client_", limits=self.limits)
         return Client(
-            addresses,
-            dial=lambda address: SimChannel(self.network, address),
-            clock=clock,
-            random=rng,
-            limits=DEFAULT if self.limits is DEFAULT else draw_limits(rng, prefix="client_", limits=self.limits),
-            **options,
+            addresses, dial=lambda address: SimChannel(self.network, address), clock=clock, random=rng, **options
         )
 
     async def close(self) -> None:

@@ -43,14 +43,18 @@ def meta_nodes(nodes: Sequence[str]) -> list[str]:
 
 
 def first_map(
-    cluster_id: bytes, members: Sequence[tuple[str, str, str]], shards: int, replication_factor: int
+    cluster_id: bytes,
+    members: Sequence[tuple[str, str, str]],
+    shards: int,
+    replication_factor: int,
+    nodes_max: int = DEFAULT.nodes_max,
 ) -> meta_pb2.ShardMap:
     """Return the map of a new cluster: epoch 1, every shard at version 1, and replica ids from 1 in preference order.
 
     `members` are (node, address, zone) in the order of joining. Raises ValueError, naming the invalid field.
     """
-    if not 1 <= len(members) <= DEFAULT.nodes_max:
-        raise ValueError(f"nodes: {len(members)} is not in 1..{DEFAULT.nodes_max}")
+    if not 1 <= len(members) <= nodes_max:
+        raise ValueError(f"nodes: {len(members)} is not in 1..{nodes_max}")
     if not 1 <= shards <= DEFAULT.shards_max:
         raise ValueError(f"shards: {shards} is not in 1..{DEFAULT.shards_max}")
     if not 1 <= replication_factor <= len(members):

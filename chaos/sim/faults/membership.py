@@ -41,7 +41,7 @@ def join_node(toolkit: FaultToolkit, fault: Fault) -> str:
         raise NoTarget
     name = cluster.add_host()
     cluster.boot(name)
-    _start_operation(toolkit, "join", name, _rebalance_after_join(cluster, name))
+    _start_operation(toolkit, "join", name, rebalance_after_join(cluster, name))
     return f"{name} joins"
 
 
@@ -114,7 +114,7 @@ def _is_member(cluster: SimCluster, name: str) -> bool:
     return any(member.node == name for member in cluster.shard_map().members)
 
 
-async def _rebalance_after_join(cluster: SimCluster, name: str) -> None:
+async def rebalance_after_join(cluster: SimCluster, name: str) -> None:
     """Wait until the node is a member, then request a rebalance so that it receives replicas."""
     while not _is_member(cluster, name):
         await asyncio.sleep(RETRY_S)
