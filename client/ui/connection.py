@@ -28,6 +28,8 @@ Its prefix marks Tenfold's own tools, whose requests the nodes neither count as 
 """
 DEADLINE_S = 3.0
 """The deadline of a read. It outlasts an election, and a failed read is repeated by the page anyway."""
+LIFETIME_PER_FETCH_TIME = 5
+EARNED_LIFETIME_S_MAX = 15.0
 
 
 class _CacheEntry(NamedTuple):
@@ -89,11 +91,19 @@ class Connection:
             return self._client
 
     async def cached(self, name: str, lifetime_s: float, fetch: Callable[[], Awaitable[T]]) -> T:
-        """Return the result of `fetch`, which is reused under `name` for `lifetime_s` seconds."""
+        """Return the result of `fetch`, which is reused under `name` for `lifetime_s` seconds.
+
+        The result of a slow fetch is reused for longer, so that the nodes spend only a small share of their time on it.
+        """
         cache = self._cache  # If the cluster changes during the fetch, the result goes into the discarded cache.
-        if name not in cache or time.monotonic() > cache[name].expires_at:
+        started_at = time.monotonic()
+        for expired in [other for other, entry in cache.items() if started_at > entry.expires_at]:
+            del cache[expired]
+        if name not in cache:
             value = await fetch()
-            cache[name] = _CacheEntry(time.monotonic() + lifetime_s, value)
+            now = time.monotonic()
+            earned_s = min(LIFETIME_PER_FETCH_TIME * (now - started_at), EARNED_LIFETIME_S_MAX)
+            cache[name] = _CacheEntry(now + max(lifetime_s, earned_s), value)
         return cast("T", cache[name].value)
 
     async def close(self) -> None:

@@ -27,7 +27,7 @@ from tenfold.client.ui.state import (
 )
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
-from tenfold.cluster.telemetry.events import Event
+from tenfold.cluster.telemetry.events import MOVE_STARTED, Event
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import Sample
 
@@ -42,6 +42,7 @@ IDLE_REFRESH_SAMPLES = 6
 """While the cluster is idle, the data version changes once in this many samples, because a read wakes idle shards."""
 ACTIVE_SAMPLES = 3
 """The cluster counts as active for this many samples after a request, whose effects may take a moment to show."""
+NO_SAMPLE = Sample(time_s=0, epoch=0, nodes=(), shards=(), protocols=(), operations=(), events=())
 
 
 class Monitor:
@@ -49,6 +50,10 @@ class Monitor:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self.sample = NO_SAMPLE
+        """The latest sample."""
+        self.moves = deque[Event](maxlen=EVENTS_MAX)
+        """The events of moves, which other events must not push out."""
         self._sampler = self._create_sampler()
         self._cluster_id = ""
         self._snapshot = Snapshot()
@@ -107,6 +112,7 @@ class Monitor:
             await self._sample()
         except TenfoldError as error:  # The directory was purged. It may hold a cluster again later.
             self._connection.running = {}
+            self.sample = NO_SAMPLE
             self._snapshot = Snapshot(problem=error.message.removeprefix("dir: "))  # The prefix names an argument.
         async with self._sampled:
             self._sequence += 1
@@ -127,6 +133,7 @@ class Monitor:
             await self._sampler.close()
             self._sampler = self._create_sampler()
             self._cluster_id = settings.cluster_id
+            self.moves.clear()
 
         sample, faults = await asyncio.gather(self._sampler.sample(), self._list_faults())
         nodes = describe_nodes(connection, sample.nodes)
@@ -139,6 +146,8 @@ class Monitor:
         may_hide_traffic = any(not node.has_telemetry for node in sample.nodes)  # as with an older release
         if sample.protocols or sample.events or may_hide_traffic:
             self._mark_active()
+        self.sample = sample
+        self.moves.extend(event for event in sample.events if event.name == MOVE_STARTED)
         self._recent_samples.append(sample)
         self._snapshot = Snapshot(
             is_local=connection.cluster.is_local,

@@ -11,6 +11,7 @@ import secrets
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 
@@ -22,12 +23,15 @@ from xxhash import xxh3_64_intdigest
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.client.ui.actions import Action, AddNode, AnyAction, Heal, create_button
 from tenfold.client.ui.connection import Connection
+from tenfold.client.ui.explanations import Get, Put, explain_request
 from tenfold.client.ui.guard import add_security_headers, require_token
 from tenfold.client.ui.monitor import Monitor
 from tenfold.client.ui.recent_requests import RecentRequests
 from tenfold.client.ui.services import SERVICES
 from tenfold.client.ui.services.page import Query
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.explain.moves import explain_moves
+from tenfold.cluster.explain.shard import explain_shard
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
 from tenfold.cluster.ring.ring import HASH_SPACE, routing_key, shard_of
@@ -37,6 +41,8 @@ CONTENT_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/sv
 TOKEN_BYTES = 24
 REQUEST_BYTES_MAX = 64 * 1024
 SHUTDOWN_TIMEOUT_S = 0.5
+MOVES_LIFETIME_S = 2.0
+"""Explaining moves counts the keys of every shard, so its result is reused for this long."""
 STATUS_BY_CODE = {Code.INVALID_ARGUMENT: HTTPStatus.BAD_REQUEST, Code.CONDITION_FAILED: HTTPStatus.CONFLICT}
 """The HTTP status for an error code. Any other code gives 503: the cluster cannot serve the request now."""
 
@@ -51,6 +57,12 @@ class KeyQuery(msgspec.Struct, forbid_unknown_fields=True):
     """The query of /api/locate."""
 
     key: str
+
+
+class ShardQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """The query of /api/shard."""
+
+    shard: int
 
 
 class Dashboard:
@@ -80,6 +92,9 @@ class Dashboard:
         app.router.add_get("/api/requests", self._get_requests)
         app.router.add_get("/api/locate", self._locate_key)
         app.router.add_get("/api/services/{service}", self._get_service_page)
+        app.router.add_get("/api/shard", self._explain_shard)
+        app.router.add_get("/api/moves", self._explain_moves)
+        app.router.add_post("/api/explain", self._explain_request)
         app.router.add_post("/api/preview", self._preview_action)
         app.router.add_post("/api/actions", self._run_action)
         return app
@@ -141,6 +156,27 @@ class Dashboard:
             raise invalid("service", f"is unknown; choose from {', '.join(SERVICES)}")
         query = msgspec.convert(_parameters(request), Query)
         return _json_response(await service.browse(self._connection, query))
+
+    async def _explain_shard(self, request: web.Request) -> web.Response:
+        """Return the logs and elections of a shard."""
+        shard = msgspec.convert(_parameters(request), ShardQuery, strict=False).shard
+        explanation = await explain_shard(self.monitor.sample, self._connection.cluster.dial, shard)
+        command = self._connection.command_line("explain", "shard", str(shard))
+        return _json_response({"command": command, "explanation": explanation})
+
+    async def _explain_moves(self, request: web.Request) -> web.Response:
+        """Return the replicas that have moved to each node."""
+        fetch = partial(explain_moves, self.monitor.sample, self._connection.cluster.dial, list(self.monitor.moves))
+        arrivals = await self._connection.cached("moves", MOVES_LIFETIME_S, fetch)
+        return _json_response({"command": self._connection.command_line("explain", "moves"), "nodes": arrivals})
+
+    async def _explain_request(self, request: web.Request) -> web.Response:
+        """Send a write or a read, and return its steps."""
+        try:
+            to_explain: Put | Get = msgspec.json.decode(await request.read(), type=Put | Get)
+        except UnicodeDecodeError:
+            raise invalid("request", "is not valid UTF-8") from None
+        return _json_response(await explain_request(self._connection, to_explain))
 
     async def _preview_action(self, request: web.Request) -> web.Response:
         """Return the command line of an action without running it."""

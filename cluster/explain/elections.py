@@ -83,6 +83,8 @@ class _Accounts:
             steps = list(self._steps_from_voters(candidacy))
             silence = self._absent.get(candidate, "has restarted or left the shard")
             summary = f"The cause is unknown, because only {candidate} knew it, and it {silence}."
+            if term == 1:
+                summary = "This is the shard's first election."
             ages = [
                 self._records[node].now_s - leadership.since_s
                 for node, leadership in self._leaderships.get(term, {}).items()
@@ -153,7 +155,7 @@ class _Accounts:
         }
         for node, ballot in uncounted.items():
             step = _answer_step(node, ballot)
-            yield ElectionStep(node, step.kind, f"{step.text}; this answer was not counted")
+            yield ElectionStep(node, step.kind, f"{step.text}, but the election is decided without this answer")
         yield from self._silence(others, {**uncounted, **campaign.votes})
         # No message orders this either: a leader that is cut off steps down by its own timer.
         if campaign.won_s and previous.end and previous.leader != candidate:
@@ -168,7 +170,7 @@ class _Accounts:
             yield _answer_step(node, counted)
 
     def _silence(self, voters: list[str], answered: Mapping[str, object]) -> Iterator[ElectionStep]:
-        return (ElectionStep(node, "silent", "gives no answer that arrives") for node in voters if node not in answered)
+        return (ElectionStep(node, "silent", "is not heard from") for node in voters if node not in answered)
 
     def _steps_from_voters(self, candidacy: _Candidacy) -> Iterator[ElectionStep]:
         for node, ballot in self._ballots.get((candidacy, False), {}).items():

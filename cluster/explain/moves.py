@@ -115,5 +115,5 @@ def _summarize(node: str, moves: list[ShardMove], sample: Sample, keys: list[Key
     counts = [shard_keys.count for shard_keys in keys[1:] if shard_keys is not None and not shard_keys.has_more]
     if len(counts) == len(data_shards):
         moved = sum(counts[shard - 1] for shard in shards)
-        summary += f" These shards now have {moved:,} of the {sum(counts):,} keys."
+        summary += f" These shards now have {moved:,} of the {sum(counts):,} keys. Only one copy of each of them moved."
     return summary

@@ -128,7 +128,7 @@ class Timeline:
         received = _first(remote, Observation.RECEIVED, has_entry)
         synced = _first(remote, Observation.SYNCED, lambda sync: sync.index >= index)
         if sent:
-            delay = " (only a majority gets it at once)" if is_deferred else ""
+            delay = " (at first it sends only to enough followers for a majority)" if is_deferred else ""
             self._add("send", sent, f"sends the entry to {follower}{delay}", peer=follower)
         if not (sent and answer):
             if synced:

@@ -239,7 +239,7 @@ def _best_shard_to_move(assignment: Assignment, source: str, to: str) -> int | N
 def explain_balancing(assignment: Assignment, move: ReplicaMove) -> str:
     """Say why `balance_replicas` chose the move that it has just yielded. This follows `_best_shard_to_move`."""
     shard, _, source, to = move
-    loads = f"{source} had {assignment.load[source] + 1} replicas, and {to} only {assignment.load[to] - 1}."
+    loads = f"{source} had {assignment.load[source] + 1} replicas, and {to} had {assignment.load[to] - 1}."
     preference = assignment.preference
     ring = f"Clockwise from this shard, the hash ring first meets {', '.join(preference.first_nodes(shard))}"
     if preference.includes(shard, to):

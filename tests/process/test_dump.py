@@ -3,6 +3,7 @@
 import asyncio
 import datetime
 import hashlib
+import json
 
 import psycopg
 import pytest
@@ -10,8 +11,9 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 
 from tenfold import Client, InvalidArgument, SyncLocalCluster
-from tenfold.client.dump import Contract, Record, dump
+from tenfold.client.dump import BROWSED_CHARACTERS_MAX, BROWSED_SERVICES, Contract, Record, browse, dump
 from tenfold.cluster.protocols import USED_PROTOCOLS_DIRECTORY
+from tenfold.proto.gen.dump_pb2 import BrowseRequest
 from tenfold.proto.gen.fanout_pb2 import FanoutCopy, FanoutMessage, FanoutOp
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -35,6 +37,17 @@ def read_dump(cluster):
             return records
 
     return asyncio.run(read())
+
+
+async def browse_all(cluster, service):
+    """Return the resource, key and value of each record, as the dashboard reads them."""
+    records = []
+    async with Client.from_directory(cluster.layout.root) as client:
+        for resource, count in (await browse(client, cluster.nodes, BrowseRequest(service=service))).counts.items():
+            excerpt = await browse(client, cluster.nodes, BrowseRequest(service=service, resource=resource))
+            assert len(excerpt.records) == count and not excerpt.missing_shards
+            records += [(resource, record.key, record.value) for record in excerpt.records]
+    return records
 
 
 def digest_of(body):
@@ -295,6 +308,12 @@ def test_a_dump_starts_no_protocol(cluster):
     assert list((cluster.layout.root / "n1" / USED_PROTOCOLS_DIRECTORY).iterdir()) == []
 
 
+@pytest.mark.parametrize("service", ["kv", "postgres", "../access"])
+def test_browsing_refuses_the_services_that_may_hold_settings_and_secrets(cluster, service):
+    with pytest.raises(InvalidArgument, match="service: is unknown"):
+        asyncio.run(browse_all(cluster, service))
+
+
 def test_a_dump_delivers_an_outbox_that_its_client_has_abandoned(cluster):
     async def publish_and_dump():
         async with Client.from_directory(cluster.layout.root) as client:
@@ -316,6 +335,13 @@ def test_a_dump_has_what_was_written_and_no_fault_affects_it(cluster, clients, c
     expected = case(clients)
     with cluster.faults.error("native"):
         assert read_dump(cluster) == expected
+        for service in BROWSED_SERVICES.keys() & {record.service for record in expected}:
+            own = [
+                (record.resource, record.key, json.dumps(record.value, ensure_ascii=False)[:BROWSED_CHARACTERS_MAX])
+                for record in expected
+                if record.service == service
+            ]
+            assert asyncio.run(browse_all(cluster, service)) == own
 
 
 @pytest.mark.long

@@ -62,3 +62,6 @@ def test_a_write_succeeds_without_a_dead_follower(directory):
     put = run_json(directory, "explain", "put", "dead", "2")
     assert put["absent"] == {dead: f"{dead} is down"}
     assert put["majority"] == sorted(set(put["replicas"]) - {dead})
+    text = run_text(directory, "explain", "shard", 1)
+    assert "put dead" in text and f"{dead} is down" in text and "candidate" in text
+    assert run_json(directory, "explain", "moves") == {"nodes": []}

@@ -3,7 +3,7 @@
 Each module turns the data of one service into a `Page`. The same JavaScript draws the pages of all services.
 
 Invariant: browsing changes no data. The nodes start a protocol's server on its first connection, and browsing never
-causes such a start.
+starts a protocol that no node uses.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from tenfold.client.ui.connection import Connection
-from tenfold.client.ui.services import buckets, cache, edge, keys, locks, queues, search, sql, tables, topics
+from tenfold.client.ui.services import buckets, cache, edge, keys, locks, queues, records, search, sql, tables, topics
 from tenfold.client.ui.services.page import Page, Query
 
 
@@ -28,10 +28,17 @@ SERVICES = {
     "locks": Service("Locks", locks.browse),
     "queues": Service("Queues", queues.browse),
     "topics": Service("Topics", topics.browse),
+    "sns": Service("SNS", records.SNS.browse),
     "buckets": Service("Buckets", buckets.browse),
     "tables": Service("Tables", tables.browse),
     "cache": Service("Cache", cache.browse),
+    "redis": Service("Redis", records.REDIS.browse),
+    "memcached": Service("Memcached", records.MEMCACHED.browse),
     "sql": Service("Postgres", sql.browse),
+    "mongodb": Service("MongoDB", records.MONGODB.browse),
+    "cassandra": Service("Cassandra", records.CASSANDRA.browse),
+    "graphs": Service("Graphs", records.GRAPHS.browse),
+    "zookeeper": Service("ZooKeeper", records.ZOOKEEPER.browse),
     "search": Service("Search", search.browse),
     "edge": Service("Edge", edge.browse),
 }

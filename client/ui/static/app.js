@@ -6,12 +6,18 @@ import { h, render } from "./render.js";
 import { currentRoute } from "./route.js";
 import { follow, redraw, store } from "./store.js";
 import { clusterView } from "./views/cluster.js";
+import { explainView } from "./views/explain.js";
 import { faultsView } from "./views/faults.js";
+import { movesView } from "./views/moves.js";
 import { servicesView } from "./views/services.js";
+import { shardView } from "./views/shard.js";
 import { trafficView } from "./views/traffic.js";
 
 const VIEWS = [
   { name: "cluster", title: "Cluster", draw: clusterView },
+  { name: "explain", title: "Explain", draw: explainView },
+  { name: "shards", title: "Shards", draw: shardView },
+  { name: "moves", title: "Moves", draw: movesView },
   { name: "traffic", title: "Traffic", draw: trafficView },
   { name: "faults", title: "Faults", draw: faultsView },
   { name: "services", title: "Services", draw: servicesView },

@@ -1,7 +1,7 @@
 // The building blocks of all views.
 
 import { formatClock, toneClass } from "./charts.js";
-import { nodeTone } from "./health.js";
+import { nodeTone, shardName } from "./health.js";
 import { h } from "./render.js";
 import { isRunning, runAction } from "./store.js";
 
@@ -32,6 +32,11 @@ export function statusBadge(node) {
 
 export function nodeName(name) {
   return h("span", { class: `node-name ${toneClass(nodeTone(name))}` }, name);
+}
+
+/** A link to the page of a shard. */
+export function shardLink(shard, text = shardName(shard)) {
+  return h("a", { href: `#shards/${shard}` }, text);
 }
 
 /** A titled box. `aside` is shown opposite the title. */
@@ -96,6 +101,12 @@ export function table(columns, rows) {
   return h("table", {}, h("thead", {}, h("tr", {}, headings)), h("tbody", {}, rows));
 }
 
+/** The link to the page that explains an event, if there is one. */
+function reasonLink(event) {
+  if (event.name === "leader elected") return [" · ", shardLink(event.fields.shard, "Why?")];
+  return event.name === "move started" && [" · ", h("a", { href: "#moves" }, "Why?")];
+}
+
 /** A list of events, newest first. */
 export function eventList(events) {
   const items = events
@@ -106,7 +117,7 @@ export function eventList(events) {
         { key: event.id },
         h("time", { class: "muted" }, formatClock(event.time_s)),
         h("span", { class: `category category-${event.category}` }, event.category),
-        h("span", {}, event.text),
+        h("span", {}, event.text, reasonLink(event)),
       ),
     );
   return h("ol", { class: "events" }, items);

@@ -94,6 +94,37 @@ def test_killing_a_node_shows_new_leaders(ui, dashboard):
     expect_health(ui, "Healthy")
 
 
+def explain_write(ui, key):
+    """Send a write from the Explain view, and return the explanation that the page got."""
+    open_view(ui, "Explain")
+    ui.get_by_label("Key").fill(key)
+    with ui.expect_response("**/api/explain") as response:
+        press(ui, "Send and explain")
+    return response.value.json()["explanation"]
+
+
+def test_the_pages_explain_a_write_without_a_node_and_the_election_before_it(ui, dashboard):
+    victim = explain_write(ui, MARKUP)["leader"]
+    dashboard.call("actions", {"action": "kill", "node": victim})
+    explanation = explain_write(ui, MARKUP)
+    expect(ui.get_by_label(f"Replica {victim}")).to_contain_text(f"{victim} is down")
+    expect(ui.get_by_text("in the majority")).to_have_count(2)
+    steps = ui.get_by_label("Steps").locator("li:not(.heading)")
+    expect(steps).to_contain_text([f"{step['node']} {step['text']}" for step in explanation["steps"]])
+    ui.set_viewport_size({"width": 390, "height": 800})
+    assert ui.evaluate("document.documentElement.scrollWidth") <= 390
+    assert ui.locator("#app img").count() == 0
+
+    open_view(ui, f"Shard {explanation['shard']}")
+    expect(ui.get_by_role("region", name="Elections")).to_contain_text(
+        f"{explanation['leader']} wins with 2 of 3 votes"
+    )
+    expect(ui.locator(".elections details[open]")).to_contain_text("has a majority and leads")
+    expect(ui.locator(".logs tbody tr", has_text=f"put {MARKUP}").last).to_contain_text("unknown")
+    assert ui.evaluate("document.documentElement.scrollWidth") <= 390
+    assert ui.locator("#app img").count() == 0
+
+
 def test_a_dead_letter_is_redriven(ui, client):
     make_dead_letter(client, "jobs", "failed", MARKUP)
     open_view(ui, "Services", "Queues")
@@ -186,10 +217,20 @@ def test_the_page_works_without_a_majority_and_across_a_restart(ui, dashboard, c
 
 
 @pytest.mark.extended
-def test_replicas_move_to_an_added_node(ui):
+def test_replicas_move_to_an_added_node(ui, client):
     """This test comes last, because the others expect three nodes."""
+    for number in range(10 * SHARDS):
+        client.kv.put(f"!{MARKUP}{number}", "sorts first")
     press(ui, "Add node")
     expect(ui.locator(".move", has_text="→ n4")).not_to_have_count(0)
     expect(ui.locator("td[data-node=n4] :is(.follower, .leader)")).not_to_have_count(0)
     open_view(ui, "Faults")
     expect(ui.get_by_role("region", name="Commands")).to_contain_text("Added n4 and moved")
+    open_view(ui, "Moves")
+    moves = ui.get_by_role("region", name="Moved to n4").get_by_role("listitem")
+    expect(moves).to_have_count(2)
+    expect(moves.first).to_contain_text(f"had {SHARDS} replicas, and n4 had 0")
+    key = moves.first.locator(".keys code").first.inner_text()
+    assert MARKUP in key and ui.locator("#app img").count() == 0
+    ui.get_by_label("Find a key").fill(key)
+    expect(ui.get_by_label("Fate of the key")).to_contain_text("to n4")

@@ -11,12 +11,13 @@ import pytest
 import redis
 
 from tenfold import LocalCluster, SyncClient
+from tenfold.client.dump import BROWSED_CHARACTERS_MAX, BROWSED_MAX
 from tenfold.client.lock import LockOptions
 from tenfold.client.ui.services import SERVICES
 from tenfold.client.ui.services.formatting import printable
 from tenfold.client.ui.services.page import PAGE_ROWS
 from tenfold.cluster.protocols import USED_PROTOCOLS_DIRECTORY
-from tests.client.ui.dashboard_world import MARKUP, make_dead_letter, rows, running_dashboard
+from tests.client.ui.dashboard_world import MARKUP, make_dead_letter, parse_command, rows, running_dashboard
 from tests.process.command import LIMIT_S, run_json, run_text
 
 TWO_PAGES = [f"{number:03}" for number in range(PAGE_ROWS + 3)]
@@ -247,3 +248,40 @@ def test_the_command_of_a_fault_does_what_its_button_does(dashboard, fields):
     assert dashboard.call("actions", {"action": "remove-fault", "id": faults[0]["id"]})[0] == 200
     run_text(dashboard.directory, "fault", "remove", faults[1]["id"])
     assert run_json(dashboard.directory, "fault", "list")["faults"] == []
+
+
+def test_redis_keys_are_paged_filtered_and_bounded(dashboard, environment):
+    with redis.Redis.from_url(f"{environment['REDIS_URL']}/3") as keys:
+        keys.mset({f"paged/{name}": MARKUP for name in TWO_PAGES} | {"long": "x" * 20_000})
+        keys.mset({f"many/{number}": number for number in range(2 * BROWSED_MAX + 1)})
+        count = keys.dbsize()
+    dashboard.browse("redis", lambda page: ["db3", f"{count:,}"] in rows(page))
+    assert read_column(dashboard, "redis", name="db3", prefix="paged/") == [f"paged/{name}" for name in TWO_PAGES]
+    page = dashboard.browse("redis", name="db3", cursor=BROWSED_MAX - PAGE_ROWS)
+    assert (page["cursor"], page["facts"]) == (None, {"Keys": f"{count:,}"})
+    assert f"first {BROWSED_MAX}" in page["notice"]
+    (row,) = dashboard.browse("redis", name="db3", prefix="long")["tables"][0]["rows"]
+    assert len(row[1]["detail"]) == BROWSED_CHARACTERS_MAX + len("…")
+    assert dashboard.call("services/redis", name="db3", cursor="-1")[0] == 400
+
+
+@pytest.mark.parametrize(
+    "request_body",
+    [
+        {"request": "put", "key": "", "value": "no key"},
+        {"request": "put", "key": "key"},
+        {"request": "get", "key": "key", "consistency": "eventual"},
+        {"request": "get", "key": "key", "node": "n9"},
+    ],
+)
+def test_a_bad_request_is_not_explained(dashboard, request_body):
+    assert dashboard.call("explain", request_body)[0] == 400
+
+
+def test_an_explanation_has_its_command_unless_that_would_mean_something_else(dashboard):
+    _, put = dashboard.call("explain", {"request": "put", "key": "it's $HOME", "value": "a b"})
+    arguments = parse_command(put["command"])
+    assert (arguments["key"], arguments["value"]) == (b"it's $HOME", b"a b")
+    assert dashboard.call("explain", {"request": "get", "key": "it's $HOME"})[1]["value"] == "a b"
+    assert dashboard.call("explain", {"request": "put", "key": "stdin", "value": "-"})[1]["command"] == ""
+    assert dashboard.call("shard", shard=3)[0] == 400

@@ -1,12 +1,14 @@
-"""The explanations of a shard's logs, its elections and its moves, on whole nodes in virtual time."""
+"""The explanations of a write, a shard's logs, its elections and its moves, on whole nodes in virtual time."""
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from structlog.testing import capture_logs
 
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.explain.explainer import explain_put
 from tenfold.cluster.explain.moves import explain_moves
 from tenfold.cluster.explain.shard import explain_shard
 from tenfold.cluster.ring.ring import shard_of
@@ -62,7 +64,8 @@ async def test_a_crash_is_the_cause_and_the_votes_follow_it():
             (old, "silent"),
         ]
         assert f"loses its connection to the leader, {old}. {new} wins with 2 of 3 votes." in election.summary
-        assert f"only {old} knew it" in explanation.elections[-1].summary
+        first = explanation.elections[-1]  # Only its voters remember it.
+        assert (first.term, first.candidate, first.outcome) == (1, old, "won")
         assert column(explanation, new)[-1].text == "put after" and "a secret" not in repr(explanation)
         assert column(explanation, old)[-1].state == "unknown"
 
@@ -148,6 +151,21 @@ async def test_the_moves_to_a_new_node_are_those_of_the_map_with_their_keys():
             own_keys = sorted(key.decode() for key in keys if shard_of(key, shards) == move.shard)
             assert (move.state, move.keys.count, move.keys.first) == ("done", len(own_keys), own_keys[:5])
             assert move.source not in [replica.node for replica in world.row(move.shard).replicas]
-            assert move.why.startswith(f"{move.source} had {shards} replicas, and n4 only {received}.")
+            assert move.why.startswith(f"{move.source} had {shards} replicas, and n4 had {received}.")
         moved = sum(move.keys.count for move in arrival.moves)
         assert f"3 of all 12 replicas (25%). These shards now have {moved} of the 20 keys." in arrival.summary
+
+
+@pytest.mark.parametrize("delay_ms", [150, 300])
+async def test_a_slowed_follower_is_explained_with_the_injected_delay(delay_ms):
+    async with ClusterWorld() as world:
+        await world.put(b"key", b"value")
+        leader = await leader_name(world)
+        slow, fast = sorted(set(world.names) - {leader})
+        cluster = SimpleNamespace(addresses=world.addresses, dial=world.dial(world.process("viewer")))
+        world.network.link(slow, leader).delay_s = lambda: delay_ms / 1000
+        put = await explain_put(cluster, b"key", b"again")
+        round_trips = {step.peer: step.duration_ms for step in put.steps if step.kind == "ack"}
+        assert round_trips[slow] == pytest.approx(delay_ms, abs=10) and round_trips[fast] < 10
+        assert put.majority == sorted([leader, fast]) and list(put.late) == [slow]
+        assert f"took {round_trips[slow]:.1f} ms to answer" in put.summary

@@ -1,26 +1,15 @@
 // The Cluster view: the nodes, the hash ring with the key lookup, the grid of replicas, and the latest events.
 
-import { get } from "../api.js";
 import { actionButton, card, emptyState, eventList, nodeName, statusBadge } from "../components.js";
 import { plural, shardName, workingLeader } from "../health.js";
+import { keyField, lookup } from "../lookup.js";
 import { h } from "../render.js";
-import { redraw, store } from "../store.js";
+import { store } from "../store.js";
 import { replicaGrid } from "./grid.js";
 import { hashRing } from "./ring.js";
 
 const EVENTS_SHOWN = 6;
 const ROUTINE_EVENTS = ["election started", "leader stepped down"]; // every change of leader has them
-const KEY_LENGTH_MAX = 500;
-
-const lookup = { key: "", location: null }; // `location` is the reply to /api/locate
-
-async function lookUp(key) {
-  lookup.key = key;
-  const location = key ? await get("locate", { key }).catch(() => null) : null;
-  if (key !== lookup.key) return; // The user has typed on.
-  lookup.location = location;
-  redraw();
-}
 
 function nodeFacts(node) {
   const { shards } = store.cluster;
@@ -98,18 +87,9 @@ function lookupResult() {
 }
 
 function ringCard() {
-  const input = h("input", {
-    type: "search",
-    placeholder: "Type a key to see where it lives",
-    "aria-label": "Find a key",
-    maxlength: KEY_LENGTH_MAX,
-    spellcheck: "false",
-    value: lookup.key,
-    oninput: (event) => lookUp(event.target.value),
-  });
   return card(
     { title: "Hash ring", className: "ring-card" },
-    input,
+    keyField("Type a key to see where it lives"),
     h("p", { class: "lookup", role: "status", "aria-label": "Location of the key" }, lookupResult()),
     hashRing(lookup.location),
   );

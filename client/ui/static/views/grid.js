@@ -1,8 +1,8 @@
 // Draws the grid of shards by nodes, with the role and the lag of every replica.
 
 import { formatNumber, toneClass } from "../charts.js";
-import { badge, card, nodeName } from "../components.js";
-import { hasMajority, nodeTone, shardName } from "../health.js";
+import { badge, card, nodeName, shardLink } from "../components.js";
+import { hasMajority, nodeTone } from "../health.js";
 import { h } from "../render.js";
 import { latestTime, store } from "../store.js";
 
@@ -60,7 +60,7 @@ function shardRow(shard, isSelected) {
   return h(
     "tr",
     { key: shard.shard, class: isSelected ? "selected" : null },
-    h("th", { scope: "row" }, shardName(shard.shard)),
+    h("th", { scope: "row" }, shardLink(shard.shard)),
     cells,
     h("td", { class: "shard-state" }, shardState(shard)),
   );
