@@ -22,12 +22,14 @@ BALLOTS_KEPT = 4 * TERMS_KEPT
 
 
 class ElectionHistory:
-    """The latest campaigns, ballots and leaders. `name_of` returns a replica's node, and `now` monotonic seconds."""
+    """The latest campaigns, ballots and leaders. `name_of` returns a replica's node.
 
-    def __init__(self, core: RaftCore, name_of: Callable[[int], str], now: Callable[[], float], tick_ms: int) -> None:
+    Times are arguments, in monotonic seconds. Reading a clock costs time in the simulator, and would change its runs.
+    """
+
+    def __init__(self, core: RaftCore, name_of: Callable[[int], str], tick_ms: int) -> None:
         self._core = core
         self._name_of = name_of
-        self._now = now
         self._tick_ms = tick_ms
         self._campaigns: dict[int, Campaign] = {}  # By term.
         self._leaderships: dict[int, Leadership] = {}  # By term.
@@ -37,11 +39,11 @@ class ElectionHistory:
         self._term = core.term
         self._leader = core.leader
 
-    def records(self) -> ElectionRecords:
+    def records(self, now: float) -> ElectionRecords:
         """Return a copy of the history."""
-        self.observe()
+        self.observe(now)
         return ElectionRecords(
-            now_s=self._now(),
+            now_s=now,
             campaigns=self._campaigns.values(),
             ballots=self._ballots.values(),
             leaderships=self._leaderships.values(),
@@ -49,39 +51,38 @@ class ElectionHistory:
 
     def note_transfer(self, target: int, reason: str) -> None:
         """Note why this leader is about to hand over to `target`. `reason` follows the word "because"."""
-        self.observe()
         if leadership := self._leaderships.get(self._core.term):
             leadership.successor = self._name_of(target)
             leadership.transfer_reason = reason
 
-    def step(self, message: Message) -> None:
+    def step(self, message: Message, now: float) -> None:
         """Pass a message of one of the ELECTION_KINDS to the core, and note what came of it."""
-        self.observe()
+        self.observe(now)
         if message.receiver != self._core.replica:
             self._core.step(message)
         elif message.kind in (PRE_VOTE, VOTE):
             self._step_request(message)
         elif message.kind == TIMEOUT_NOW:
-            self._step_transfer(message)
+            self._step_transfer(message, now)
         else:
             self._note_reply(message)
             self._core.step(message)
-        self.observe()
+        self.observe(now)
 
-    def observe(self) -> None:
+    def observe(self, now: float) -> None:
         """Note any change of the role, the term or the leader since the last call."""
         core = self._core
         if core.role is self._role and core.term == self._term and core.leader == self._leader:
             return
         if self._role is Role.LEADER:
             self._leaderships[self._term].end = self._describe_step_down()
-        self._follow_campaign()
+        self._follow_campaign(now)
         if core.leader != NOBODY and core.term not in self._leaderships:
-            leadership = Leadership(term=core.term, leader=self._name_of(core.leader), since_s=self._now())
+            leadership = Leadership(term=core.term, leader=self._name_of(core.leader), since_s=now)
             _keep(self._leaderships, core.term, leadership, TERMS_KEPT)
         self._role, self._term, self._leader = core.role, core.term, core.leader
 
-    def _follow_campaign(self, asked_by: str = "") -> None:
+    def _follow_campaign(self, now: float, asked_by: str = "") -> None:
         """Begin, advance or end this replica's campaign by its role. `asked_by` is a leader that hands over."""
         core = self._core
         if core.role is Role.FOLLOWER:
@@ -94,13 +95,13 @@ class ElectionHistory:
                 term=term,
                 cause=f"is asked by the leader, {asked_by}, to take over" if asked_by else self._describe_cause(term),
                 is_transfer=bool(asked_by),
-                began_s=self._now(),
+                began_s=now,
                 voters=sorted(map(self._name_of, {*core.configuration.voters, *core.configuration.outgoing})),
             )
             _keep(self._campaigns, term, self._open, TERMS_KEPT)
         self._open.has_started = core.role is not Role.PRE_CANDIDATE
         if core.role is Role.LEADER:
-            self._open.won_s = self._now()
+            self._open.won_s = now
             self._open = None
 
     def _describe_cause(self, term: int) -> str:
@@ -127,12 +128,12 @@ class ElectionHistory:
             return "steps down, because it is no longer a voter of this shard"
         return "steps down, because no majority has answered it for an election timeout"
 
-    def _step_transfer(self, message: Message) -> None:
+    def _step_transfer(self, message: Message, now: float) -> None:
         core = self._core
         term = core.term
         core.step(message)
         if core.term > term and core.role is not Role.FOLLOWER:
-            self._follow_campaign(asked_by=self._name_of(message.sender))
+            self._follow_campaign(now, asked_by=self._name_of(message.sender))
 
     def _step_request(self, request: Message) -> None:
         """Let the core answer a candidate. The reason for a refusal is read first, because the step may change it."""

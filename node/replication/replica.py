@@ -99,7 +99,7 @@ class Replica:
         self.listeners: list[Callable[[Proposal], None]] = []  # Called with each proposal just before it is queued.
         self.writers: list[Callable[[], None]] = []  # Called before each step, so that they can propose in time.
         self.observers: list[Observer] = []  # Empty unless `tenfold explain` is running.
-        self.elections = ElectionHistory(core, lambda peer: self.node_of.get(peer, ""), now, limits.tick_ms)
+        self.elections = ElectionHistory(core, lambda peer: self.node_of.get(peer, ""), limits.tick_ms)
 
         self._on_dirty = on_dirty
         self._inbox: list[Message] = []
@@ -320,7 +320,7 @@ class Replica:
             core.wake()
             core.peer_disconnected(self._disconnected.pop())
         self.freshness.update()
-        self.elections.observe()
+        self.elections.observe(now)
         self._handle_role_change()
         if self.leading:
             self.clock.wall_ms = wall_ms
@@ -347,7 +347,7 @@ class Replica:
         inbox, self._inbox = self._inbox, []
         for message in inbox:
             if message.kind in ELECTION_KINDS:
-                self.elections.step(message)
+                self.elections.step(message, now)
                 continue
             core.step(message)
             is_from_leader = message.sender == core.leader and message.term == core.term
@@ -394,7 +394,7 @@ class Replica:
         was_quiescent = core.quiescent
         core.tick(ticks)
         if not was_quiescent:
-            self.elections.observe()
+            self.elections.observe(now)
             if core.has_ready():
                 self.mark_dirty()
         if self.leading:

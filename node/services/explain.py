@@ -64,7 +64,7 @@ class ExplainService:
     async def inspect(self, request: InspectRequest, context: object) -> ReplicaReport:
         """Describe the shard's local replica."""
         require_in_range("indexes", len(request.indexes), 0, ENTRIES_MAX)
-        return report_replica(self._replica(request.shard), request)
+        return report_replica(self._replica(request.shard), request, self._clock.monotonic())
 
     def _replica(self, shard: int) -> Replica:
         replica = self._shards.replicas.get(shard)

@@ -24,7 +24,7 @@ COUNTED_BYTES_MAX = 8 * MIB
 """Counting blocks the node, so it stops at either limit."""
 
 
-def report_replica(replica: Replica, request: InspectRequest) -> ReplicaReport:
+def report_replica(replica: Replica, request: InspectRequest, now: float) -> ReplicaReport:
     """Return the state of a replica, with those of the requested entries that it has in memory."""
     core = replica.core
     log = core.log
@@ -39,7 +39,7 @@ def report_replica(replica: Replica, request: InspectRequest) -> ReplicaReport:
         applied_index=core.applied_index,
         match_indexes={replica.node_of.get(peer, ""): progress.match for peer, progress in core.progress.items()},
         entries=[LogEntry(index=entry.index, term=entry.term, text=_describe(entry, replica)) for entry in entries],
-        elections=replica.elections.records() if request.with_elections else None,
+        elections=replica.elections.records(now) if request.with_elections else None,
         keys=_sample_keys(replica) if request.with_keys else None,
     )
 
