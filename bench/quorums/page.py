@@ -26,8 +26,9 @@ LESSONS = {
     "but on a healthy network it rarely does.",
     "slow-links": "Raft is as slow as its leader's links. A leaderless write is visible on one replica long before it "
     "is on the others, so reads can go back and forth, unless they read and repair a majority.",
-    "partition": "Raft and strict quorums refuse the side that lacks a quorum, and Raft's other side must first elect "
-    "a leader. Small and sloppy quorums answer on both sides, from data that diverges.",
+    "partition": "Raft and strict quorums refuse the side that lacks a quorum. Raft's other side must first elect a "
+    "leader, which takes one to two seconds, so it answers nothing in a shorter partition, such as that of --quick. "
+    "Small and sloppy quorums answer on both sides, from data that diverges.",
     "lost-node": "A write that only the lost replica had is gone. A sloppy quorum also stored it on a stand-in, which "
     "hands it off after the partition.",
     "clock-skew": "Last write wins discards a write whose timestamp is below that of an earlier one, however large the "

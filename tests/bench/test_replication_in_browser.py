@@ -42,4 +42,6 @@ def test_the_page_draws_every_chart_by_itself(page, tmp_path):
     chart = page.locator("section", has_text="What does a slow link cost?").locator(".chart").first
     chart.locator(".chart-plot").focus()
     expect(chart.locator(".chart-readout")).to_contain_text("40 msput43 ms")
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.wait_for_function("() => document.documentElement.scrollWidth <= 390")
     assert requests == [path.as_uri()]

@@ -56,6 +56,8 @@ def test_a_lesson_opens_at_its_violation_and_can_be_stepped_through(pages, page,
     voter = page.locator(".logs tbody tr", has_text="follower").filter(has_text="term 2")
     assert leader.locator(".committed").count() < voter.locator(".committed").count()
     assert page.locator(".message").count() > 2
+    rows, picture = (page.locator(f".rows > {part}").bounding_box() for part in ("ol", "svg"))
+    assert rows["height"] == picture["height"], "each dot and arrow must be beside its own step"
     assert page.evaluate("document.documentElement.scrollWidth") <= width
     assert page.locator(".logs").evaluate("logs => logs.scrollWidth <= logs.clientWidth")
 
