@@ -16,7 +16,7 @@ from tenfold.client.cli.output import Output, note, render_table
 from tenfold.cluster.errors import invalid
 
 PROGRAMS = Path(__file__).with_name("programs")
-FOUND = ("violation", "differs")
+FINDING_VERDICTS = ("violation", "differs")
 
 app = typer.Typer()
 
@@ -50,7 +50,7 @@ def program_names() -> list[str]:
 async def run_trial(name: str, out: Path, budget: str, *, is_naive: bool, has_check: bool) -> Trial:
     """Explore one version of a program. If a whole search misses a bug, try whether a reduction is to blame."""
     trial = await _explore(name, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=False)
-    if is_naive and trial.is_complete and trial.verdict not in FOUND:
+    if is_naive and trial.is_complete and trial.verdict not in FINDING_VERDICTS:
         return await _explore(name, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=True)
     return trial
 
@@ -82,14 +82,14 @@ def summarize(trials: list[Trial]) -> list[str]:
     lines = []
     for has_check in dict.fromkeys(trial.has_check for trial in trials):
         naive = [trial for trial in trials if trial.has_check == has_check and trial.is_naive]
-        found = [trial for trial in naive if trial.verdict in FOUND]
-        by_default = [trial.plans for trial in found if not trial.is_thorough]
+        detections = [trial for trial in naive if trial.verdict in FINDING_VERDICTS]
+        by_default = [trial.plans for trial in detections if not trial.is_thorough]
         correct = [trial.verdict for trial in trials if trial.has_check == has_check and not trial.is_naive]
         lines.append(
             f"{'with' if has_check else 'without'} a check: {len(by_default)} of {len(naive)} bugs found, "
             f"the median one within {statistics.median(by_default or [0]):g} plans, "
-            f"and {len(found) - len(by_default)} more with --thorough; "
-            f"{sum(map(correct.count, FOUND))} false alarms in {len(correct)} correct programs"
+            f"and {len(detections) - len(by_default)} more with --thorough; "
+            f"{sum(map(correct.count, FINDING_VERDICTS))} false alarms in {len(correct)} correct programs"
         )
     own_cost_s = sum(trial.own_cost_s for trial in trials) / max(1, sum(trial.runs for trial in trials))
     return [*lines, f"Tenfold's own time: {own_cost_s:.2f} s a run"]
