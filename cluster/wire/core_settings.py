@@ -7,7 +7,7 @@ GOAWAY and every port in use. All of these also reach Python as exceptions.
 
 The event engine is turned off. It hands each read and write to its own threads, which compete for the GIL. The older
 poller costs a third less CPU per message, and a single caller in `bench lock` is a quarter faster. gRPC ignores
-experiments that it no longer knows. The requirements pin the version on which this was measured.
+experiments that it no longer knows. This was measured on grpcio 1.85.
 """
 
 from __future__ import annotations
