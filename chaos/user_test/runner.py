@@ -21,7 +21,6 @@ from tenfold.chaos.gating.waiting_work import describe_wait
 from tenfold.chaos.running_cluster import with_stable_endpoints
 from tenfold.chaos.user_test.experiment import Experiment, Scope, StopCondition
 from tenfold.chaos.user_test.injector import Injector
-from tenfold.chaos.user_test.janitor import CleanupAction, janitor
 from tenfold.chaos.user_test.outcome import Outcome
 from tenfold.chaos.user_test.program import SCRATCH, Program, Progress, prepare_commands
 from tenfold.chaos.user_test.sampling import SampleLog, Traffic, count_traffic, sampling
@@ -34,6 +33,7 @@ from tenfold.client.dump import dump
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.aws_fallback import empty_fallback
+from tenfold.cluster.local.janitor import CleanupAction, janitor
 from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.process import descendants, is_alive
@@ -56,9 +56,7 @@ async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator
     )
     if experiment.aws_fallback:
         note(f"{await empty_fallback(experiment.aws_fallback)}; only your own checks see its data")
-    with janitor(
-        CleanupAction.DELETE, cluster.layout.root
-    ):  # Another process deletes the directory if this one is killed.
+    with janitor(CleanupAction.DELETE, cluster.layout.root):
         async with cluster:
             try:
                 yield cluster

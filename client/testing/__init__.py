@@ -4,5 +4,4 @@ cluster.py      the value of the fixture
 pool.py         the clusters of a test process, and their options
 environment.py  the environment of a user's code, here and under `tenfold chaos`
 fault_log.py    the faults of one test, for the report of its failure
-janitor.py      deletes a cluster's directory even after SIGKILL
 """

@@ -15,8 +15,8 @@ from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.client.sync_faults import SyncHandle, SyncLocalFaults
 from tenfold.client.testing.environment import ClientEnvironment
 from tenfold.client.testing.fault_log import FaultLog
-from tenfold.client.testing.janitor import Janitor
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.janitor import CleanupAction, janitor
 from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
 from tenfold.cluster.local.local_cluster import READY_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
@@ -36,7 +36,7 @@ class ClusterFixture(SyncLocalCluster):
     """
 
     # `launch` sets the first four of these.
-    _janitor: Janitor | None = None  # a process that deletes the cluster's directory if this process dies
+    _janitor: ExitStack | None = None  # a process that deletes the cluster's directory if this process dies
     _environment: ClientEnvironment
     _fault_log: FaultLog
     _initial_nodes: list[str]
@@ -77,7 +77,8 @@ class ClusterFixture(SyncLocalCluster):
 
     def launch(self) -> None:
         """Create and start the cluster. Call `discard` afterwards, even if this fails."""
-        self._janitor = Janitor(self.layout.root)
+        self._janitor = ExitStack()
+        self._janitor.enter_context(janitor(CleanupAction.DELETE, self.layout.root))
         self.start()
         self._run(self._wait_until_healthy())
         self._initial_nodes = self.nodes
@@ -148,7 +149,7 @@ class ClusterFixture(SyncLocalCluster):
         """Kill the nodes and delete the directory. A graceful stop would only take longer."""
         with ExitStack() as steps:  # Each step runs even if an earlier one fails, in the reverse of this order.
             if self._janitor is not None:
-                steps.callback(self._janitor.dismiss)
+                steps.callback(self._janitor.close)
             steps.callback(shutil.rmtree, self.layout.root, ignore_errors=True)
             steps.callback(self.close)
             steps.callback(self._kill_all)

@@ -1,11 +1,11 @@
-"""Cleans up after a `tenfold chaos test` process, called the runner, that was killed with SIGKILL.
+"""Cleans up after a process that runs tests on a cluster, if it is killed with SIGKILL.
 
-The user's commands are ended by their parent processes (see `keeper.py`), and the nodes of a temporary cluster die with
-the runner. What remains is that cluster's directory, or the faults in an existing cluster: a paused or killed node
-never recovers by itself.
+The nodes of a temporary cluster die with that process. What remains is the cluster's directory, or the faults in an
+existing cluster: a paused or killed node never recovers by itself.
 
-The janitor is a separate process that waits on a pipe from the runner. If the pipe closes without a message, the runner
-has died, and the janitor runs this module as a script to do its chore.
+The janitor is a separate process that waits on a pipe. If the pipe closes without a message, its owner has died, and
+the janitor runs this module as a script to do its chore. It has a session of its own, so that a signal to the
+terminal's process group does not reach it.
 """
 
 from __future__ import annotations
@@ -29,8 +29,9 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 
 WAIT_THEN_EXECUTE = 'read dismissal || exec "$@"'
 """Runs the chore unless a line arrives on stdin. A shell waits, because it starts fast and needs little memory."""
-DELETE_ATTEMPTS = 20
-DELETE_RETRY_S = 0.25
+POLL_S = 0.05
+EXIT_TIMEOUT_S = 30.0
+"""How long to wait for the cluster's processes. After that, the directory is deleted although they still run."""
 
 
 class CleanupAction(StrEnum):
@@ -45,7 +46,7 @@ class CleanupAction(StrEnum):
 @contextlib.contextmanager
 def janitor(chore: CleanupAction, directory: Path) -> Iterator[None]:
     """Have another process do the chore if this one dies within the block."""
-    command = [sys.executable, "-P", "-m", __name__, chore, str(directory.absolute())]
+    command = [sys.executable, "-P", "-m", __name__, chore, str(directory.resolve())]
     waiter = subprocess.Popen(
         ["/bin/sh", "-c", WAIT_THEN_EXECUTE, "janitor", *command],
         stdin=subprocess.PIPE,
@@ -71,19 +72,25 @@ async def _heal(directory: Path) -> None:
 
 
 def _delete(directory: Path) -> None:
-    """Resume the paused processes that work in a temporary directory, so that they can exit, and delete it.
+    """Wait for the processes that work in a temporary directory to exit, and delete it.
 
-    Processes that are still exiting may write to the directory, so try up to `DELETE_ATTEMPTS` times.
+    The kernel has already sent each its parent-death signal. A paused Postgres acts on that only once it runs again.
     """
-    for process in psutil.process_iter(["cwd", "status"]):
-        is_ours = process.info["cwd"] and Path(process.info["cwd"]).is_relative_to(directory)
-        if is_ours and process.info["status"] == psutil.STATUS_STOPPED:
-            processes.send(process, signal.SIGCONT)  # A node's Postgres exits with the node, but not while paused.
-    for _ in range(DELETE_ATTEMPTS):
-        shutil.rmtree(directory, ignore_errors=True)
-        time.sleep(DELETE_RETRY_S)
-        if not directory.exists():
-            return
+    deadline = time.monotonic() + EXIT_TIMEOUT_S
+    while (survivors := _processes_in(directory)) and time.monotonic() < deadline:
+        for process in survivors:
+            processes.send(process, signal.SIGCONT)
+        time.sleep(POLL_S)
+    shutil.rmtree(directory, ignore_errors=True)
+
+
+def _processes_in(directory: Path) -> list[psutil.Process]:
+    """Return the processes whose working directory is `directory` or below it."""
+    return [
+        process
+        for process in psutil.process_iter(["cwd"])
+        if process.info["cwd"] and Path(process.info["cwd"]).is_relative_to(directory)
+    ]
 
 
 def main(chore: CleanupAction, directory: Path) -> None:
