@@ -70,7 +70,7 @@ class ExpressionParser(Cursor, ABC):
         if self.accept("NOT"):
             return Operator("NOT", (self.expression(Precedence.NOT),))
         sign = self.accept_any("-", "+")
-        if sign and self.at("number"):
+        if sign and self.is_at("number"):
             return literal(self._number(sign))
         return Operator(f"unary {sign}", (self.expression(Precedence.SIGN),)) if sign else None
 
@@ -111,11 +111,11 @@ class ExpressionParser(Cursor, ABC):
         return syntax.HasLabels(subject, self._labels()) if self.accept(":") else subject
 
     def _subscript(self, subject: Expression) -> Expression:
-        start = literal(0) if self.at("..") else self.expression()
+        start = literal(0) if self.is_at("..") else self.expression()
         if self.accept("]"):
             return Operator("[]", (subject, start))
         self.expect("..")
-        end = literal(UNBOUNDED) if self.at("]") else self.expression()
+        end = literal(UNBOUNDED) if self.is_at("]") else self.expression()
         self.expect("]")
         return Operator("[..]", (subject, start, end))
 
@@ -135,22 +135,22 @@ class ExpressionParser(Cursor, ABC):
             return self._list()
         if key == "{":
             return self._map()
-        if self._is_pattern(0) or (key in SHORTEST_KEYS and self.at(key, "(")):
+        if self._is_pattern(0) or (key in SHORTEST_KEYS and self.is_at(key, "(")):
             return syntax.PatternExpression(self.path())
         if self.accept("("):
             inner = self.expression()
             self.expect(")")
             return inner
-        if key == "CASE" and self.peek(1).key not in AFTER_VARIABLE and not self.at("CASE", "{", "."):
+        if key == "CASE" and self.peek(1).key not in AFTER_VARIABLE and not self.is_at("CASE", "{", "."):
             return self._case()
-        if key in ("EXISTS", "COUNT", "COLLECT") and self.at(key, "{") and self.peek(2).key != ".":
+        if key in ("EXISTS", "COUNT", "COLLECT") and self.is_at(key, "{") and self.peek(2).key != ".":
             return self._subquery()
         if not self.peek().is_name:
             raise self.unexpected("an expression")
         if self._is_call():
             return self._call()
         variable = syntax.Variable(self.name())
-        return self._map_projection(variable) if self.at("{") else variable
+        return self._map_projection(variable) if self.is_at("{") else variable
 
     def _number(self, sign: str = "") -> int | float:
         text = self.peek().text
@@ -171,10 +171,10 @@ class ExpressionParser(Cursor, ABC):
         return syntax.Parameter(unquote(self.advance().text[1:]))
 
     def _map(self) -> syntax.MapLiteral:
-        return syntax.MapLiteral(self.enclosed("{", self._map_entry, "}"))
+        return syntax.MapLiteral(self.enclosed(self._map_entry, "{}", may_be_empty=True))
 
     def _map_entry(self) -> tuple[str, Expression]:
-        key = decode_string(self.advance().text) if self.at("string") else self.key_name()
+        key = decode_string(self.advance().text) if self.is_at("string") else self.key_name()
         self.expect(":")
         return key, self.expression()
 
@@ -188,7 +188,7 @@ class ExpressionParser(Cursor, ABC):
             name = self.name()
             return name, syntax.Property(subject, name) if is_property else syntax.Variable(name)
 
-        entries = self.enclosed("{", entry, "}")
+        entries = self.enclosed(entry, "{}", may_be_empty=True)
         return syntax.MapProjection(subject, None in entries, syntax.MapLiteral(tuple(filter(None, entries))))
 
     def _list(self) -> Expression:
@@ -198,7 +198,7 @@ class ExpressionParser(Cursor, ABC):
         is_pattern = self._is_pattern(3 if second.key == "=" else 1)
         separators = self._last_separators() if is_iteration or is_pattern else {}
         if not ("|" in separators or (is_iteration and "," not in separators)):
-            return syntax.ListLiteral(self.enclosed("[", self.expression, "]"))
+            return syntax.ListLiteral(self.enclosed(self.expression, "[]", may_be_empty=True))
         self.expect("[")
         outer_bar_start, self._result_bar_start = self._result_bar_start, separators.get("|", -1)
         comprehension: Expression
@@ -232,9 +232,9 @@ class ExpressionParser(Cursor, ABC):
 
     def _case(self) -> Expression:
         self.expect("CASE")
-        subject = None if self.at("WHEN") else self.expression()
+        subject = None if self.is_at("WHEN") else self.expression()
         branches: list[tuple[tuple[Expression, ...], Expression]] = []
-        while self.at("WHEN") or not branches:
+        while self.is_at("WHEN") or not branches:
             self.expect("WHEN")
             if self.accept_any("IS", "=", "<>", "<", "<=", ">", ">=", "=~") or self.peek(1).key == "WITH":
                 raise unsupported("An operator directly after WHEN", "write CASE WHEN x > 1")
@@ -249,7 +249,7 @@ class ExpressionParser(Cursor, ABC):
         keyword = self.advance().key
         self.expect("{")
         with self.nested():
-            if self.at("(") or self.peek(1).key == "=":
+            if self.is_at("(") or self.peek(1).key == "=":
                 query = syntax.Query(((syntax.Match(self.separated(self.path), self.where()),),))
             else:
                 query = self.query()
@@ -284,7 +284,7 @@ class ExpressionParser(Cursor, ABC):
             call = syntax.FunctionCall(name, (literal(True),))
         else:
             is_distinct = self.accept("DISTINCT")
-            call = syntax.FunctionCall(name, () if self.at(")") else self.separated(self.expression), is_distinct)
+            call = syntax.FunctionCall(name, () if self.is_at(")") else self.separated(self.expression), is_distinct)
         self.expect(")")
         return call
 
@@ -344,10 +344,10 @@ class ExpressionParser(Cursor, ABC):
         if selector := self.accept_any("SHORTEST", "ANY", "ALL"):
             raise unsupported(f"The path selector {selector}", "use shortestPath or allShortestPaths")
         shortest = self.accept_any(*SHORTEST_KEYS)
-        if shortest or self.at("(", "("):
+        if shortest or self.is_at("(", "("):
             self.expect("(")
             path = self.path()
-            if not shortest and (self.at("WHERE") or self.peek(1).key in ("{", "+", "*", "(")):
+            if not shortest and (self.is_at("WHERE") or self.peek(1).key in ("{", "+", "*", "(")):
                 raise unsupported("A quantified path pattern", "use a variable-length relationship")
             self.expect(")")
             return replace(
@@ -355,10 +355,10 @@ class ExpressionParser(Cursor, ABC):
             )
         nodes = [self._node()]
         relationships = []
-        while self.at("-") or self.at("<", "-"):
+        while self.is_at("-") or self.is_at("<", "-"):
             relationships.append(self._relationship())
             nodes.append(self._node())
-        if self.at("(", "("):
+        if self.is_at("(", "("):
             raise unsupported("A quantified path pattern", "use a variable-length relationship")
         return syntax.PathPattern(name, tuple(nodes), tuple(relationships))
 
@@ -373,9 +373,9 @@ class ExpressionParser(Cursor, ABC):
         return name, self._labels() if self.accept_any(":", "IS") else None
 
     def _properties(self) -> syntax.MapLiteral | syntax.Parameter | None:
-        if self.at("parameter"):
+        if self.is_at("parameter"):
             return self._parameter()
-        return self._map() if self.at("{") else None
+        return self._map() if self.is_at("{") else None
 
     def _relationship(self) -> syntax.RelationshipPattern:
         points_left = self.accept("<")

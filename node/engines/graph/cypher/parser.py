@@ -32,14 +32,14 @@ def parse(text: str) -> syntax.Statement:
     parser = Parser(text)
     statement = parser.statement()
     has_semicolon = parser.accept(";")
-    if parser.at("end"):
+    if parser.is_at("end"):
         return statement
     raise unsupported("More than one statement in a query") if has_semicolon else parser.unexpected("the end")
 
 
 class Parser(ExpressionParser):
     def statement(self) -> syntax.Statement:
-        if self.at("end"):
+        if self.is_at("end"):
             raise syntax_error("the query is empty")
         if self.accept("SHOW", "DATABASES"):
             if keyword := self.accept_any("YIELD", "WHERE"):
@@ -49,10 +49,12 @@ class Parser(ExpressionParser):
             return syntax.DropDatabase(self.name(), self.accept("IF", "EXISTS"))
         if is_schema_command(self):
             return parse_schema_command(self)
-        if self.at("SHOW") and self.peek(2 if self.at("SHOW", "ALL") else 1).key in LISTINGS:
+        if self.is_at("SHOW") and self.peek(2 if self.is_at("SHOW", "ALL") else 1).key in LISTINGS:
             return self._listing()
-        if self.peek().key in ADMINISTRATION or (self.at("CREATE") and self.peek(1).is_name and self.peek(2).is_name):
-            advice = "a graph is created by the first write to it" if self.at("CREATE", "DATABASE") else ""
+        if self.peek().key in ADMINISTRATION or (
+            self.is_at("CREATE") and self.peek(1).is_name and self.peek(2).is_name
+        ):
+            advice = "a graph is created by the first write to it" if self.is_at("CREATE", "DATABASE") else ""
             raise unsupported(f"{self.peek().key} {self.peek(1).key}", advice)
         query = self.query()
         match query.branches:
@@ -88,7 +90,7 @@ class Parser(ExpressionParser):
             clauses.append(self._clause())
             if is_last:
                 break
-            if isinstance(clauses[-1], syntax.CallProcedure) and self.at("WHERE"):
+            if isinstance(clauses[-1], syntax.CallProcedure) and self.is_at("WHERE"):
                 clauses.append(Projection("YIELD", has_star=True, condition=self.where()))
         return tuple(clauses)
 
@@ -102,7 +104,7 @@ class Parser(ExpressionParser):
             raise self.unexpected("MATCH or CALL")
         if keyword := self.accept_any("WITH", "RETURN"):
             return self._projection(keyword)
-        if self.at("ORDER", "BY") or self.peek().key in ("SKIP", "OFFSET", "LIMIT"):
+        if self.is_at("ORDER", "BY") or self.peek().key in ("SKIP", "OFFSET", "LIMIT"):
             return self._with_order(Projection("WITH", has_star=True))
         if self.accept("UNWIND"):
             source = self.expression()
@@ -205,7 +207,7 @@ class Parser(ExpressionParser):
 
     def _call_subquery(self, is_optional: bool) -> Clause:
         imports_all = self.accept("(", "*", ")")
-        imports = tuple(map(syntax.Variable, self.enclosed("(", self.name, ")"))) if self.at("(") else None
+        imports = tuple(map(syntax.Variable, self.enclosed(self.name, may_be_empty=True))) if self.is_at("(") else None
         self.expect("{")
         with self.nested():
             query = self.query()
@@ -223,7 +225,7 @@ class Parser(ExpressionParser):
         if is_optional:
             raise unsupported("OPTIONAL CALL of a procedure", "call it in a subquery")
         name = ".".join(self.separated(self.name, "."))
-        arguments = self.enclosed("(", self.expression, ")") if self.at("(") else ()
+        arguments = self.enclosed(self.expression, may_be_empty=True) if self.is_at("(") else ()
         outputs = self.separated(self._output) if self.accept("YIELD") and not self.accept("*") else None
         return syntax.CallProcedure(name, arguments, outputs)
 

@@ -26,7 +26,7 @@ def parse_schema_command(parser: ExpressionParser) -> syntax.SchemaCommand:
     if kind == "index":
         index_type = parser.accept_any(*INDEX_TYPES) or "RANGE"
         parser.expect("INDEX")
-    if parser.at("parameter"):
+    if parser.is_at("parameter"):
         raise unsupported("A parameter as the name of an index or a constraint")
     name = "" if parser.peek().key in ("IF", "FOR", "ON") else parser.name()
     is_conditional = parser.accept("IF", "EXISTS") if is_drop else parser.accept("IF", "NOT", "EXISTS")
@@ -39,7 +39,7 @@ def parse_schema_command(parser: ExpressionParser) -> syntax.SchemaCommand:
         raise syntax_error("IS NOT NULL applies to one property")
     if index_type == "TEXT" and len(keys) > 1:
         raise syntax_error("a text index applies to one property")
-    if parser.at("OPTIONS"):
+    if parser.is_at("OPTIONS"):
         raise unsupported("OPTIONS of an index or a constraint")
     return syntax.SchemaCommand(is_drop, is_conditional, name, kind, rule_type, label, keys)
 
@@ -47,7 +47,7 @@ def parse_schema_command(parser: ExpressionParser) -> syntax.SchemaCommand:
 def _definition(parser: ExpressionParser, index_type: str) -> tuple[str, str, tuple[str, ...]]:
     """Read a rule's type, label and keys. `index_type` is empty for a constraint."""
     if index_type and parser.accept("ON", ":"):
-        return index_type, parser.name(), parser.enclosed("(", parser.name, ")")
+        return index_type, parser.name(), parser.enclosed(parser.name, may_be_empty=True)
     if not parser.accept("ON"):
         parser.expect("FOR")
     match parser.path():
@@ -78,11 +78,11 @@ def _keys(parser: ExpressionParser, variable: str) -> tuple[str, ...]:
         parser.expect(".")
         return parser.name()
 
-    return parser.enclosed("(", key, ")") if parser.at("(") else (key(),)
+    return parser.enclosed(key, may_be_empty=True) if parser.is_at("(") else (key(),)
 
 
 def _constraint_type(parser: ExpressionParser, entity_keywords: tuple[str, ...]) -> str:
-    if parser.at("::") or parser.at("IS", "::") or parser.at("IS", "TYPED"):
+    if parser.is_at("::") or parser.is_at("IS", "::") or parser.is_at("IS", "TYPED"):
         raise unsupported("A property type constraint")
     parser.expect("IS")
     if parser.accept("NOT", "NULL"):

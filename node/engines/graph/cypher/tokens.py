@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
+from tenfold.cluster.formats.token_cursor import TokenCursor
 from tenfold.node.engines.graph import limits
 from tenfold.node.engines.graph.errors import GraphError, syntax_error
-
-T = TypeVar("T")
 
 TOKEN = re.compile(
     r"""(?P<space>\s+|//[^\r\n]*|/\*.*?\*/)
@@ -66,16 +65,14 @@ def _decode_escape(match: re.Match[str]) -> str:
     return chr(code)
 
 
-class Cursor:
-    """A position in the tokens of a statement. It only moves forward, so parsing takes linear time."""
+class Cursor(TokenCursor[Token]):
+    """A position in the tokens of a statement, which also limits its nesting."""
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._tokens: list[Token] = []
         self._closing_indexes: dict[int, int] = {}
-        self._index = 0
         self._depth = 0
-        self._end = Token("end", "", "end", len(text))
+        tokens: list[Token] = []
         open_indexes = []
         for match in TOKEN.finditer(text):
             kind = str(match.lastgroup)
@@ -85,45 +82,17 @@ class Cursor:
             if kind == "unclosed":
                 raise syntax_error(f"{token.text} is not closed {self._locate(token)}")
             if token.key in ("(", "[", "{"):
-                open_indexes.append(len(self._tokens))
+                open_indexes.append(len(tokens))
                 if len(open_indexes) > limits.NESTING_MAX:
                     raise limits.nested_too_deeply("the query")
             elif token.key in (")", "]", "}") and open_indexes:
-                self._closing_indexes[open_indexes.pop()] = len(self._tokens)
-            self._tokens.append(token)
-
-    def peek(self, ahead: int = 0) -> Token:
-        index = self._index + ahead
-        return self._tokens[index] if index < len(self._tokens) else self._end
+                self._closing_indexes[open_indexes.pop()] = len(tokens)
+            tokens.append(token)
+        super().__init__([*tokens, Token("end", "", "end", len(text))])
 
     def after_brackets(self, ahead: int) -> int:
         """Return how far ahead the token is that follows the brackets which open `ahead` tokens from here."""
         return self._closing_indexes.get(self._index + ahead, len(self._tokens)) + 1 - self._index
-
-    def advance(self) -> Token:
-        token = self.peek()
-        self._index += 1
-        return token
-
-    def at(self, first: str, *others: str) -> bool:
-        """Return whether the next tokens have these keys."""
-        return self.peek().key == first and all(self.peek(ahead).key == key for ahead, key in enumerate(others, 1))
-
-    def accept(self, *keys: str) -> bool:
-        """Skip the next tokens if they have these keys, and return whether they did."""
-        is_present = self.at(*keys)
-        if is_present:
-            self._index += len(keys)
-        return is_present
-
-    def accept_any(self, *keys: str) -> str:
-        """Skip the next token and return its key if that is one of these. Otherwise return an empty string."""
-        return self.advance().key if self.peek().key in keys else ""
-
-    def expect(self, *keys: str) -> None:
-        for key in keys:
-            if not self.accept(key):
-                raise self.unexpected(f"'{key}'")
 
     def key_name(self) -> str:
         """Read the key of a map, which can be empty."""
@@ -135,20 +104,6 @@ class Cursor:
         if self.peek().text == "``":
             raise self.unexpected("a name that is not empty")
         return self.key_name()
-
-    def separated(self, parse: Callable[[], T], separator: str = ",") -> tuple[T, ...]:
-        """Read one or more elements."""
-        elements = [parse()]
-        while self.accept(separator):
-            elements.append(parse())
-        return tuple(elements)
-
-    def enclosed(self, opening: str, parse: Callable[[], T], closing: str) -> tuple[T, ...]:
-        """Read any number of elements in brackets."""
-        self.expect(opening)
-        elements = () if self.at(closing) else self.separated(parse)
-        self.expect(closing)
-        return elements
 
     def text_since(self, first: Token) -> str:
         last = self.peek(-1)

@@ -39,7 +39,7 @@ def parse(source: str, keyspace: str = "") -> Statement:
     while parser.accept(";"):  # Any number of semicolons may follow.
         pass
     if parser.peek().kind is not Kind.END:
-        raise parser.error("the end of the statement")
+        raise parser.unexpected("the end of the statement")
     return statement
 
 
@@ -120,7 +120,7 @@ class _Parser(SchemaParser):
             return self._update()
         if self.accept("delete"):
             return self._delete()
-        raise self.error("a statement")
+        raise self.unexpected("a statement")
 
     def _update(self) -> Write:
         """Read an UPDATE, from after that word."""
@@ -169,7 +169,7 @@ class _Parser(SchemaParser):
             return syntax.JsonRow(document, keeps_omitted=True)
         if self.accept("default"):
             if self.peek().kind is not Kind.NULL:
-                raise self.error("NULL or UNSET")
+                raise self.unexpected("NULL or UNSET")
             self.advance()
         return syntax.JsonRow(document, keeps_omitted=False)
 
@@ -199,7 +199,7 @@ class _Parser(SchemaParser):
         elif using.timestamp is None and self.accept("timestamp"):
             using.timestamp = self.term()
         else:
-            raise self.error("TTL or TIMESTAMP, each at most once")
+            raise self.unexpected("TTL or TIMESTAMP, each at most once")
 
     def _assignment(self) -> Assignment:
         """Read one assignment of SET: `c = v`, `c += v`, `c -= v`, `c = c + v`, `c = c - v` or `c = v + c`."""

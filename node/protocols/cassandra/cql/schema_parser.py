@@ -134,7 +134,7 @@ class SchemaParser(TermParser):
     def _unknown_object(self, expected: str = "KEYSPACE, TABLE, TYPE or INDEX") -> CassandraError:
         """Return the error for the next word, which is an unsupported kind of object or a syntax error."""
         feature = UNSUPPORTED_OBJECTS.get(self.peek().text)
-        return unsupported(feature) if feature else self.error(expected)
+        return unsupported(feature) if feature else self.unexpected(expected)
 
     def _create_table(self) -> syntax.CreateTable:
         """Read a table's name, columns, primary key and properties. The columns may end with a comma."""
@@ -293,5 +293,5 @@ class SchemaParser(TermParser):
     def _option_value(self) -> str:
         """Read a constant other than null, and return its text."""
         if self.peek().kind in (*NOT_CONSTANTS, Kind.NULL):
-            raise self.error("a constant")
+            raise self.unexpected("a constant")
         return self.advance().text

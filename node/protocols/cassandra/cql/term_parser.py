@@ -96,7 +96,7 @@ class TermParser(Cursor):
         with self._nested():
             parts = self.enclosed(lambda: self.cql_type(is_frozen), "<>")
         if name != "tuple" and len(parts) != (2 if name == "map" else 1):
-            raise self.error(f"another number of types in {name}<...>")
+            raise self.unexpected(f"another number of types in {name}<...>")
         if name == "frozen":
             frozen_type = parts[0]
             if frozen_type.name in SCALARS:
@@ -292,7 +292,7 @@ class TermParser(Cursor):
         for word, feature in UNSUPPORTED_OPERATORS.items():
             if self.is_at(word):
                 raise unsupported(feature)
-        raise self.error("an operator")
+        raise self.unexpected("an operator")
 
 
 def without_parentheses(term: Term) -> Term:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from enum import StrEnum
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
+from tenfold.cluster.formats.token_cursor import TokenCursor
 from tenfold.node.protocols.cassandra.errors import CassandraError, invalid_request, syntax_error
-
-T = TypeVar("T")
 
 TOKENS_MAX = 100_000
 NAME_CHARS_MAX = 256
@@ -72,6 +70,8 @@ class Token(NamedTuple):
     kind: Kind
     text: str
     offset: int
+    key: str = ""
+    """The text of a keyword or a symbol."""
 
 
 def tokenize(source: str) -> list[Token]:
@@ -87,7 +87,8 @@ def tokenize(source: str) -> list[Token]:
             if len(tokens) == TOKENS_MAX:
                 raise invalid_request(f"The statement has more than {TOKENS_MAX} tokens")
             kind = Kind(match.lastgroup or "")
-            tokens.append(Token(kind, _token_text(kind, match[0]), offset))
+            text = _token_text(kind, match[0])
+            tokens.append(Token(kind, text, offset, text if kind in (Kind.WORD, Kind.SYMBOL) else ""))
         offset = match.end()
     return [*tokens, Token(Kind.END, "", offset)]
 
@@ -116,46 +117,14 @@ def quote_name(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-class Cursor:
+class Cursor(TokenCursor[Token]):
     """A position in the tokens of one statement."""
 
     def __init__(self, source: str) -> None:
+        super().__init__(tokenize(source))
         self._source = source
-        self._tokens = tokenize(source)
-        self._index = 0
 
-    def peek(self, ahead: int = 0) -> Token:
-        """Return the next token, or the one `ahead` tokens after it, without consuming it. Past the end it is END."""
-        return self._tokens[min(self._index + ahead, len(self._tokens) - 1)]
-
-    def advance(self) -> Token:
-        """Consume the next token and return it."""
-        token = self.peek()
-        self._index += 1
-        return token
-
-    def is_at(self, *texts: str, ahead: int = 0) -> bool:
-        """Return whether these lower-case keywords or symbols come next in this order, after `ahead` other tokens."""
-        for distance, text in enumerate(texts, ahead):
-            token = self.peek(distance)
-            if token.text != text or token.kind not in (Kind.WORD, Kind.SYMBOL):
-                return False
-        return True
-
-    def accept(self, *texts: str) -> bool:
-        """Skip these keywords or symbols if they come next, and return whether they did."""
-        is_match = self.is_at(*texts)
-        if is_match:
-            self._index += len(texts)
-        return is_match
-
-    def expect(self, *texts: str) -> None:
-        """Skip these keywords or symbols. Raises a syntax error unless they come next."""
-        for text in texts:
-            if not self.accept(text):
-                raise self.error(repr(text.upper()))
-
-    def error(self, expected: str) -> CassandraError:
+    def unexpected(self, expected: str) -> CassandraError:
         """Return a syntax error which says that `expected` was required in place of the next token."""
         token = self.peek()
         actual = "the end of the statement" if token.kind is Kind.END else repr(token.text[:QUOTED_TOKEN_CHARS])
@@ -169,23 +138,8 @@ class Cursor:
     def name(self) -> str:
         """Read an identifier."""
         if not self.is_at_name():
-            raise self.error("a name")
+            raise self.unexpected("a name")
         name = self.advance().text
         if len(name) > NAME_CHARS_MAX:
             raise invalid_request(f"The name {name[:QUOTED_TOKEN_CHARS]}... is longer than {NAME_CHARS_MAX} characters")
         return name
-
-    def separated(self, read: Callable[[], T], separator: str = ",") -> tuple[T, ...]:
-        """Read one or more items with `separator` between them. `read` reads one item."""
-        items = [read()]
-        while self.accept(separator):
-            items.append(read())
-        return tuple(items)
-
-    def enclosed(self, read: Callable[[], T], brackets: str = "()", *, may_be_empty: bool = False) -> tuple[T, ...]:
-        """Read comma-separated items between the two characters of `brackets`. `read` reads one item."""
-        opening, closing = brackets[0], brackets[1]
-        self.expect(opening)
-        items = () if may_be_empty and self.is_at(closing) else self.separated(read)
-        self.expect(closing)
-        return items

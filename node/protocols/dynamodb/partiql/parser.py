@@ -41,7 +41,7 @@ from tenfold.node.engines.items.syntax import (
 )
 from tenfold.node.protocols.dynamodb.errors import validation_error
 from tenfold.node.protocols.dynamodb.partiql.statements import Statement, Verb
-from tenfold.node.protocols.dynamodb.partiql.tokens import TokenKind, TokenStream, malformed
+from tenfold.node.protocols.dynamodb.partiql.tokens import Cursor, TokenKind, malformed
 from tenfold.node.protocols.dynamodb.placeholders import PlaceholderTable
 
 T = TypeVar("T")
@@ -91,21 +91,18 @@ class _Parser:
     """Parses one statement, with one method per rule of the grammar."""
 
     def __init__(self, text: str, parameters: Sequence[Value]) -> None:
-        self._tokens = TokenStream(text)
+        self._tokens = Cursor(text)
         self._parameters = iter(parameters)
         self._placeholders = PlaceholderTable()
         self._depth = 0
 
     def _parse_list(self, rule: Callable[[], T]) -> list[T]:
         """Apply `rule` to one or more elements that are separated by commas."""
-        elements = [self._parse_nested(rule)]
-        while self._tokens.accept(","):
-            elements.append(self._parse_nested(rule))
-        return elements
+        return list(self._tokens.separated(lambda: self._parse_nested(rule)))
 
     def _parse_list_until(self, closing: str, rule: Callable[[], T]) -> list[T]:
         """Apply `rule` to any number of elements, and consume the closing bracket."""
-        elements = [] if self._tokens.next_is(closing) else self._parse_list(rule)
+        elements = [] if self._tokens.is_at(closing) else self._parse_list(rule)
         self._tokens.expect(closing)
         return elements
 
@@ -122,7 +119,7 @@ class _Parser:
 
     def parse(self) -> Statement:
         """Parse the whole text."""
-        statement = Statement(Verb[self._tokens.expect(*Verb.__members__)], self._placeholders)
+        statement = Statement(Verb[self._tokens.expect_any(*Verb.__members__)], self._placeholders)
         rules = {
             Verb.SELECT: self._parse_select,
             Verb.EXISTS: self._parse_exists,
@@ -179,8 +176,8 @@ class _Parser:
         """Parse what follows UPDATE into `statement`: the table, the SET and REMOVE clauses, WHERE and RETURNING."""
         statement.table = self._parse_name()
         # The first clause is required, and any number may follow.
-        while not statement.actions or self._tokens.next_is("SET", "REMOVE"):
-            if self._tokens.expect("SET", "REMOVE") == "SET":
+        while not statement.actions or self._tokens.is_at_any("SET", "REMOVE"):
+            if self._tokens.expect_any("SET", "REMOVE") == "SET":
                 statement.actions += self._parse_list(self._parse_assignment)
             else:
                 statement.actions += [UpdateAction("REMOVE", path, None) for path in self._parse_list(self._parse_path)]
@@ -199,8 +196,8 @@ class _Parser:
         self._tokens.expect("WHERE")
         statement.where = self._parse_condition()
         if self._tokens.accept("RETURNING"):
-            extent = "ALL" if self._tokens.expect("ALL", "MODIFIED") == "ALL" else "UPDATED"
-            statement.return_values = f"{extent}_{self._tokens.expect('OLD', 'NEW')}"
+            extent = "ALL" if self._tokens.expect_any("ALL", "MODIFIED") == "ALL" else "UPDATED"
+            statement.return_values = f"{extent}_{self._tokens.expect_any('OLD', 'NEW')}"
             self._tokens.expect("*")
 
     def _parse_assignment(self) -> UpdateAction:
@@ -211,8 +208,8 @@ class _Parser:
         path = self._parse_path()
         self._tokens.expect("=")
         operand = self._parse_operand()
-        if self._tokens.next_is("+", "-"):
-            operand = Arithmetic(self._tokens.expect("+", "-"), operand, self._parse_operand())
+        if self._tokens.is_at_any("+", "-"):
+            operand = Arithmetic(self._tokens.expect_any("+", "-"), operand, self._parse_operand())
         match operand:
             case Function("set_add" | "set_delete" as name, arguments):
                 return self._build_add_or_delete(name, path, arguments)
@@ -251,14 +248,14 @@ class _Parser:
         if self._tokens.accept("NOT"):
             return Not(self._parse_nested(self._parse_predicate))
         operand = self._parse_operand()
-        if self._tokens.next_is(*COMPARATORS, "!="):
-            comparator = self._tokens.expect(*COMPARATORS, "!=").replace("!=", "<>")
+        if self._tokens.is_at_any(*COMPARATORS, "!="):
+            comparator = self._tokens.expect_any(*COMPARATORS, "!=").replace("!=", "<>")
             return Comparison(comparator, operand, self._parse_operand())
         if self._tokens.accept("IS"):
             return self._parse_is(operand)
         if self._tokens.accept("NOT"):  # NOT BETWEEN or NOT IN
             return Not(self._parse_between_or_in(operand))
-        if self._tokens.next_is("BETWEEN", "IN"):
+        if self._tokens.is_at_any("BETWEEN", "IN"):
             return self._parse_between_or_in(operand)
         return operand
 
@@ -266,17 +263,17 @@ class _Parser:
         """Parse what follows IS. As the PartiQL specification says, a missing attribute IS NULL too."""
         is_negated = self._tokens.accept("NOT")
         test: Node = Function("attribute_not_exists", (operand,))
-        if self._tokens.expect("MISSING", "NULL") == "NULL":
+        if self._tokens.expect_any("MISSING", "NULL") == "NULL":
             test = Or(test, Comparison("=", operand, ValueRef(self._placeholders.value({"NULL": True}))))
         return Not(test) if is_negated else test
 
     def _parse_between_or_in(self, operand: Node) -> Node:
         """Parse `BETWEEN low AND high` or `IN [options]` as a test of `operand`. IN also takes parentheses."""
-        if self._tokens.expect("BETWEEN", "IN") == "BETWEEN":
+        if self._tokens.expect_any("BETWEEN", "IN") == "BETWEEN":
             low = self._parse_operand()
             self._tokens.expect("AND")
             return Between(operand, low, self._parse_operand())
-        closing = "]" if self._tokens.expect("[", "(") == "[" else ")"
+        closing = "]" if self._tokens.expect_any("[", "(") == "[" else ")"
         options = self._parse_list(self._parse_operand)
         self._tokens.expect(closing)
         return In(operand, tuple(options))
@@ -288,9 +285,9 @@ class _Parser:
             condition = self._parse_nested(self._parse_condition)
             tokens.expect(")")
             return condition
-        if tokens.peek().kind in (TokenKind.STRING, TokenKind.NUMBER) or tokens.next_is(*_VALUE_STARTS):
+        if tokens.peek().kind in (TokenKind.STRING, TokenKind.NUMBER) or tokens.is_at_any(*_VALUE_STARTS):
             return ValueRef(self._placeholders.value(self._parse_value()))
-        if tokens.peek().kind is TokenKind.WORD and tokens.next_is("(", ahead=1):
+        if tokens.peek().kind is TokenKind.WORD and tokens.is_at("(", ahead=1):
             name = self._parse_name().lower()
             tokens.expect("(")
             return Function(name, tuple(self._parse_list_until(")", self._parse_operand)))
@@ -300,7 +297,7 @@ class _Parser:
 
     def _parse_name(self) -> str:
         """Parse a word that is not a keyword, or a non-empty name in double quotes, and return its text."""
-        if self._tokens.next_is(*KEYWORDS):
+        if self._tokens.is_at_any(*KEYWORDS):
             raise self._tokens.unexpected("a name (a keyword needs double quotes)")
         if not self._tokens.peek().text:
             raise self._tokens.unexpected("a name")
@@ -309,8 +306,8 @@ class _Parser:
     def _parse_path(self) -> Path:
         """Parse a path such as `a."b"[0]['c']`, and return it with placeholders for the names."""
         steps: list[str | int] = [self._placeholders.name(self._parse_name())]
-        while self._tokens.next_is(".", "["):
-            if self._tokens.expect(".", "[") == ".":
+        while self._tokens.is_at_any(".", "["):
+            if self._tokens.expect_any(".", "[") == ".":
                 steps.append(self._placeholders.name(self._parse_name()))
             else:
                 steps.append(self._parse_subscript())
@@ -334,8 +331,8 @@ class _Parser:
             if parameter is None:
                 raise validation_error(_PARAMETER_COUNT_MISMATCH)
             return parameter
-        if tokens.next_is("TRUE", "FALSE"):
-            return {"BOOL": tokens.expect("TRUE", "FALSE") == "TRUE"}
+        if tokens.is_at_any("TRUE", "FALSE"):
+            return {"BOOL": tokens.expect_any("TRUE", "FALSE") == "TRUE"}
         if tokens.accept("NULL"):
             return {"NULL": True}
         if tokens.accept("["):
@@ -349,7 +346,7 @@ class _Parser:
             return {"M": dict(members)}
         if tokens.peek().kind is TokenKind.STRING:
             return {"S": tokens.take("a string", TokenKind.STRING)}
-        sign = tokens.expect("-", "+") if tokens.next_is("-", "+") else ""
+        sign = tokens.accept_any("-", "+")
         return {"N": sign + tokens.take("a value", TokenKind.NUMBER)}
 
     def _parse_member(self) -> tuple[str, Value]:

@@ -6,6 +6,7 @@ import re
 from enum import Enum
 from typing import NamedTuple
 
+from tenfold.cluster.formats.token_cursor import TokenCursor
 from tenfold.node.protocols.dynamodb.errors import DynamoDbError, validation_error
 
 QUOTED_TOKEN_MAX = 50
@@ -39,6 +40,8 @@ class Token(NamedTuple):
     text: str
     offset: int
     """Where the token starts in the statement, in characters from 0."""
+    key: str = ""
+    """A keyword in upper case, or a symbol."""
 
 
 def malformed(problem: str) -> DynamoDbError:
@@ -46,49 +49,20 @@ def malformed(problem: str) -> DynamoDbError:
     return validation_error(f"Statement wasn't well formed, can't be processed: {problem}")
 
 
-class TokenStream:
-    """The tokens of a statement, and the position of the next one."""
+class Cursor(TokenCursor[Token]):
+    """A position in the tokens of a statement."""
 
     def __init__(self, text: str) -> None:
-        self._tokens = _tokenize(text)
-        self._position = 0
-
-    def peek(self, ahead: int = 0) -> Token:
-        """Return the next token, or the one `ahead` tokens later, without consuming it. Past the end, this is END."""
-        return self._tokens[min(self._position + ahead, len(self._tokens) - 1)]
-
-    def next_is(self, *words: str, ahead: int = 0) -> bool:
-        """Return whether the next token, or the one `ahead` tokens later, is one of these keywords or symbols.
-
-        A keyword matches in any letter case.
-        """
-        token = self.peek(ahead)
-        return token.kind in (TokenKind.WORD, TokenKind.SYMBOL) and token.text.upper() in words
-
-    def accept(self, *words: str) -> bool:
-        """Consume the next token if it is one of `words`, and return whether it was."""
-        matches = self.next_is(*words)
-        if matches:
-            self._position += 1
-        return matches
-
-    def expect(self, *words: str) -> str:
-        """Consume the next token, which must be one of `words`, and return it in upper case."""
-        text = self.peek().text.upper()
-        if not self.accept(*words):
-            raise self.unexpected(" or ".join(words))
-        return text
+        super().__init__(_tokenize(text))
 
     def take(self, description: str, *kinds: TokenKind) -> str:
         """Consume the next token, which must be of one of these kinds, and return its text.
 
         `description` says what was expected, for the error message.
         """
-        token = self.peek()
-        if token.kind not in kinds:
+        if self.peek().kind not in kinds:
             raise self.unexpected(description)
-        self._position += 1
-        return token.text
+        return self.advance().text
 
     def unexpected(self, expected: str) -> DynamoDbError:
         """Return the error for a next token that is not the expected one."""
@@ -112,6 +86,7 @@ def _tokenize(text: str) -> list[Token]:
             if kind in (TokenKind.STRING, TokenKind.QUOTED_NAME):
                 quote = content[0]
                 content = content[1:-1].replace(2 * quote, quote)  # A quote is escaped by doubling it.
-            tokens.append(Token(kind, content, offset))
+            key = content.upper() if kind in (TokenKind.WORD, TokenKind.SYMBOL) else ""
+            tokens.append(Token(kind, content, offset, key))
         offset = match.end()
     return [*tokens, Token(TokenKind.END, "", offset)]
