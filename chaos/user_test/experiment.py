@@ -111,12 +111,6 @@ class Fault:
     applied: bool = False
     mode: str = ""
 
-    @classmethod
-    def from_rule(cls, rule: Rule) -> Fault:
-        """Return the entry that injects an endpoint rule."""
-        settings = {parameter.field: getattr(rule, parameter.field) for parameter in parameters_of(rule.kind)}
-        return cls(rule.kind.value, rule.protocol, positions=rule.positions, **settings)
-
     @property
     def scope(self) -> Scope:
         """What the fault aims at. A kill or a pause aims at a process if its target does not name a node."""

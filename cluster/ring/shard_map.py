@@ -202,12 +202,3 @@ def shards_on(shard_map: meta_pb2.ShardMap, node: str) -> list[int]:
 def replica_on(shard_map: meta_pb2.ShardMap, shard: int, node: str) -> int | None:
     """Return the id of the shard's replica on `node`, or None. During a rebuild, return the newer of the two."""
     return max((replica.id for replica in get_shard(shard_map, shard).replicas if replica.node == node), default=None)
-
-
-def get_member(shard_map: meta_pb2.ShardMap, node: str) -> meta_pb2.Member:
-    """Return the member called `node`. Raises ValueError, listing the members, if there is none."""
-    for member in shard_map.members:
-        if member.node == node:
-            return member
-    names = ", ".join(member.node for member in shard_map.members)
-    raise ValueError(f"node: {node!r} is not a member; the members are {names}")

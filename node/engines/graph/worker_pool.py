@@ -225,10 +225,6 @@ class WorkerPool:
         self._returned = asyncio.Event()
         self._idle_timer: asyncio.TimerHandle | None = None
 
-    @property
-    def busy_workers(self) -> list[Worker]:
-        return list(self._lent_at)
-
     @asynccontextmanager
     async def borrow(self, remaining_s: float) -> AsyncIterator[Worker]:
         """Wait for a worker, and keep it for the block.

@@ -89,10 +89,6 @@ class Table(msgspec.Struct, dict=True):
         return self._columns_with_role(Role.CLUSTERING)
 
     @cached_property
-    def static_columns(self) -> list[Column]:
-        return self._columns_with_role(Role.STATIC)
-
-    @cached_property
     def ordered_columns(self) -> list[Column]:
         """The columns in the order of `SELECT *`, which is the order in which `Role` declares their roles."""
         return [column for role in Role for column in self._columns_with_role(role)]

@@ -41,13 +41,14 @@ def test_an_impossible_fault_is_refused_by_name(inject, message):
 @pytest.mark.parametrize("protocol", PROTOCOL_NAMES)
 def test_every_behaviour_is_explained_and_survives_an_experiment_file(protocol, tmp_path):
     assert all(behaviour.effect and behaviour.source for behaviour in faults_file(protocol).behaviour)
-    rules = [
-        Fault(row.fault, mode=row.mode, code=row.code, applied=row.applied).to_rule(protocol, 1)
+    faults = [
+        Fault(row.fault.value, protocol, mode=row.mode, code=row.code, applied=row.applied)
         for row in behaviours_of(protocol)
     ]
+    rules = [fault.to_rule(protocol, 1) for fault in faults]
     assert all(rule.clause and rule.remedy for rule in rules)
     path = tmp_path / "experiment.yaml"
-    entries = ", ".join(format_timeline_entry(Fault.from_rule(rule)) for rule in rules)
+    entries = ", ".join(map(format_timeline_entry, faults))
     path.write_text(f"command: x\ntimeline: [{entries}]")
     assert [fault.to_rule(protocol, 1) for fault in read_experiment(path, 1, Overrides()).timeline] == rules
 
@@ -77,7 +78,7 @@ def test_the_static_type_of_a_method_has_the_parameters_of_its_kind(kind):
 
 def test_a_code_may_be_a_number(tmp_path):
     assert Rule.from_arguments(Kind.ERROR, "postgres", {"code": 40001}).code == "40001"
-    entry = format_timeline_entry(Fault.from_rule(Rule(Kind.ERROR, protocol="postgres", code="40001")))
+    entry = format_timeline_entry(Fault(Kind.ERROR.value, "postgres", code="40001"))
     path = tmp_path / "experiment.yaml"
     path.write_text(f"command: x\ntimeline: [{entry}]".replace("'", "").replace('"', ""))
     assert read_experiment(path, 1, Overrides()).timeline[0].code == "40001"

@@ -38,11 +38,8 @@ def test_the_first_map_is_valid_and_follows_the_ring(count, shards, replicas, zo
         assert maps.shards_on(first, node) == holds
 
 
-def test_a_member_is_found_by_name():
+def test_an_unknown_node_has_no_shards_and_an_unknown_shard_is_refused():
     first = maps.first_map(CLUSTER, members(3), 4, 3)
-    assert maps.get_member(first, "n2").address == "127.0.0.1:7002"
-    with pytest.raises(ValueError, match="'n9' is not a member; the members are n1, n2, n3"):
-        maps.get_member(first, "n9")
     assert maps.shards_on(first, "n9") == []
     for number in (-1, 5):
         with pytest.raises(ValueError, match=r"not in 0\.\.4"):

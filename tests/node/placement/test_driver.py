@@ -10,7 +10,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.placement import PlacementOperations
-from tenfold.cluster.ring.shard_map import get_member, shards_on
+from tenfold.cluster.ring.shard_map import shards_on
 from tenfold.cluster.ring.zones import critical_zones
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.config import MemberConfig
@@ -45,7 +45,7 @@ class DrivenWorld(ClusterWorld):
             await self.advance_time(0.02)
 
     def state(self, node):
-        return get_member(self.map(), node).state
+        return next(member.state for member in self.map().members if member.node == node)
 
     def replica_count(self, node):
         return len(shards_on(self.map(), node))

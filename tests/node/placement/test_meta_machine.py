@@ -55,7 +55,7 @@ class World(ShardWorld):
         assert self.contents() == before, "a refusal changes nothing"
 
     def member(self, node: str) -> Member:
-        return shard_map.get_member(self.map, node)
+        return next(member for member in self.map.members if member.node == node)
 
     def join(self, *nodes: str, up: bool = False) -> None:
         for node in nodes:

@@ -198,8 +198,8 @@ def test_a_crash_of_the_engine_fails_only_its_query(world, here, monkeypatch):
     pool = world.nodes[0].workers
     with ThreadPoolExecutor(1) as threads:
         endless = threads.submit(world.drivers[0].execute_query, ENDLESS)
-        wait_until(lambda: pool.busy_workers, "the query did not start")
-        (worker,) = pool.busy_workers
+        wait_until(lambda: pool._lent_at, "the query did not start")
+        (worker,) = pool._lent_at
         assert value(here, COUNT) == 1, "another worker answers meanwhile"
         assert "Max open files            0" in Path(f"/proc/{worker.pid}/limits").read_text()
         os.kill(worker.pid, signal.SIGSEGV)
