@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from html import escape
 from typing import TypeAlias
 
+from tenfold.cluster.formats.counts import format_count as format_count  # Reports import all their formats from here.
+
 TERMINAL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 """ANSI control sequences, such as those that set a colour."""
 UNPRINTABLE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f\ud800-\udfff]")
@@ -115,8 +117,3 @@ def format_duration(seconds: float) -> str:
 def format_time(seconds: float) -> str:
     """Format seconds since the start of a run."""
     return f"{seconds:.2f} s"
-
-
-def format_count(count: int, noun: str) -> str:
-    """Format a count with a noun whose plural ends in s."""
-    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"

@@ -17,7 +17,8 @@ from tenfold.chaos.report.user_test import ProcessRun, TracedRequest
 from tenfold.chaos.user_test.experiment import Experiment, Fault, Scope
 from tenfold.chaos.user_test.injector import FaultRecord
 from tenfold.chaos.user_test.sampling import Traffic
-from tenfold.client.cli.output import Exit, format_count
+from tenfold.client.cli.output import Exit
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.telemetry.samples import Sample
 
 
@@ -142,9 +143,9 @@ class Outcome:
     @property
     def extent(self) -> str:
         """How much was tested, such as "faults hit 3 of 40 requests"."""
-        text = f"faults hit {self.hit_count} of {format_count(self.request_count, 'request', 'requests')}"
+        text = f"faults hit {self.hit_count} of {format_count(self.request_count, 'request')}"
         if others := sum(injected.entry.scope is not Scope.SERVICE for injected in self.injected):
-            text += f", besides {format_count(others, 'fault', 'faults')} of nodes or processes"
+            text += f", besides {format_count(others, 'fault')} of nodes or processes"
         return text
 
     def _explain_miss(self, request: Fault) -> str:

@@ -18,8 +18,8 @@ from tenfold.chaos.user_test.experiment import Command, Experiment, Process
 from tenfold.chaos.user_test.outcome import Failure, describe_ending
 from tenfold.chaos.user_test.preloading import Preloader, Shortcuts
 from tenfold.chaos.user_test.processes import Replica, wait_until_started
-from tenfold.client.cli.output import format_count
 from tenfold.client.testing.environment import program_environment
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import ClusterHandle
 
 Progress = Callable[[str], None]
@@ -154,6 +154,6 @@ class Program:
         for replica in self.replicas:
             if replica.crashes:
                 last_line = replica.crashes[-1].output().strip().rpartition("\n")[2]
-                count = format_count(len(replica.crashes), "time", "times")
+                count = format_count(len(replica.crashes), "time")
                 lines.append(f"{replica.name} crashed {count}; its last output was: {last_line or 'nothing'}")
         return lines

@@ -22,10 +22,10 @@ from tenfold.chaos.user_test.experiment import Scope
 from tenfold.chaos.user_test.experiment_file import format_experiment
 from tenfold.chaos.user_test.injector import FaultRecord
 from tenfold.chaos.user_test.outcome import Outcome, Verdict
-from tenfold.client.cli.output import format_count
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.hits import Hit
+from tenfold.cluster.formats.counts import format_count
 
 HTML_REPORT = "report.html"
 HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
@@ -189,9 +189,9 @@ class Report:
         if options := _describe_options(injected):
             name += f" ({options})"
         if injected.hits:
-            return f"{name} hit {format_count(len(injected.hits), 'request', 'requests')}:"
+            return f"{name} hit {format_count(len(injected.hits), 'request')}:"
         if injected.immune_reads:
-            return f"{name} did not apply to the program's {format_count(injected.immune_reads, 'read', 'reads')}"
+            return f"{name} did not apply to the program's {format_count(injected.immune_reads, 'read')}"
         start = f"{name} at {self._since_start(injected.start_s):.1f} s"
         if injected.was_early:
             return f"{start}, before it had begun its work"
@@ -227,7 +227,7 @@ class Report:
             processes=outcome.runs,
             samples=outcome.samples,
             notes=outcome.notes,
-            settings=[("cluster", format_count(nodes, "node", "nodes"))],
+            settings=[("cluster", format_count(nodes, "node"))],
             experiment=experiment_text,
         )
 

@@ -25,9 +25,10 @@ from tenfold.chaos.user_test.program import Progress
 from tenfold.chaos.user_test.reports import Report
 from tenfold.chaos.user_test.runner import borrowed_cluster, run_experiment, temporary_cluster
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
-from tenfold.client.cli.output import Exit, Output, fail, format_count, note
+from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
@@ -76,7 +77,7 @@ async def _run_test(options: Options, out: Path | None, minimize: bool) -> tuple
             experiment = _with_possible_faults(experiment, existing)
         directory = create_run_directory(out, f"test-{experiment.file_name}-{experiment.seed}")
         if existing is None:
-            note(f"starting {format_count(experiment.nodes, 'node', 'nodes')}; seed {experiment.seed}")
+            note(f"starting {format_count(experiment.nodes, 'node')}; seed {experiment.seed}")
             outcome = await _run_on_fresh_cluster(experiment, directory, note)
         else:
             note(f"using the cluster {existing.location}; seed {experiment.seed}")
@@ -141,7 +142,7 @@ async def _minimize(failed: Outcome, directory: Path) -> tuple[JsonObject, list[
     repeat_command = shlex.join(["tenfold", "chaos", "test", str(path)])
     trial_directory = directory / "trial"
     parts = split_into_parts(failed.injected)  # the single faults that the search may keep or drop
-    note(f"{failed.reason}; minimizing {format_count(len(parts), 'fault', 'faults')}")
+    note(f"{failed.reason}; minimizing {format_count(len(parts), 'fault')}")
 
     async def fails(timeline: list[Fault]) -> bool:
         """Run with only these faults, and return whether the same command of the user's fails.
@@ -151,7 +152,7 @@ async def _minimize(failed: Outcome, directory: Path) -> tuple[JsonObject, list[
         experiment = failed.experiment.with_timeline(timeline)
         outcome = await _run_on_fresh_cluster(experiment, trial_directory, lambda _: None)
         is_same_failure = outcome.verdict is Verdict.VIOLATION and outcome.failed_step == failed.failed_step
-        note(f"with {format_count(len(timeline), 'fault', 'faults')}: {outcome.reason}")
+        note(f"with {format_count(len(timeline), 'fault')}: {outcome.reason}")
         if is_same_failure:
             path.write_text(format_experiment(experiment, directory), encoding="utf-8")
             shutil.rmtree(directory / MINIMAL_RUN, ignore_errors=True)

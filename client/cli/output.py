@@ -158,11 +158,6 @@ def _cell_text(value: object) -> str:
     return f"{value:.1f}" if isinstance(value, float) else str(value)
 
 
-def format_count(count: int, singular: str, plural: str) -> str:
-    """Return a count with its noun: "1 node" or "3 nodes"."""
-    return f"{count} {singular if count == 1 else plural}"
-
-
 def error_name(code: Code) -> str:
     """Return the name that users see for an error code: InvalidArgument for INVALID_ARGUMENT."""
     return "".join(part.capitalize() for part in code.name.split("_"))

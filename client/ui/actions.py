@@ -10,12 +10,12 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from tenfold.client.cli.output import format_count
 from tenfold.client.ui.connection import Connection
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.parameters import ValueType
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 REDRIVE_DEADLINE_S = 30.0
@@ -101,7 +101,7 @@ class AddNode(Action, tag="add-node", frozen=True):
             raise invalid("action", "a node is added on its own host, with `tenfold serve --join`")
         (node,) = await connection.cluster.add()
         moves = await connection.cluster.rebalance()
-        return f"Added {node} and moved {format_count(len(moves), 'replica', 'replicas')}."
+        return f"Added {node} and moved {format_count(len(moves), 'replica')}."
 
 
 class Heal(Action, tag="heal", frozen=True):
@@ -192,7 +192,7 @@ class Redrive(Action, tag="redrive", frozen=True):
     async def run(self, connection: Connection) -> str:
         async with connection.create_client(REDRIVE_DEADLINE_S) as client:
             moved = await client.queue.redrive(self.queue)
-        return f"Moved {format_count(moved, 'dead letter', 'dead letters')} back."
+        return f"Moved {format_count(moved, 'dead letter')} back."
 
 
 AnyAction = Kill | Pause | Resume | Restart | AddNode | Heal | InjectFault | RemoveFault | Redrive

@@ -1,1 +1,1 @@
-"""Encodings that the client and the nodes share, such as Kafka record batches, DynamoDB values and blob chunks."""
+"""Encodings and text formats that several packages share, such as Kafka record batches and DynamoDB values."""

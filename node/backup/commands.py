@@ -19,9 +19,10 @@ import typer
 
 from tenfold.client.cli.cluster.lifecycle import parse_zones
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, command, definite_failures
-from tenfold.client.cli.output import Exit, Output, fail, format_count, note, render_table
+from tenfold.client.cli.output import Exit, Output, fail, note, render_table
 from tenfold.client.cli.progress import Progress
 from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -72,7 +73,7 @@ async def backup(
 
     with _progress("backup") as report:
         summary = await create_backup(cluster, file, report)
-    parts = [format_count(summary.shards, "shard", "shards")]
+    parts = [format_count(summary.shards, "shard")]
     if summary.chunk_files:
         parts.append(format_count(summary.chunk_files, "file of large objects", "files of large objects"))
     if summary.has_postgres:

@@ -69,7 +69,7 @@ def printable(text: str, characters_max: int = LINE_CHARACTERS_MAX) -> str:
 
 
 def counted(count: int, noun: str) -> str:
-    """Return a phrase such as "1 row" or "2 rows"."""
+    """Return a phrase such as "1 row" or "2000 rows". A trace is read by programs too, so digits are not grouped."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 

@@ -19,8 +19,9 @@ import typer
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
 from tenfold.client.cli.lookup import find_remote, require_local
-from tenfold.client.cli.output import Exit, Output, fail, format_count, note
+from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
 
@@ -339,7 +340,7 @@ async def down(
         "purged": purge,
         "left": other_files,  # files that --purge kept because they do not belong to the cluster
     }
-    text = f"{format_count(len(stopped), 'node', 'nodes')} stopped"
+    text = f"{format_count(len(stopped), 'node')} stopped"
     if purge:
         text += ", data deleted"
     if other_files:

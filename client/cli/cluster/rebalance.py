@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Exit, Output, fail, format_count, note, render_table
+from tenfold.client.cli.output import Exit, Output, fail, note, render_table
 from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -72,7 +73,7 @@ def _print_moves_made(moves: Sequence[node_pb2.Move], status: node_pb2.DriverSta
     from tenfold.client.cli.cluster.status_view import move_document
 
     document = {"moved": len(moves), "moves": [move_document(move) for move in moves], "stuck": status.stuck}
-    text = f"{format_count(len(moves), 'replica', 'replicas')} moved" if moves else _explain_no_moves(status)
+    text = f"{format_count(len(moves), 'replica')} moved" if moves else _explain_no_moves(status)
     output.result(document, text)
 
 

@@ -18,9 +18,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from tenfold.client.cli.output import format_count
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.faults.handles import ActiveFault
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import NodeStatus
 from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
@@ -224,7 +224,7 @@ def moves_text(driver: node_pb2.DriverStatusReply | None) -> list[str]:
         return ["replica moves are unknown: the metadata shard has no reachable leader"]
     lines = []
     if driver.moving or driver.waiting:
-        line = f"{format_count(len(driver.moving), 'replica', 'replicas')} moving, {len(driver.waiting)} waiting"
+        line = f"{format_count(len(driver.moving), 'replica')} moving, {len(driver.waiting)} waiting"
         if driver.moving:
             line += ": " + ", ".join(f"{move_text(move)} ({move.why})" for move in driver.moving)
         lines.append(line)
@@ -237,7 +237,7 @@ def faults_text(faults: Sequence[ActiveFault]) -> list[str]:
     """Return lines about the injected faults, if there are any. A hit is one time that a fault took effect."""
     lines = ["injected faults (`tenfold heal` removes them):"] if faults else []
     for fault in faults:
-        hits = format_count(fault.hits, "hit", "hits")
+        hits = format_count(fault.hits, "hit")
         lines.append(f"  {fault.id}  {fault.rule}: {hits}, expires in {fault.expires_in_s:.0f} s")
     return lines
 
@@ -264,7 +264,7 @@ def zones_text(shard_map: meta_pb2.ShardMap) -> list[str]:
     if len(set(zones_of(shard_map).values())) <= 1 or shard_map.replication_factor < REDUNDANT_REPLICAS_MIN:
         return []
     return [
-        f"without zone {zone}, {format_count(count, 'shard', 'shards')} would have no majority; "
+        f"without zone {zone}, {format_count(count, 'shard')} would have no majority; "
         "run `tenfold rebalance`, or add nodes in other zones"
         for zone, count in sorted(critical_zones(shard_map).items())
     ]
@@ -274,7 +274,7 @@ def redundancy_text(replicas: int) -> list[str]:
     """Return a warning if the replication factor `replicas` is too low for a quorum to survive a node's failure."""
     if replicas >= REDUNDANT_REPLICAS_MIN:
         return []
-    replica_count = format_count(replicas, "replica", "replicas")
+    replica_count = format_count(replicas, "replica")
     return [
         f"no redundancy: each shard has {replica_count} and is unavailable while a replica's node is down",
         "adding nodes does not add replicas; for failover, run `tenfold replicas 3` with three nodes or more",

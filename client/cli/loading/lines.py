@@ -15,9 +15,10 @@ from typing import Annotated, BinaryIO, cast
 import typer
 
 from tenfold.client.cli.loading.text_files import GZIP_ERRORS, describe_binary_format, open_decompressed
-from tenfold.client.cli.output import format_count, note
+from tenfold.client.cli.output import note
 from tenfold.client.core.pipes import wait_readable
 from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.formats.counts import format_count
 
 CHUNK_BYTES = 1 << 16
 LINE_BYTES_MAX = 1 << 24

@@ -26,9 +26,10 @@ from tenfold.client.cli.command import connect
 from tenfold.client.cli.interrupts import clear_cancellation
 from tenfold.client.cli.loading.duplicates import SeenKeys
 from tenfold.client.cli.loading.errors import BadLine
-from tenfold.client.cli.output import Exit, Failure, Output, error_name, fail, format_count, note
+from tenfold.client.cli.output import Exit, Failure, Output, error_name, fail, note
 from tenfold.client.cli.progress import Progress
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import KIB
 
 if TYPE_CHECKING:
@@ -315,5 +316,5 @@ def _warn_about_duplicates(result: LoadResult) -> None:
     """Print a warning with the number of duplicate keys and the first example, if there were any."""
     if (duplicate := result.first_duplicate) is not None:
         example = f"line {duplicate['line']} has the same key as line {duplicate['earlier_line']}"
-        count = format_count(result.duplicates, "duplicate key", "duplicate keys")
+        count = format_count(result.duplicates, "duplicate key")
         note(f"warning: {count}; the last record wins ({example})")

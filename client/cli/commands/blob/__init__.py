@@ -16,9 +16,10 @@ import typer
 from tenfold.client.blob import Blob
 from tenfold.client.cli.command import command, method_command
 from tenfold.client.cli.commands.blob.copying import ObjectPath, parse_object_path, plan_copies, run_copies
-from tenfold.client.cli.output import Exit, Output, fail, format_count
+from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.cli.values import JsonObject, format_cell, format_duration, parse_age, parse_duration, to_document
 from tenfold.client.core.pipes import read_pipe
+from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -115,7 +116,7 @@ async def cp(
         copies = await plan_copies(client.blob, source, target, recursive)
         copied_sizes = await run_copies(copies)
         unchanged = len(copies) - len(copied_sizes)
-    text = f"{format_count(len(copied_sizes), 'object', 'objects')} copied"
+    text = f"{format_count(len(copied_sizes), 'object')} copied"
     if unchanged:
         text += f", {unchanged} unchanged"
     output.result({"copied": len(copied_sizes), "unchanged": unchanged, "bytes": sum(copied_sizes)}, text)
@@ -217,7 +218,7 @@ async def rm(
             fail(Exit.FAILED, f"{where} does not exist")
         await blob.delete(*where, version=version)
         count = 1
-    output.result({"deleted": count}, f"{format_count(count, 'object', 'objects')} deleted")
+    output.result({"deleted": count}, f"{format_count(count, 'object')} deleted")
 
 
 @command(app)
@@ -287,5 +288,5 @@ async def rotate_key(client: Client, cluster: ClusterHandle, output: Output) -> 
     master_key_name, data_key_count = await rotate(client.blob, cluster)
     output.result(
         {"master": master_key_name, "sealed": data_key_count},
-        f"re-encrypted {format_count(data_key_count, 'data key', 'data keys')} with master key {master_key_name}",
+        f"re-encrypted {format_count(data_key_count, 'data key')} with master key {master_key_name}",
     )

@@ -21,8 +21,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.cluster.foreground import catch_interrupts, wait_for_interrupt
-from tenfold.client.cli.output import Output, format_count, note
+from tenfold.client.cli.output import Output, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.local.node_command import environment
 
 if TYPE_CHECKING:

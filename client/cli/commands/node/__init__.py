@@ -16,9 +16,10 @@ import typer
 from tenfold.client.cli.cluster.lifecycle import parse_zones
 from tenfold.client.cli.cluster.rebalance import rebalance_with_progress, show_moves
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Exit, Output, error_name, fail, format_count, note
+from tenfold.client.cli.output import Exit, Output, error_name, fail, note
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -55,7 +56,7 @@ async def add(
     outcome = "run `tenfold rebalance` to move replicas there"
     if not no_rebalance:
         moved = len(await rebalance_with_progress(cluster))
-        outcome = f"{format_count(moved, 'replica', 'replicas')} moved"
+        outcome = f"{format_count(moved, 'replica')} moved"
         _fail_if_down(await cluster.shard_map(), added)
     entries = [cluster.settings.entry(node) for node in added]
     nodes = [{"node": entry.node, "zone": entry.zone, "address": cluster.addresses[entry.node]} for entry in entries]
@@ -96,7 +97,7 @@ async def drain(
         )
         return
     moved = await _drain_with_progress(cluster, node)
-    text = f"drained {node}; {format_count(moved, 'replica', 'replicas')} moved"
+    text = f"drained {node}; {format_count(moved, 'replica')} moved"
     output.result({"drained": node, "moved": moved}, text)
 
 

@@ -20,10 +20,11 @@ import typer
 from tenfold.client.cli.command import command, method_command
 from tenfold.client.cli.loading.lines import LinesFile, send_lines
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
-from tenfold.client.cli.output import Exit, Output, fail, format_count
+from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.cli.values import JsonObject, bytes_field, parse_text_or_stdin, to_document
 from tenfold.client.queue import Message, Queue, State
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX
+from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -141,7 +142,7 @@ async def send(
     must_keep_order = bool(group) or await _is_fifo(client, queue)
     in_flight_max = 1 if must_keep_order else SENDS_IN_FLIGHT_MAX
     sent = await send_lines(file, partial(client.queue.send, queue, **options), in_flight_max)
-    output.result({"sent": sent}, format_count(sent, "message", "messages"))
+    output.result({"sent": sent}, format_count(sent, "message"))
 
 
 async def _is_fifo(client: Client, queue: str) -> bool:

@@ -22,12 +22,13 @@ from tenfold.client.cli.commands.stream.windows import IDLE_S, windows
 from tenfold.client.cli.interrupts import suppress_interrupt
 from tenfold.client.cli.loading.lines import LinesFile, send_lines
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
-from tenfold.client.cli.output import Output, format_count, note
+from tenfold.client.cli.output import Output, note
 from tenfold.client.cli.values import format_cell, parse_text, parse_text_or_stdin, to_document
 from tenfold.client.stream import RecordPosition, Stream
 from tenfold.client.stream.reader import Start
 from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.cluster.errors import SHOWN_CHARS_MAX, invalid
+from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -160,7 +161,7 @@ async def produce(
         raise invalid("key_separator", f"line {number} has no {key_separator!r}")
 
     sent = await send_lines(file, produce_line, RECORDS_IN_FLIGHT_MAX)
-    output.result({"produced": sent}, format_count(sent, "record", "records"))
+    output.result({"produced": sent}, format_count(sent, "record"))
 
 
 @command(app)
