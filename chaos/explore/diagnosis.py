@@ -360,6 +360,15 @@ def _early_acknowledgement(case: _Case) -> Diagnosis | None:
     return Diagnosis(Cause.EARLY_ACKNOWLEDGEMENT, latest, [*removal, last])
 
 
+def _lost_pop(case: _Case) -> Diagnosis | None:
+    """The lost reply had the only copy of an entry. The data cannot show that if the queue ends up empty anyway."""
+    first, *retries = case.trace.attempts(case.fault)
+    if not (vocabulary.is_pop(first) and case.fault.action.hides_success and first.has_changed_data):
+        return None
+    loss = Step(first, f"{'retries' if retries else 'goes on'}, but the entry that was in the lost reply is gone")
+    return Diagnosis(Cause.EARLY_ACKNOWLEDGEMENT, first, [case.fault_step, loss])
+
+
 def _unfinished_writes(case: _Case) -> Diagnosis | None:
     """A write is missing. Either an earlier one that belongs to it has stayed, or only an error was swallowed."""
     if not case.missing or not (
@@ -399,5 +408,6 @@ FAILURE_RULES: tuple[Rule, ...] = (
     _repeated_work,
     _refused_retry,
     _early_acknowledgement,
+    _lost_pop,
     _unfinished_writes,
 )

@@ -125,6 +125,8 @@ class Finding:
         overtaking = trace.requests_overtaking(held)
 
         def subject(request: Request) -> str:
+            if site := request.call_site:
+                return f"{'another' if request in overtaking else 'the'} client at {site.path}:{site.line}"
             is_other_task = request in overtaking and request.actor == held.actor
             return (
                 f"another task of {describe_actor(request.actor)}" if is_other_task else describe_actor(request.actor)

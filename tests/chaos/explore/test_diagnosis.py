@@ -84,6 +84,19 @@ def test_a_retry_that_is_refused_because_of_its_first_attempt():
     assert finding.cause.key == "retry-refused"
 
 
+def test_a_retried_pop_of_the_only_job_is_known_although_the_data_is_as_usual():
+    def pop(data):
+        return data.keys["jobs"].pop() if data.keys["jobs"] else None
+
+    async def command(client):
+        client.world.data.job = await client.call("redis", "BLPOP", ["jobs"], [], pop, may_block=True)
+
+    program = Program(command, setup=lambda data: data.keys.update(jobs=["mail"]), check=lambda data: data.job)
+    (finding,) = explore(program, "lose-reply").findings
+    assert finding.cause.key == "early-acknowledgement"
+    assert finding.story[1] == "The command goes on, but the entry that was in the lost reply is gone."
+
+
 def test_a_failure_that_fits_no_pattern_says_so():
     async def command(client):
         await client.set("a", 1)
