@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from tenfold.chaos.explore.excuses import Excuse
+from tenfold.chaos.explore.vocabulary import is_commit
 from tenfold.chaos.gating.plan import HOLDS, PlannedFault
 from tenfold.chaos.gating.trace import Request, Status
 from tenfold.chaos.in_process.pytest_plugin.messages import (
@@ -25,6 +26,7 @@ from tenfold.chaos.in_process.pytest_plugin.messages import (
 )
 from tenfold.chaos.pytest_explore.recording import Recording, has_lasted
 from tenfold.chaos.report.markup import shorten
+from tenfold.cluster.faults.kinds import Kind
 
 COUNTING_WRITES = ("DEL", "UNLINK", "HDEL", "HSET", "SADD", "SREM", "ZADD", "ZREM", "XACK", "XDEL")
 """Redis commands that are safe to repeat, but then report that they have changed nothing."""
@@ -53,6 +55,34 @@ class Disturbance:
         return self.run.has_failed_for_good(self.fault)
 
     @cached_property
+    def later_requests(self) -> list[Request]:
+        """The requests that the same statement of the test sent after the disturbed one."""
+        later = self.run.trace.requests_after(self.hit)
+        return [request for request in later if self.run.origin_of(request).step == self.origin.step]
+
+    @cached_property
+    def is_retry_answered(self) -> bool:
+        """Whether the call tried again, and the service itself answered. What it did next is due to that answer."""
+        if self.hit.message.may_block and self.fault.action.hides_success and self.origin.callers:
+            # The trace takes the retry of a poll for the next poll, and omits it if it is empty.
+            origin, others = self.origin, self.run.origins.values()
+            return any(
+                other.number > origin.number and (other.step, other.callers) == (origin.step, origin.callers)
+                for other in others
+            )
+        if not is_commit(self.hit):
+            last = self.run.trace.attempts(self.fault)[-1]
+            return last.fault is None and self.run.origin_of(last).step == self.origin.step
+        # All commits look alike, so a repeated transaction is known by its writes.
+        earlier = self.run.trace.requests_before(self.hit)
+        written = {
+            write.point.shape
+            for write in earlier
+            if write.has_changed_data and not is_commit(write) and self.run.origin_of(write).step == self.origin.step
+        }
+        return any(later.point.shape in written and later.is_refused for later in self.later_requests)
+
+    @cached_property
     def injected_errors(self) -> list[ClientError]:
         """The errors with which the client library ended the disturbed call."""
         return list(filter(self._is_injected, self.run.ending.client_errors))
@@ -74,7 +104,11 @@ class Disturbance:
     @property
     def injected_cause(self) -> str:
         """The injected error, if it failed the test or is among the causes of the exception that did."""
-        return next((error.text for error in self.injected_errors if error.text in self.raised.client_errors), "")
+        causes = self.raised.client_errors
+        if self.is_retry_answered and self.fault.action.hides_success and self.hit.has_changed_data:
+            # A retry within an `except` block makes the first error the context of whatever is raised after it.
+            causes = causes[:1] if self.raised.how is Failed.CLIENT else ()
+        return next((error.text for error in self.injected_errors if error.text in causes), "")
 
     @property
     def returns(self) -> list[Return]:
@@ -122,20 +156,36 @@ def thread_ended(case: Disturbance) -> str:
 
 
 def call_raised(case: Disturbance) -> str:
-    """The disturbed call itself ended with an exception: on purpose, or after it had caught the injected error."""
+    """The disturbed call met a failure that no retry overcame, and ended with an exception."""
     raised = case.raised
     if raised.step != case.origin.step or any(call.is_application for call in case.returns):
         return ""
-    if raised.how in (Failed.RAISED, Failed.CLIENT):
-        return f"the disturbed call of line {raised.test_line} raised {_quote(raised.message)}"
-    if raised.how is Failed.CRASH and case.injected_errors:
-        caught = _quote(case.injected_errors[0].text)
-        return f"the disturbed call of line {raised.test_line} caught {caught}, and raised {_quote(raised.message)}"
-    return ""
+    failure = _failure_met(case)
+    return failure and f"the call of line {raised.test_line} {failure}, and raised {_quote(raised.message)}"
+
+
+def _failure_met(case: Disturbance) -> str:
+    """Return the failure that the call's exception may report. A stale read or a short page shows the caller none."""
+    how, kind = case.raised.how, case.fault.action.kind
+    if how is Failed.CHECK or case.is_retry_answered:
+        return ""
+    if case.injected_errors:
+        return f"caught {_quote(case.injected_errors[0].text)}"
+    if how is Failed.CRASH:
+        return ""
+    if case.has_failed or kind == Kind.PARTIAL:
+        return "got a reply that reports a failure"
+    if kind in HOLDS and how is Failed.CLIENT:
+        return "got an error from its client after the hold"
+    rivals = case.run.trace.requests_overtaking(case.hit)
+    is_refused = any(request.is_refused for request in (*rivals, case.hit, *case.later_requests))
+    return "had a write refused in the race" if kind in HOLDS and is_refused else ""
 
 
 def caught_by_test(case: Disturbance) -> str:
     """The injected error came to the test function, which caught it and then found another error than it expected."""
+    if case.raised.step == case.origin.step and case.raised.how is not Failed.CHECK:
+        return ""  # The exception only passed through the test.
     caught = [error for error in case.injected_errors if error.has_reached_test]
     reason = case.why_no_damage_was_seen(_first_seen(caught)) if caught else ""
     return f"the test caught {_quote(caught[0].text)}, which the disturbed call raised, and {reason}" if reason else ""

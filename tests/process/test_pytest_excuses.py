@@ -50,7 +50,17 @@ def test_honest_code_is_excused_by_its_rule_and_the_nearest_bug_is_a_finding(exp
 
 
 def test_every_rule_has_a_bug_beside_it():
-    assert {f"{rule}_bug" for rule in RULE_NAMES} - set(NAMES) == {"skipped_bug", "uncontested_hold_bug"}
+    assert {f"{rule}_bug" for rule in RULE_NAMES} <= set(NAMES)
+
+
+def test_the_summary_names_the_option_that_reports_excused_errors(explored):
+    assert "which only --tenfold-strict reports" in explored[0]["reason"]
+
+
+def test_a_story_names_the_line_whose_client_retried(explored):
+    (finding,) = explored[1]["call_raised_after_retried_pop_bug"]["findings"]
+    assert finding["cause"] == "early-acknowledgement"
+    assert [step.partition(":")[0] for step in finding["steps"]] == ["The client at app.py"] * 2
 
 
 def test_half_done_work_is_a_note_unless_the_call_undoes_it(explored):
@@ -72,7 +82,7 @@ def test_a_transaction_of_a_fixture_is_said_to_hide_the_commit(explored):
 @pytest.mark.parametrize("options", [(), ("--tenfold-strict",)])
 def test_a_hold_accuses_a_race_but_no_test_of_elapsed_time(tmp_path, options):
     _, tests = explore(tmp_path, "-k", " or ".join(HOLDS), *options)
-    assert len(tests) == 3
+    assert len(tests) == 4
     for name, test in tests.items():
         check(name, test)
 

@@ -74,7 +74,7 @@ class Summary:
             outcome = _count(len(self._findings), "finding") if self._findings else "nothing was found"
             clauses = [f"{outcome} in {self._tried:,} of {_count(self._planned, 'plan')}"]
             if self._gave_up:
-                clauses.append(f"an error reached the test in {self._gave_up:,}")
+                clauses.append(f"an error reached the test in {self._gave_up:,}, which only --tenfold-strict reports")
         if self._half_done:
             clauses.append(f"{_count(len(self._half_done), 'call')} left work half done")
         if self._is_cut_short:

@@ -39,6 +39,52 @@ def claim():
         raise Taken
 
 
+def claim_once():
+    try:
+        is_claimed = plain.set("name", 1, nx=True)
+    except redis.RedisError:
+        is_claimed = False
+    if not is_claimed:
+        raise Taken
+
+
+def claim_in_handler():
+    try:
+        plain.set("name", 1, nx=True)
+    except redis.RedisError as error:
+        if not plain.set("name", 1, nx=True):
+            raise Taken from error
+
+
+def withdraw():
+    for _ in range(2):
+        with contextlib.suppress(redis.RedisError):
+            left = plain.decrby("balance", 80)
+            break
+    if left < 0:
+        raise ValueError("insufficient funds")
+
+
+def take_job():
+    if retrying.lpop("jobs") is None:
+        raise LookupError("no job")
+
+
+def wait_for_job():
+    if retrying.blpop("jobs", 0.01) is None:
+        raise LookupError("no job")
+
+
+def register():
+    try:
+        for _ in range(2):
+            with contextlib.suppress(psycopg.OperationalError), psycopg.connect() as database:
+                database.execute("INSERT INTO orders VALUES (1)")
+                return database.commit()
+    except psycopg.IntegrityError as error:
+        raise Taken from error
+
+
 def claim_carelessly():
     return {True: "claimed"}[retrying.set("name", 1, nx=True)]
 
@@ -106,6 +152,11 @@ def while_polling(work):
 
 def enqueue():
     plain.set("job", 1)
+
+
+def add(on_done):
+    plain.set("total", int(plain.get("total") or 0) + 1)
+    on_done()
 
 
 def add_in_turn():

@@ -24,6 +24,10 @@ def test_injected_error_bug():
         assert app.plain.get("paid") is None
 
 
+def test_injected_error_as_context_bug():
+    app.claim_in_handler()
+
+
 def test_thread_ended():
     thread = threading.Thread(target=lambda: (app.pay(), done.append(1)))
     done = []
@@ -40,7 +44,26 @@ def test_thread_ended_bug():
 
 
 def test_call_raised():
+    app.claim_once()
+
+
+def test_call_raised_after_refused_retry_bug():
     app.claim()
+
+
+def test_call_raised_after_double_write_bug():
+    app.plain.set("balance", 100)
+    app.withdraw()
+
+
+def test_call_raised_after_retried_pop_bug():
+    app.plain.rpush("jobs", "mail")
+    app.take_job()
+
+
+def test_call_raised_after_retried_poll_bug():
+    app.plain.rpush("jobs", "mail")
+    app.wait_for_job()
 
 
 def test_call_raised_after_catching():
@@ -69,6 +92,14 @@ def test_caught_by_test_bug():
     with pytest.raises(redis.DataError) as _:
         app.plain.set("key", None)
     assert app.pay_or(400, lambda _: 500) == 400
+
+
+def test_caught_by_test_and_retried_bug():
+    try:
+        app.pay()
+    except redis.RedisError:
+        app.pay()
+    assert app.plain.get("paid") == b"5"
 
 
 def test_error_response():
@@ -135,6 +166,11 @@ def test_session_broken_bug(database):
     database.execute("ALTER TABLE orders ADD PRIMARY KEY (item)")
 
 
+def test_call_raised_after_repeated_transaction_bug(database):
+    database.execute("ALTER TABLE orders ADD PRIMARY KEY (item)")
+    app.register()
+
+
 @pytest.fixture
 def enclosing(database):
     database.execute("BEGIN")
@@ -182,6 +218,12 @@ def test_skipped():
         pytest.skip("no server")
 
 
+def test_skipped_bug():
+    if app.post() != 200 and app.post() != 200:
+        pytest.skip("no server")
+    assert app.plain.get("paid") == b"5"
+
+
 @held
 def test_uncontested_hold():
     thread = threading.Thread(target=lambda: app.plain.get("job"))
@@ -190,6 +232,17 @@ def test_uncontested_hold():
     start = time.monotonic()
     app.enqueue()
     assert time.monotonic() - start < 0.95
+
+
+@held
+def test_uncontested_hold_bug():
+    has_added = threading.Event()
+    thread = threading.Thread(target=app.add, args=(has_added.set,))
+    thread.start()
+    has_added.wait(0.8)
+    app.plain.incr("total")
+    thread.join()
+    assert app.plain.get("total") == b"2"
 
 
 @held
