@@ -97,7 +97,7 @@ class CaseSearch:
         if candidate is None:
             return
         totals = self.exploration.coverage.totals
-        violation_count = totals[Result.VIOLATION]
+        violation_count, gave_up_count = totals[Result.VIOLATION], totals[Result.GAVE_UP]
         await self._search.step(candidate)
         run = self._runner.take_run_of(candidate.plan)
         if run is None:  # The search has assumed its result.
@@ -105,6 +105,8 @@ class CaseSearch:
         keys = self._keys_of(candidate)
         has_hit = candidate.plan[-1] in run.trace.hits
         self.sites[keys.site] = has_hit or self.sites.get(keys.site, False)
+        if totals[Result.GAVE_UP] > gave_up_count and candidate.plan in self._runner.half_done:
+            self.exploration.coverage.judged += 1
         if half_done := self._runner.half_done.get(candidate.plan):
             self.half_done.setdefault(keys.site, f"after {candidate.plan[-1].label} of {keys.site}: {half_done}")
         is_finding = totals[Result.VIOLATION] > violation_count

@@ -1,6 +1,7 @@
 """Tell whether a call that failed openly has done only a part of its work. Nothing here does I/O.
 
-Without faults, the call takes the data from one state to another. A failed call may leave it in either.
+Without faults, the call takes the data from one state to another. A failed call may leave it in either. If the test's
+own transaction hides the data, the requests show what would have been committed without that transaction.
 """
 
 from __future__ import annotations
@@ -8,18 +9,69 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tenfold.chaos.explore.comparison import Difference
-from tenfold.chaos.pytest_explore.recording import Recording
+from tenfold.chaos.explore.evidence import lasting_writes
+from tenfold.chaos.explore.sentences import describe_request
+from tenfold.chaos.gating.trace import Request
+from tenfold.chaos.pytest_explore.recording import Recording, has_lasted
 
 
-def interrupted_step(run: Recording, clean: Recording) -> int | None:
-    """Return the disturbed step of the test if it made some of its usual writes, and no later step wrote anything."""
-    step = run.origin_of(list(run.trace.hits.values())[-1]).step
-    last_step = max(origin.step for origin in run.origins.values())
-    if not step or any(run.lasting_writes(later) for later in range(step + 1, last_step + 1)):
-        return None
-    written = {request.point for request in run.lasting_writes(step)}
-    usual = {request.point for request in clean.lasting_writes(step)}
-    return step if written and usual - written else None
+class InterruptedCall:
+    """The statement of a test that got the last fault of `run`. `clean` is a rerun without faults."""
+
+    def __init__(self, run: Recording, clean: Recording) -> None:
+        self._run = run
+        self._clean = clean
+        self._hit = list(run.trace.hits.values())[-1]
+        self.step = run.origin_of(self._hit).step
+        self._usual_writes = [
+            request
+            for request in clean.requests_of(self.step)
+            if has_lasted(request) or (request.has_changed_data and request.message.id in clean.hidden_commits)
+        ]
+
+    @property
+    def can_be_judged(self) -> bool:
+        """Whether the fault came amid several writes, and no later statement of the test changed the data."""
+        run, step = self._run, self.step
+        last_step = max(origin.step for origin in run.origins.values())
+        if not step or any(run.lasting_writes(later) for later in range(step + 1, last_step + 1)):
+            return False
+        count = max(len(self._usual_writes), len(lasting_writes(self._clean.requests_of(step))))
+        return count > 1 and any(request.message.is_write for request in run.requests_of(step))
+
+    @property
+    def is_hidden(self) -> bool:
+        return not all(map(has_lasted, self._usual_writes))
+
+    @property
+    def has_partly_written(self) -> bool:
+        written = {request.point for request in self._run.lasting_writes(self.step)}
+        return bool(written and {request.point for request in self._usual_writes} - written)
+
+    def describe_hidden_work(self) -> str | None:
+        """Describe a write that would have lasted without a later one. Return "" if none has, and None if unknown."""
+        clean, trace = self._clean, self._run.trace
+        usual_hit = clean.trace.request_at(self._hit.point)
+        later = [request for request in trace.requests_after(self._hit) if request.point != self._hit.point]
+        # After an error, the test's transaction refuses the writes with which a handler would have cleaned up.
+        if usual_hit is None or len(trace.hits) > 1 or any(request.message.is_write for request in later):
+            return None
+        has_hit_lasted = any(map(has_lasted, trace.attempts(next(iter(trace.hits)))))
+        end = usual_hit.message.id + has_hit_lasted
+        done = [write for write in self._usual_writes if self._commit_of(write) < end]
+        undone = [write for write in self._usual_writes if write not in done]
+        if not done or not undone:
+            return ""
+        # One call of an ORM may make its writes atomic without a savepoint, as Django's delete() does.
+        if clean.origin_of(done[0]).callers == clean.origin_of(undone[-1]).callers:
+            return None
+        return (
+            f"{describe_request(done[-1])} would last without {describe_request(undone[0])}, "
+            "unless the application has a transaction for which the test's own stands in"
+        )
+
+    def _commit_of(self, write: Request) -> int:
+        return self._clean.hidden_commits.get(write.message.id, write.message.id)
 
 
 def describe_half_done(done: Sequence[Difference], undone: Sequence[Difference]) -> str:

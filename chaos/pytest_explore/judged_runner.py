@@ -18,7 +18,7 @@ from tenfold.chaos.gating.pacing import Pacing
 from tenfold.chaos.gating.plan import Plan, Shape
 from tenfold.chaos.in_process.pytest_plugin.messages import Case, Failed
 from tenfold.chaos.pytest_explore.excuses import describe_ending, find_excuse, is_only_held
-from tenfold.chaos.pytest_explore.half_done import describe_half_done, interrupted_step
+from tenfold.chaos.pytest_explore.half_done import InterruptedCall, describe_half_done
 from tenfold.chaos.pytest_explore.recording import PROCESS, Recording
 from tenfold.chaos.pytest_explore.runner import Attempt, Bench, CaseRunner, Pause
 from tenfold.chaos.report.user_test import ProcessRun
@@ -39,6 +39,7 @@ class JudgedRunner(CaseRunner):
     def __init__(self, case: Case, bench: Bench) -> None:
         super().__init__(case, bench)
         self.half_done: dict[Plan, str] = {}
+        """For each excused failure that could have left work half done, what it has left, or ""."""
         self._recent_runs: dict[Plan, Run] = {}
         self._unused_first: Run | None = None
         self._fresh_count = 0
@@ -113,8 +114,9 @@ class JudgedRunner(CaseRunner):
             if _count_writes(run).total() < _count_writes(self._clean[-1].run).total():
                 run.data = None  # The test stopped early, so its data differs whatever the fault has done.
             return
-        if half_done := await self._find_half_done(failed, pacing):
+        if (half_done := await self._find_half_done(failed, pacing)) is not None:
             self.half_done[run.plan] = half_done
+        if half_done:
             failure = Failure(failure.run, f"the call leaves its work half done ({half_done}), and {failure.reason}")
         run.data = None
         is_only_slow = is_only_held(recording) and excuse.rule in ("uncontested-hold", "same-delay")
@@ -162,10 +164,18 @@ class JudgedRunner(CaseRunner):
 
     # -- half-done work ------------------------------------------------------------------------------------------------
 
-    async def _find_half_done(self, failed: Attempt, pacing: Pacing) -> str:
-        step = interrupted_step(failed.recording, self._clean[-1].recording)
-        if step is None or failed.run.data is None or is_only_held(failed.recording):
+    async def _find_half_done(self, failed: Attempt, pacing: Pacing) -> str | None:
+        """Describe the work that was left half done. Return "" if there is none, and None if the run cannot tell."""
+        call = InterruptedCall(failed.recording, self._clean[-1].recording)
+        if not call.can_be_judged or is_only_held(failed.recording):
+            return None
+        if call.is_hidden:
+            return call.describe_hidden_work()
+        if not call.has_partly_written:
             return ""
+        if failed.run.data is None:
+            return None
+        step = call.step
         if step not in self._states:
             before, after = self._states[step] = [], []
             for _ in range(OBSERVED_RUNS):
@@ -175,7 +185,7 @@ class JudgedRunner(CaseRunner):
                     after.append(clean.checkpoints.get(step + 1, clean.run.data))
         before, after = self._states[step]
         if len(before) < OBSERVED_RUNS:
-            return ""
+            return None
         return describe_half_done(self.damage_of(failed.run, before), self.damage_of(failed.run, after))
 
     def damage_of(self, run: Run, dumps: Sequence[Dump]) -> Sequence[Difference]:

@@ -22,6 +22,8 @@ class Recording:
     """By the id of the request."""
     enclosed: frozenset[int] = field(default_factory=frozenset)
     """The ids of the requests within a transaction that began before the test's body and was never committed."""
+    hidden_commits: Mapping[int, int] = field(default_factory=dict)
+    """For those, the id of the request that would have committed each. One that was rolled back has none."""
 
     def origin_of(self, request: Request) -> Origin:
         return self.origins.get(request.message.id, Origin())
@@ -31,11 +33,12 @@ class Recording:
         is_refused = fault.action.kind not in HOLDS and self.trace.attempts(fault)[-1].status is not Status.OK
         return is_refused or has_failed_for_caller(fault, self.trace)
 
+    def requests_of(self, step: int) -> list[Request]:
+        return [request for request in self.trace.requests if self.origin_of(request).step == step]
+
     def lasting_writes(self, step: int) -> list[Request]:
         """Return the writes of a step of the test that took effect and that no rollback can undo."""
-        return [
-            request for request in self.trace.requests if self.origin_of(request).step == step and has_lasted(request)
-        ]
+        return list(filter(has_lasted, self.requests_of(step)))
 
 
 def has_lasted(request: Request) -> bool:

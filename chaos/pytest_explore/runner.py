@@ -28,6 +28,7 @@ from tenfold.chaos.in_process.pytest_plugin.messages import (
 from tenfold.chaos.pytest_explore.fixture_data import FixtureData
 from tenfold.chaos.pytest_explore.pytest_process import PytestProcess
 from tenfold.chaos.pytest_explore.recording import PROCESS, Recording
+from tenfold.chaos.pytest_explore.transactions import Enclosure
 from tenfold.client.client import Client
 from tenfold.client.dump import dump
 from tenfold.cluster.errors import TenfoldError
@@ -118,7 +119,7 @@ class CaseRunner:
         async with open_gates(self._bench.cluster, driver), driver.running():
             watchdog = asyncio.create_task(self._interrupt_when_late(driver)) if is_rerun else None
             try:
-                ending, enclosed = await self._follow(command, run, dumps)
+                ending, enclosure = await self._follow(command, run, dumps)
             finally:
                 if watchdog is not None:
                     watchdog.cancel()
@@ -127,7 +128,7 @@ class CaseRunner:
         self.run_count += 1
         self._origins |= process.origins
         self._add_origins(run.trace)
-        recording = Recording(run.trace, ending, process.origins, enclosed)
+        recording = Recording(run.trace, ending, process.origins, *enclosure)
         return Attempt(
             run,
             recording,
@@ -139,10 +140,10 @@ class CaseRunner:
             dumps,
         )
 
-    async def _follow(self, command: RunTest, run: Run, dumps: dict[int, Dump]) -> tuple[Ending, frozenset[int]]:
+    async def _follow(self, command: RunTest, run: Run, dumps: dict[int, Dump]) -> tuple[Ending, Enclosure]:
         """Have the test run. Return its ending, and the requests that its own transaction enclosed."""
         process = self._bench.process
-        enclosed: frozenset[int] = frozenset()
+        enclosure = Enclosure(frozenset(), {})
         message = await process.exchange(command)
         while not isinstance(message, Ending):
             if isinstance(message, Checkpoint):
@@ -153,12 +154,12 @@ class CaseRunner:
                 await self._bench.fixtures.note_phase(message)
                 process.enter(message.phase)
                 if has_body_ended:
-                    enclosed = process.transactions.end_body()
+                    enclosure = process.transactions.end_body()
                     if not command.is_rerun:
                         self._compares_data = process.has_changed_data and bool(run.trace.shapes)
                     run.data = await self._dump() if self._compares_data else None
             message = await process.exchange(Continue())
-        return message, enclosed
+        return message, enclosure
 
     async def _dump(self) -> Dump | None:
         with suppress(TenfoldError):  # The test's assertions are the check, and the data only adds to them.

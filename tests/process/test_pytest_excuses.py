@@ -65,16 +65,26 @@ def test_a_story_names_the_line_whose_client_retried(explored):
 
 def test_half_done_work_is_a_note_unless_the_call_undoes_it(explored):
     report, tests = explored
-    (entry,) = report["half_done"]
-    assert entry["test"].endswith("test_half_done")
-    assert "extra record order" in entry["text"] and "lacks messages" in entry["text"]
+    visible, hidden = report["half_done"]
+    assert visible["test"].endswith("test_half_done") and hidden["test"].endswith("test_half_done_in_own_transaction")
+    assert "extra record order" in visible["text"] and "lacks messages" in visible["text"]
+    assert "INSERT orders would last without UPDATE orders" in hidden["text"]
     assert not tests["half_done"]["findings"]
+
+
+def test_an_error_that_reaches_the_test_is_judged_only_if_the_call_could_be_half_done(explored):
+    tests = explored[1]
+    for name in ("undone", "undone_in_own_transaction"):
+        assert tests[name]["judged"] == tests[name]["gave_up"] == tests[name]["tried"] > 0
+    for name in ("injected_error", "own_transaction_lost"):
+        assert (tests[name]["judged"], tests[name]["gave_up"] > 0) == (0, True)
 
 
 def test_a_transaction_of_a_fixture_is_said_to_hide_the_commit(explored):
     report, tests = explored
-    assert [name for name, test in tests.items() if test["hides_commits"]] == ["own_transaction_lost"]
-    assert "in 1 test, the test's own transaction hides the commit" in report["notes"][-1]
+    hiding = [name for name, test in tests.items() if test["hides_commits"]]
+    assert hiding == ["own_transaction_lost", "half_done_in_own_transaction", "undone_in_own_transaction"]
+    assert "in 3 tests, the test's own transaction hides the commit" in report["notes"][-1]
 
 
 @pytest.mark.extended

@@ -65,7 +65,7 @@ class Summary:
             return "the test fails under the plan"
         if set(self._statuses) == {"no_requests"}:
             return "no test reached the cluster; use the variables of `tenfold env`, or --tenfold-standard-ports"
-        if self._tried and self._tried == self._gave_up:
+        if self._tried and self._tried == self._gave_up and not self._judged:
             clauses = [
                 f"no plan was judged: {self._tried:,} of {self._planned:,} were tried, and in each an error or a delay "
                 "reached the test; add --tenfold-strict, or a test that retries the call and checks the data"
@@ -73,6 +73,8 @@ class Summary:
         else:
             outcome = _count(len(self._findings), "finding") if self._findings else "nothing was found"
             clauses = [f"{outcome} in {self._tried:,} of {_count(self._planned, 'plan')}"]
+            if self._judged < self._tried:
+                clauses.append(f"{self._judged:,} could be judged")
             if self._gave_up:
                 clauses.append(f"an error reached the test in {self._gave_up:,}, which only --tenfold-strict reports")
         if self._half_done:
@@ -115,8 +117,8 @@ class Summary:
     def _suite_notes(self) -> list[str]:
         hiding_count = sum(result.hides_commits for result in self._results)
         hidden_commits = (
-            f"in {_count(hiding_count, 'test')}, the test's own transaction hides the commit, so neither a lost reply "
-            "to it nor half-done work was tried; let some tests commit, as Django's TransactionTestCase does"
+            f"in {_count(hiding_count, 'test')}, the test's own transaction hides the commit, so a lost reply "
+            "to it was not tried; let some tests commit, as Django's TransactionTestCase does"
         )
         return [*self._advice, hidden_commits] if hiding_count else self._advice
 

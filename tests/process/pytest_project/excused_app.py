@@ -134,6 +134,16 @@ def order_or_undo():
         raise
 
 
+def sign_up(database):
+    database.execute("INSERT INTO orders VALUES (1)")
+    database.execute("UPDATE orders SET item = item + 1")
+
+
+def sign_up_atomically(database):
+    with database.transaction():
+        sign_up(database)
+
+
 def while_polling(work):
     done, has_polled = threading.Event(), threading.Event()
 

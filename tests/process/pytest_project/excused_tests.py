@@ -10,6 +10,7 @@ import redis
 
 pytestmark = pytest.mark.tenfold_explore
 rejected = pytest.mark.tenfold_explore(faults="lose-request")
+errors = pytest.mark.tenfold_explore(faults="error")
 held = pytest.mark.tenfold_explore(faults="race")
 
 
@@ -264,3 +265,13 @@ def test_half_done():
 
 def test_undone():
     app.order_or_undo()
+
+
+@errors
+def test_half_done_in_own_transaction(enclosing):
+    app.sign_up(enclosing)
+
+
+@errors
+def test_undone_in_own_transaction(enclosing):
+    app.sign_up_atomically(enclosing)
