@@ -12,6 +12,7 @@ import typer
 
 from tenfold.chaos.user_test.shared_options import AwsFallback, Env, Invariant, Out, Setup, StandardPorts, Words
 from tenfold.client.cli.output import Output
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.kinds import Kind
 
 INTERRUPTED_MESSAGE = "interrupted; stopping the commands and undoing the faults"
@@ -75,6 +76,13 @@ async def chaos_test(
     out: Out = None,
     standard_ports: StandardPorts = False,
     aws_fallback: AwsFallback = "",
+    against: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KIND=URL",
+            help="Replay a finding on your own scratch server on loopback: redis=URL or aws=URL. Repeatable.",
+        ),
+    ] = None,
 ) -> int:
     """Run your own program under faults, and check its data afterwards.
 
@@ -106,5 +114,7 @@ async def chaos_test(
         aws_fallback=aws_fallback,
     )
     if is_replay(options):
-        return await replay(options, out, minimize, output)
+        return await replay(options, out, minimize, against or (), output)
+    if against:
+        raise invalid("against", "needs a finding file of `tenfold chaos explore`, or another file with a `plan`")
     return await run_session(options, out, minimize, output)

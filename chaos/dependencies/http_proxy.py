@@ -6,12 +6,13 @@ import asyncio
 import json
 import socket
 from abc import abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from http import HTTPStatus
 
 from aiohttp import web
 
+from tenfold.chaos.dependencies.gated_server import GatedServer
 from tenfold.chaos.dependencies.http_messages import Call, Reply
 from tenfold.chaos.dependencies.proxy import Proxy
 from tenfold.cluster.faults.kinds import Kind
@@ -23,10 +24,13 @@ from tenfold.node.faults.ticket import Ticket
 BODY_BYTES_MAX = 64 << 20
 
 
-class HttpProxy(Proxy):
+class HttpServer(GatedServer):
     @abstractmethod
-    async def _answer(self, call: Call) -> Reply:
-        """Carry out a request. A ConnectionError breaks the client's connection."""
+    async def _exchange(self, request: web.Request, transport: asyncio.Transport) -> web.StreamResponse:
+        """Answer a request. A ConnectionError breaks the client's connection."""
+
+    @abstractmethod
+    def _is_foreign(self, header: Callable[[str], str | None]) -> bool: ...
 
     @asynccontextmanager
     async def serving(self, listener: socket.socket) -> AsyncIterator[None]:
@@ -44,29 +48,27 @@ class HttpProxy(Proxy):
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
         if self._is_foreign(request.headers.get):
-            raise web.HTTPForbidden(text=f"the dependency {self.name} refuses a Host or an Origin outside loopback")
-        if request.headers.get("Upgrade", "").lower() == "websocket":
-            raise web.HTTPNotImplemented(text=f"a WebSocket needs a ws:// upstream for the dependency {self.name}")
+            raise web.HTTPForbidden(text=f"the proxy of {self.name} refuses a Host or an Origin outside loopback")
         if (transport := request.transport) is not None:
             with self._handling(), suppress(ConnectionError):
                 return await self._exchange(request, transport)
             transport.abort()
         return web.Response()  # It is never sent.
 
+
+class HttpProxy(Proxy, HttpServer):
+    @abstractmethod
+    async def _answer(self, call: Call) -> Reply:
+        """Carry out a request. A ConnectionError breaks the client's connection."""
+
     async def _exchange(self, request: web.Request, transport: asyncio.Transport) -> web.StreamResponse:
+        if request.headers.get("Upgrade", "").lower() == "websocket":
+            raise web.HTTPNotImplemented(text=f"a WebSocket needs a ws:// upstream for the dependency {self.name}")
         url = request.rel_url
         call = Call(request.method, url.raw_path, url.raw_query_string, request.headers, await request.read())
         with self._ticket(call.method, [call.path], transport) as ticket:
             reply = await self._answer_with_faults(call, ticket)
-        if not ticket.cut_mode:
-            return web.Response(status=reply.status, headers=reply.headers, body=reply.body)
-        response = web.StreamResponse(status=reply.status, headers=reply.headers)
-        if reply.body:
-            response.content_length = len(reply.body)
-            await response.prepare(request)
-            await response.write(reply.body[: len(reply.body) // 2])
-        break_off(transport, ticket.cut_mode)
-        return response
+        return await send_reply(request, transport, reply, ticket.cut_mode)
 
     async def _answer_with_faults(self, call: Call, ticket: Ticket) -> Reply:
         rejection = await ticket.before(call.details)
@@ -74,6 +76,21 @@ class HttpProxy(Proxy):
         status = str(reply.status)
         await ticket.after(lambda: Outcome(status, OK if reply.status < HTTPStatus.BAD_REQUEST else status))
         return _injected_reply(ticket.applied_error) if ticket.applied_error else reply
+
+
+async def send_reply(
+    request: web.Request, transport: asyncio.Transport, reply: Reply, cut_mode: str
+) -> web.StreamResponse:
+    """Return the response. With the mode of a `cut-reply` fault, send half of it and break the connection."""
+    if not cut_mode:
+        return web.Response(status=reply.status, headers=reply.headers, body=reply.body)
+    response = web.StreamResponse(status=reply.status, headers=reply.headers)
+    if reply.body:
+        response.content_length = len(reply.body)
+        await response.prepare(request)
+        await response.write(reply.body[: len(reply.body) // 2])
+    break_off(transport, cut_mode)
+    return response
 
 
 def error_reply(status: int, message: str, *headers: tuple[str, str]) -> Reply:

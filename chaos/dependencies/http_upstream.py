@@ -16,41 +16,45 @@ AUTOMATIC_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
 
 
 class ForwardingProxy(HttpProxy):
-    @property
-    def _origin(self) -> str:
-        url = self.dependency.url
-        return f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
-
     async def _answer(self, call: Call) -> Reply:
-        url = URL(self._origin + call.path + (f"?{call.query}" if call.query else ""), encoded=True)
-        session = aiohttp.ClientSession(
-            auto_decompress=False,
-            skip_auto_headers=AUTOMATIC_HEADERS,
-            timeout=aiohttp.ClientTimeout(),
-            middlewares=[_without_retry],
-        )
-        headers = _end_to_end(call.headers)
-        try:
-            async with (
-                session,
-                session.request(
-                    call.method, url, headers=headers, data=call.body or None, allow_redirects=False
-                ) as response,
-            ):
-                return await self._read_reply(response)
-        except aiohttp.ClientError as error:
-            raise ConnectionError(str(error)) from error
+        url = self.dependency.url
+        return await forward(call, f"{url.scheme}://{url.netloc.rpartition('@')[2]}")
 
-    async def _read_reply(self, response: aiohttp.ClientResponse) -> Reply:
-        body = bytearray()
-        async for chunk in response.content.iter_any():
-            body += chunk
-            if len(body) > BODY_BYTES_MAX:
-                return error_reply(HTTPStatus.BAD_GATEWAY.value, f"the reply exceeds {BODY_BYTES_MAX} bytes")
-        headers = response.headers.copy()
-        if headers.get("Location", "").startswith(f"{self._origin}/"):  # A redirect must not lead past the proxy.
-            headers["Location"] = headers["Location"].removeprefix(self._origin)
-        return Reply(response.status, _end_to_end(headers), bytes(body))
+
+async def forward(call: Call, origin: str, *, keeps_host: bool = False) -> Reply:
+    """Send a request to `origin`. Raises ConnectionError. A signature that covers the Host header needs it kept."""
+    url = URL(origin + call.path + (f"?{call.query}" if call.query else ""), encoded=True)
+    session = aiohttp.ClientSession(
+        auto_decompress=False,
+        skip_auto_headers=AUTOMATIC_HEADERS,
+        timeout=aiohttp.ClientTimeout(),
+        middlewares=[_without_retry],
+    )
+    headers = _end_to_end(call.headers)
+    if keeps_host:
+        headers += [(name, value) for name, value in call.headers.items() if name.lower() == "host"]
+    try:
+        async with (
+            session,
+            session.request(
+                call.method, url, headers=headers, data=call.body or None, allow_redirects=False
+            ) as response,
+        ):
+            return await _read_reply(response, origin)
+    except aiohttp.ClientError as error:
+        raise ConnectionError(str(error)) from error
+
+
+async def _read_reply(response: aiohttp.ClientResponse, origin: str) -> Reply:
+    body = bytearray()
+    async for chunk in response.content.iter_any():
+        body += chunk
+        if len(body) > BODY_BYTES_MAX:
+            return error_reply(HTTPStatus.BAD_GATEWAY.value, f"the reply exceeds {BODY_BYTES_MAX} bytes")
+    headers = response.headers.copy()
+    if headers.get("Location", "").startswith(f"{origin}/"):  # A redirect must not lead past the proxy.
+        headers["Location"] = headers["Location"].removeprefix(origin)
+    return Reply(response.status, _end_to_end(headers), bytes(body))
 
 
 async def _without_retry(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:

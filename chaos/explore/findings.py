@@ -143,6 +143,8 @@ class Finding:
         if self.doubt:
             advice = f"If so, add a check or --ignore {shlex.quote(self.damage[0].place)}."
             remarks.append(f"This may be intended, because {self.doubt}. {advice}")
+        if self.plan[-1].point.shape.protocol == "postgres":
+            remarks.append("This happened on the real Postgres server, not on an imitation.")
         return remarks
 
     @property

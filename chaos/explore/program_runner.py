@@ -7,10 +7,13 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
+from tenfold.chaos.against.ports import ServerPorts
+from tenfold.chaos.against.servers import RealServer
+from tenfold.chaos.dependencies.gated_server import GatedServer
 from tenfold.chaos.dependencies.ports import DependencyPorts
-from tenfold.chaos.dependencies.proxy import Proxy
 from tenfold.chaos.explore.comparison import Dump
 from tenfold.chaos.explore.program_actors import ProgramActors
 from tenfold.chaos.explore.runs import Run
@@ -42,18 +45,31 @@ RESTLESS_WAIT_S = 3.0
 
 
 @asynccontextmanager
-async def program_runner(experiment: Experiment, directory: Path) -> AsyncIterator[ProgramRunner]:
-    """Run a fresh cluster during the block. `directory` gets its log, and the files of the latest run."""
+async def program_runner(
+    experiment: Experiment, directory: Path, servers: Sequence[RealServer] = ()
+) -> AsyncIterator[ProgramRunner]:
+    """Run a fresh cluster during the block. `directory` gets its log, and the files of the latest run.
+
+    The `servers` take the place of the cluster's own services.
+    """
     async with temporary_cluster(experiment, directory) as cluster, create_client(cluster) as client:
-        with closing(ProgramRunner(experiment, cluster, client, directory)) as runner:
+        with closing(ProgramRunner(experiment, cluster, client, directory, servers)) as runner:
             yield runner
 
 
 class ProgramRunner:
-    def __init__(self, experiment: Experiment, cluster: LocalCluster, client: Client, directory: Path) -> None:
+    def __init__(
+        self,
+        experiment: Experiment,
+        cluster: LocalCluster,
+        client: Client,
+        directory: Path,
+        servers: Sequence[RealServer],
+    ) -> None:
         self.observer: Observer | None = None
         """Is shown the events and decisions of the scheduler."""
-        self._experiment = experiment
+        self._server_ports = ServerPorts(servers)
+        self._experiment = replace(experiment, env={**experiment.env, **self._server_ports.variables})
         self._cluster = cluster
         self._client = client
         self._directory = directory
@@ -61,12 +77,13 @@ class ProgramRunner:
         self._is_first_run = True
         self._always_awaited: set[str] = set()  # also at the end of a clean run
         self._ports = DependencyPorts(experiment.dependencies)
-        self._proxies: Collection[Proxy] = ()
+        self._proxies: Collection[GatedServer] = ()
         self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
         self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
 
     def close(self) -> None:
         self._ports.close()
+        self._server_ports.close()
         self._preloader.close()
 
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
@@ -82,8 +99,11 @@ class ProgramRunner:
         driver = Driver(plan, actors, pacing, self.observer)
         run = Run(plan, driver.trace, shortcuts=pacing.shortcuts - (set() if is_restored else {Shortcut.SNAPSHOT}))
         try:
-            async with self._ports.serving(self._directory / SCRATCH) as proxies:
-                self._proxies = proxies.values()
+            async with (
+                self._ports.serving(self._directory / SCRATCH) as proxies,
+                self._server_ports.serving(self._client) as server_proxies,
+            ):
+                self._proxies = [*proxies.values(), *server_proxies]
                 if is_restored or await self._set_up(run, program):
                     await self._perform(run, program, actors, driver, pacing)
         finally:

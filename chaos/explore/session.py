@@ -6,11 +6,12 @@ import asyncio
 import re
 import shlex
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from tenfold.chaos.against.servers import RealServer
 from tenfold.chaos.explore import journal
 from tenfold.chaos.explore.accepted import read_accepted
 from tenfold.chaos.explore.advice import advise_on_failure
@@ -169,12 +170,17 @@ def build_explored_experiment(options: ExploreOptions) -> Experiment:
 
 @asynccontextmanager
 async def open_search(
-    experiment: Experiment, settings: Settings, directory: Path, jobs: int, results: Journal | None = None
+    experiment: Experiment,
+    settings: Settings,
+    directory: Path,
+    jobs: int,
+    results: Journal | None = None,
+    servers: Sequence[RealServer] = (),
 ) -> AsyncIterator[Search]:
     """Run a cluster for each job during the block, and show the search's progress."""
     async with AsyncExitStack() as stack:
         runners = [
-            await stack.enter_async_context(program_runner(experiment, directory / f"job-{number}"))
+            await stack.enter_async_context(program_runner(experiment, directory / f"job-{number}", servers))
             for number in range(1, jobs + 1)
         ]
         yield Search(runners, settings, stack.enter_context(closing(ProgressLine())).update, journal=results)

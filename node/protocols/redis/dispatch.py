@@ -224,12 +224,12 @@ class DispatchingConnection(Connection):
         return request if request.operation in self.hook.operations else None
 
     def _reject_command(self, name: bytes, fault: Rule) -> RedisError:
-        """Reject a command, and return the injected error. As in Redis, a rejected EXEC discards its transaction."""
+        """Reject a command, and return the injected error."""
         failure = faults.injected_error(fault)
         if name != b"EXEC" or self.queued is None:
             return failure
         transactions.DISCARD(self)
-        return RedisError(f"EXECABORT Transaction discarded because of: {failure}")
+        return faults.aborted_transaction(failure)
 
     def _dispatch(self, name: bytes, args: list[bytes], *, is_alone: bool = False) -> Reply | None:
         """Check that the client may send a command now, and start it. Raises RedisError.

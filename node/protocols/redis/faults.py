@@ -68,6 +68,11 @@ def keys_of(name: bytes, args: list[bytes]) -> list[bytes]:
     return [] if find_keys is NO_KEYS else find_keys(args)
 
 
+def aborted_transaction(error: RedisError) -> RedisError:
+    """Return the reply to an EXEC that `error` has rejected. As in Redis, that discards the transaction."""
+    return RedisError(f"EXECABORT Transaction discarded because of: {error}")
+
+
 def injected_error(rule: Rule) -> RedisError:
     """Return the error for `throttle` or `error`. Some clients recognise an error by its message."""
     code = "BUSY" if rule.kind is Kind.THROTTLE else rule.behaviour.code or "LOADING"

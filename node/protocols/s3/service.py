@@ -83,11 +83,7 @@ class S3Service(Pipeline[Call, Response]):
         continues as anonymous.
         """
         request = call.request
-        path = _path_style(request)
-        try:
-            call.bucket, _, call.key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
-        except UnicodeDecodeError:
-            raise S3Error("InvalidURI") from None
+        path = locate(call)
         if request.method == "OPTIONS":
             call.handler = cors.preflight
             return
@@ -137,6 +133,16 @@ class S3Service(Pipeline[Call, Response]):
 
     detail = staticmethod(trace.detail)
     summarize = staticmethod(trace.summarize)
+
+
+def locate(call: Call) -> str:
+    """Set the bucket and the key of a call, and return its path with the bucket in front. Raises S3Error."""
+    path = _path_style(call.request)
+    try:
+        call.bucket, _, call.key = unquote_to_bytes(path).decode().removeprefix("/").partition("/")
+    except UnicodeDecodeError:
+        raise S3Error("InvalidURI") from None
+    return path
 
 
 async def _authenticate(call: Call, path: str) -> None:
