@@ -80,8 +80,7 @@ def recovery_problems(history: History) -> list[str]:
     if "faults" not in history.header.options:  # not written by an experiment
         return []
     if failures := [event for event in history.faults if event.type == "fail"]:
-        hint = "; this machine was too busy for most of the run" if was_starved(history, 0, history.end_ns) else ""
-        return [f"the cluster was not healed: {failures[0].error}{hint}"]
+        return [f"the cluster was not healed: {failures[0].error}{_busy_hint(history)}"]
     if not any(event.f == "healed" for event in history.faults):
         return ["the history ends before the cluster was healed"]
     return []
@@ -106,7 +105,12 @@ def unexplained_errors(history: History) -> list[str]:
         is_mostly_errors = count >= UNEXPLAINED_ERRORS_MIN and 2 * count > len(operations)
         if is_mostly_errors or _ends_in_outage(operations, excuses):
             lines.append(f"{count} of {len(operations)} {kind} ended in an error while no node had a fault")
-    return lines
+    return [line + _busy_hint(history) for line in lines]
+
+
+def _busy_hint(history: History) -> str:
+    """Return a clause on the likely cause of timeouts if the observer lagged for most of the run, or else nothing."""
+    return "; this machine was too busy for most of the run" if was_starved(history, 0, history.end_ns) else ""
 
 
 def _is_service_error(operation: Operation) -> bool:

@@ -6,9 +6,9 @@ import json
 import pytest
 
 from tenfold.chaos import experiment
-from tenfold.chaos.checkers.coverage import EVIDENCE
+from tenfold.chaos.checkers.coverage import EVIDENCE, unexplained_errors
 from tenfold.chaos.cli import app
-from tenfold.chaos.history import Recorder, make_header
+from tenfold.chaos.history import Recorder, make_header, read_history
 from tenfold.chaos.workloads.registry import load_modules
 from tenfold.client.cli.output import run_app
 
@@ -96,3 +96,15 @@ def test_no_workload_passes_an_empty_history(tmp_path, workload):
 )
 def test_rolling_restarts_allow_only_the_failures_that_a_workload_intends(check, error, code):
     assert check({"faults": ["rolling"]}, ["roll"], outcomes=("fail", "ok"), error=error)[0] == code
+
+
+@pytest.mark.parametrize(("lag_ms", "is_blamed"), [(50, True), (10, False)])
+def test_timeouts_are_blamed_on_the_machine_only_if_it_lagged_for_most_of_the_run(lag_ms, is_blamed, tmp_path):
+    path = tmp_path / "history.jsonl"
+    with Recorder(path, make_header(1, {}, {}), itertools.count(step=1_000_000).__next__) as recorder:
+        for process in range(1, 31):  # These take 60 ms.
+            recorder.record(process, "invoke", "put", key="k", value=f"v{process}", shard=1)
+            recorder.record(process, "info", "put", key="k", shard=1, error="DEADLINE_EXCEEDED")
+        recorder.record("watch", "info", "lag", version=lag_ms)
+    (line,) = unexplained_errors(read_history(path))
+    assert line.startswith("30 of 30") and ("too busy" in line) == is_blamed
