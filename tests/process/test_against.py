@@ -106,6 +106,7 @@ async def test_a_script_that_the_server_has_kept_from_an_earlier_run_does_not_sh
     assert result["against"]["answer"] == "confirmed", result
 
 
+@pytest.mark.extended
 async def test_a_bug_that_exists_only_through_a_planted_difference_is_not_reproduced(tmp_path, server):
     url, store = server
     (tmp_path / "planted").mkdir()

@@ -67,7 +67,7 @@ def test_a_crash_between_two_requests_is_one_finding_that_replays_from_another_d
     assert chaos(tmp_path / "elsewhere", "test", finding["replay"])["findings"][0]["summary"] == finding["summary"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_the_command_is_killed_only_with_a_rerun_or_an_invariant(write, tmp_path):
     steps = "for key in ['payment', 'order'] if NAIVE else ['order', 'payment']: store.set(key, 1)"
     write(command=steps, invariant="assert store.get('order') or not store.get('payment')")
@@ -89,7 +89,7 @@ def test_the_lock_of_a_dead_background_worker_expires_early(write, tmp_path):
     assert assert_ok(tmp_path, "--faults", "crash")["coverage"]["passed"] >= 4
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_race_between_two_threads(write, tmp_path):
     command = """
         def add():
@@ -107,7 +107,7 @@ def test_a_race_between_two_threads(write, tmp_path):
     assert "overtaken by the SET of another connection" in finding["summary"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_lock_survives_a_race_but_not_a_stall(write, tmp_path):
     worker = """
         with store.lock('lock', timeout=300, raise_on_release_error=False):
@@ -174,7 +174,7 @@ def test_a_second_charge_at_a_stub_is_found_without_a_check(write, tmp_path):
     assert [fault["target"] for fault in result["faults"]] == ["payments"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_work_behind_a_long_lock_is_delayed_and_work_that_is_skipped_is_lost(write, tmp_path):
     worker = """
     while not (is_held := store.set('lock:job', 1, nx=True, ex=3600)) and not NAIVE: time.sleep(0.05)
@@ -238,7 +238,7 @@ def test_a_relay_that_polls_in_transactions_is_idle_and_a_heartbeat_is_named(wri
     assert result["coverage"]["planned"] == 1, "the commit of an empty poll gets no plan"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_an_id_that_a_rollback_has_shifted_is_no_finding(write, tmp_path):
     setup = """
         import psycopg
@@ -262,7 +262,7 @@ def test_an_id_that_a_rollback_has_shifted_is_no_finding(write, tmp_path):
     assert [difference["place"] for difference in differences] == ["redis:db0/quantity"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_the_setup_runs_once_and_a_search_is_resumed_until_its_program_changes(write, tmp_path):
     setup = "open('setups.log', 'a').write('x')\nstore.set('stock', 5)"
     write(setup=setup, command="store.set('sold', store.get('stock'))", invariant="assert store.get('stock') == '5'")
