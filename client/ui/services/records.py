@@ -57,7 +57,7 @@ class RecordPages:
             facts={self.records: f"{sum(excerpt.counts.values()):,}"} if has_resource and excerpt.counts else {},
             filter=self.key and f"{self.key} prefix" if has_resource else f"{self.resource} prefix",
             tables=[table],
-            empty=empty,
+            empty=Hint("Nothing could be read.") if excerpt.missing_shards else empty,
             cursor=cursor,
         )
 

@@ -82,3 +82,14 @@ def test_a_code_may_be_a_number(tmp_path):
     path = tmp_path / "experiment.yaml"
     path.write_text(f"command: x\ntimeline: [{entry}]".replace("'", "").replace('"', ""))
     assert read_experiment(path, 1, Overrides()).timeline[0].code == "40001"
+
+
+@pytest.mark.parametrize(
+    ("protocol", "operation", "weak_trait"), [("kafka", "Produce", "acks=0 or 1"), ("mongodb", "insert", "w: 0 or 1")]
+)
+def test_a_write_is_lost_only_on_request_and_only_if_its_acknowledgement_is_weak(protocol, operation, weak_trait):
+    behaviours = faults_file(protocol).behaviour
+    (lost,) = (behaviour for behaviour in behaviours if behaviour.fault is Kind.LOSE_WRITE)
+    other_traits = {behaviour.needs for behaviour in behaviours} - {weak_trait}
+    assert lost.allows(operation, {weak_trait}) and not lost.allows(operation, other_traits)
+    assert lost.explore == "on request"

@@ -135,7 +135,7 @@ export function shardView({ section }) {
     card(
       { title: shardName(shard), className: "explanation" },
       h("nav", { class: "shard-links", "aria-label": "Shards" }, links),
-      h("p", { class: "muted" }, "Each election starts a new term, so a shard in term 1 still has its first leader."),
+      h("p", { class: "muted" }, "Each election starts a new term, so a shard in term 1 has had only one leader."),
       explanation && [describeShard(explanation), commandLine(feed.data.command)],
     ),
     feedError(feed),
