@@ -2,7 +2,7 @@ topic: Blob storage
 summary: Let a stranger upload one file, and try to misuse the permission.
 needs: [curl]
 introduction: >
-  Large files should not pass through your application or its database. The application signs a URL that allows one
+  Large files should not pass through your application or its database. The application signs a URL that allows one kind of
   request for a short time. The client uploads directly to the blob store, and the database keeps only the object's key.
 steps:
   - say: Create a bucket that reports its uploads to a queue.
