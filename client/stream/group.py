@@ -398,9 +398,14 @@ class Consumer(Member):
     """A member of a consumer group, returned by `Stream.consume`. Iterate over it with `async for`."""
 
     _processing: OwnedPartition | None = None  # the partition whose records the program is working on
+    _is_stopping = False
 
     def __aiter__(self) -> AsyncGenerator[Record, None]:
         return self._deliver(size=1, as_lists=False)
+
+    def stop(self) -> None:
+        """End the loop after the current record. Unlike with `break`, that record counts as processed."""
+        self._is_stopping = True
 
     def batches(self, most: int = 1000) -> AsyncGenerator[Sequence[Record], None]:
         """Yield lists of up to `most` records. Each list comes from a single partition.
@@ -437,6 +442,8 @@ class Consumer(Member):
                     records = page.records[position : position + size]
                     yield records if as_lists else records[0]
                     share.offset = records[-1].offset + 1
+                    if self._is_stopping:
+                        return
                 else:  # the whole page is processed; skip any offsets without records at its end
                     share.offset = page.next_offset
                 self._processing = None

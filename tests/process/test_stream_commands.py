@@ -35,6 +35,8 @@ def test_lines_of_a_file_come_out_as_they_went_in(cluster_dir, tmp_path):
     assert run_text(cluster_dir, "stream", "consume", "lines", "--group", "readers") == "", (
         "the group has committed its offsets"
     )
+    halves = [run_text(cluster_dir, "stream", "consume", "lines", "--group", "halves", "--count", 2) for _ in range(2)]
+    assert len(set("\n".join(halves).split("\n"))) == 4, "the last record that is printed is committed too"
 
 
 def test_follow_prints_lines_as_they_are_produced(cluster_dir):

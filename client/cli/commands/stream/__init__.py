@@ -198,7 +198,8 @@ async def consume(
     if group:
         if partition is not None:
             note("warning: --partition is ignored with --group, because the group assigns the partitions")
-        reader = aiter(stream.consume(topic, group=group, start=start, idle=None if follow else IDLE_S))
+        consumer = stream.consume(topic, group=group, start=start, idle=None if follow else IDLE_S)
+        reader = aiter(consumer)
     elif follow:
         reader = stream.follow(topic, start=start, partition=partition)
     else:
@@ -217,7 +218,9 @@ async def consume(
                 if follow:
                     sys.stdout.buffer.flush()
                 printed += 1
-                if printed == count:
+                if printed == count and group:
+                    consumer.stop()  # After a `break`, the group would get this record again.
+                elif printed == count:
                     break
     sys.stdout.buffer.flush()
 
