@@ -12,6 +12,8 @@ from tenfold.node.engines.postgres import programs as postgres
 
 FOLDER = Path(__file__).parent / "lessons"
 """Has one file NN-NAME.yaml for each lesson. The numbers give the order."""
+WITHOUT_EVENTS = "grep -v '^ *[0-9]'"
+"""Drops the timed events from the simulator's report. The page shows them better."""
 
 
 def load_lessons() -> dict[str, Lesson]:
@@ -25,7 +27,7 @@ def _simulated_lesson(bug: str) -> Lesson:
     step = Step(
         say="The simulator runs the nodes' own code on a simulated network and disk. Remove the rule from that code, "
         "and record the run.",
-        run=simulated.lesson_command(bug),
+        run=f"{simulated.lesson_command(bug)} 2>&1 | {WITHOUT_EVENTS}",
         fails=True,
         expect=(re.escape(source.violation),),
         then=source.reason,

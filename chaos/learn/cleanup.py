@@ -3,6 +3,7 @@
     python -m tenfold.chaos.learn.cleanup PROCESS_GROUP DIRECTORY
 
 This is a process of its own, so that it also cleans up if the runner is killed or its terminal is closed.
+The janitor of temporary clusters would not do: the nodes of `tenfold up` outlive their parent, and must be stopped.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def clean_up(group: int, directory: Path) -> int:
     _end_group(group)
     cluster = directory / DEFAULT_DIRECTORY
     if (cluster / "cluster.json").exists():
-        command = [sys.executable, "-m", "tenfold", "down", "--purge", "--dir", str(cluster)]
+        command = [sys.executable, "-P", "-m", "tenfold", "down", "--purge", "--dir", str(cluster)]
         if exit_code := subprocess.run(command, stdout=subprocess.DEVNULL).returncode:
             return exit_code
     shutil.rmtree(directory)

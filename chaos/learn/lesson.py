@@ -42,8 +42,9 @@ class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A lesson. Its steps run in one shell, in an empty directory.
 
-    `needs` names the programs that it uses besides bash, Python and coreutils. `ports` names shell variables that are
-    set to free ports. `keeps` names files that outlast the run. `reading` has pages of the manual.
+    `needs` names the programs that it uses besides bash, Python, awk and the GNU text and file tools. `ports`
+    names shell variables that are set to free ports. `keeps` names files that outlast the run.
+    `reading` has pages of the manual.
     """
 
     topic: str

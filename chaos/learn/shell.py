@@ -70,7 +70,7 @@ async def open_shell() -> AsyncIterator[Shell]:
         start_new_session=True,
     )
     cleanup = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "tenfold.chaos.learn.cleanup", str(bash.pid), str(directory)),
+        *(sys.executable, "-P", "-m", "tenfold.chaos.learn.cleanup", str(bash.pid), str(directory)),
         stdin=PIPE,
         env=environment,
         start_new_session=True,

@@ -22,8 +22,8 @@ steps:
       tenfold ring --positions
     expect: ['n5 at [0-9a-f]{8}.* n5$']
     then: >
-      n5 took shards where it is first or second clockwise. It left some others alone, because taking them would have
-      made the load uneven.
+      On a plain ring, a shard belongs to the next node clockwise, so n5 would take only the shards where it comes first.
+      Tenfold departs from that where it would load the nodes unevenly.
   - say: Which keys moved? Compare their places, and calculate from the same hashes what modulo would have done.
     run: |
       tenfold kv locate $keys --json > after.json

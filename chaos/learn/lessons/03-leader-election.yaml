@@ -26,6 +26,9 @@ steps:
   - say: Why was the leader replaced? Compare the logs, and read the record of the election.
     run: tenfold explain shard 1
     expect: ['Term \d+, candidate n\d']
+    then: >
+      If the log of <<old>> has a conflicting entry, that is a try of the write that still went to it. It reached no
+      majority, so it was never acknowledged, and will be overwritten.
   - say: <<old>> still has the price 10. Ask it for the current value.
     run: tenfold explain get price --node $old
     fails: true

@@ -22,7 +22,8 @@ steps:
       tenfold queue create guarded --fifo --visibility 1 --max-receives 2 --dead-letters dead
       printf '%s\n' poison pizza | tenfold queue send guarded --group ann --file -
     quiet: true
-  - run: for worker in 1 2 3; do tenfold queue receive guarded --wait 30 | cut -f2; done
+  - say: Run the same three workers.
+    run: for worker in 1 2 3; do tenfold queue receive guarded --wait 30 | cut -f2; done
     expect: ['\Apoison\npoison\npizza$']
   - say: The queue moves again. The failed message is kept, so that someone can examine it.
     run: tenfold queue peek dead

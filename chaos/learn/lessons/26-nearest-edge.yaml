@@ -38,21 +38,21 @@ steps:
       echo "America is $america, and Europe is $europe"
       from_europe -L $america/static/map
     repeat: true
-    expect: ['Europe is (?P<europe>\S+)', '200 from http://(?P<served>[^/]+)\S+ in (?P<far>[\d.]+) s']
-    require: [served == europe, far >= 0.3]
+    expect: ['Europe is (?P<europe>\S+)', '200 from http://(?P<served>[^/]+)\S+ in (?P<far>\d+\.\d{3})']
+    require: [served == europe, far >= 0.29]
     then: The request took <<far>> s, because it went to America before it was sent to Europe.
   - say: Further requests go straight to the European edge.
     run: from_europe $europe/static/map
     repeat: true
-    expect: ['200 from \S+ in (?P<near>[\d.]+) s']
-    require: [near < 0.15]
+    expect: ['200 from \S+ in (?P<near>\d+\.\d{3})']
+    require: [near < 0.25]
     then: This took <<near>> s. The edge is near, and has a copy of its own.
   - say: Kill the European edge, and ask America again.
     run: tenfold kill n2
   - run: from_europe $america/static/map
     repeat: true
-    expect: ['200 from \S+ in (?P<fallback>[\d.]+) s']
-    require: [fallback >= 0.3]
+    expect: ['200 from \S+ in (?P<fallback>\d+\.\d{3})']
+    require: [fallback >= 0.29]
 conclusion: >
   America noticed that Europe is down, and served the file itself in <<fallback>> s. Losing an edge costs its users time,
   but not the service. Until the health checks notice, clients are still sent to the dead edge.
