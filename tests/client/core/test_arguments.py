@@ -31,7 +31,7 @@ async def test_invalid_arguments_are_rejected_before_anything_is_sent(cluster, c
         (kv.put("k", b"v", ttl_ms=0), "ttl_ms: 0"),
         (kv.increment("k", 2**63), "delta"),
         (kv.compare_and_set("k", b"v", version=-1), "version: -1"),
-        (kv.get("k", consistency="eventual"), "consistency: 'eventual'"),
+        (kv.get("k", consistency="causal"), "consistency: 'causal'"),
         (kv.transaction([], []), "transaction"),
         (kv.transaction([], [Put("a", b""), Put("a", b"")]), "written twice"),
         (kv.transaction([Compare("a", Condition.VALUE_EQUAL, 3)], [Put("a", b"")]), "takes a value"),
