@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from tenfold.cluster.raft import heartbeat, thrift
 from tenfold.cluster.raft.messages import Message
-from tenfold.cluster.raft.progress import Progress, ProgressState
+from tenfold.cluster.raft.progress import PROBE, REPLICATE, Progress
 from tenfold.cluster.raft.state import APPEND, SNAPSHOT, State, send_as_leader
 
 
@@ -26,10 +26,10 @@ def replicate(state: State) -> None:
     is_race = thrift.maybe_begin_fair_race(state)
     for peer in state.peers:
         progress = state.progress[peer]
-        if progress.state is ProgressState.REPLICATE:
+        if progress.state is REPLICATE:
             if is_race or not thrift.is_deferred(state, peer, progress):
                 _send_missing(state, peer, progress)
-        elif progress.state is ProgressState.PROBE and not progress.paused and progress.match < last_index:
+        elif progress.state is PROBE and not progress.paused and progress.match < last_index:
             progress.paused = True
             _send_append(state, peer, progress)
 
@@ -41,7 +41,7 @@ def send_deferred(state: State) -> None:
     last_index = state.log.last_index
     for peer in state.peers:
         progress = state.progress[peer]
-        if progress.state is ProgressState.REPLICATE and peer not in state.front and progress.next <= last_index:
+        if progress.state is REPLICATE and peer not in state.front and progress.next <= last_index:
             thrift.begin_unfair_race(state)
             _send_missing(state, peer, progress)
 
@@ -60,7 +60,7 @@ def send_final_append(state: State, followers: Iterable[tuple[int, Progress]]) -
     Followers that need a probe or a snapshot are skipped.
     """
     for peer, progress in followers:
-        if progress.state is ProgressState.REPLICATE and progress.next > state.log.base_index:
+        if progress.state is REPLICATE and progress.next > state.log.base_index:
             _send_append(state, peer, progress)
 
 
@@ -103,7 +103,7 @@ def _send_append(state: State, peer: int, progress: Progress) -> bool:
     send_as_leader(state, message)
     progress.sent_stamp = progress.append_stamp = state.stamp
     state.stamp_used = True
-    if entries and progress.state is ProgressState.REPLICATE:
+    if entries and progress.state is REPLICATE:
         size = 0
         for entry in entries:
             size += len(entry.payload)

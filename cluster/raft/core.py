@@ -40,6 +40,7 @@ from tenfold.cluster.raft.state import (
     FROM_LEADER,
     HEARTBEAT,
     HEARTBEAT_REPLY,
+    LEADER,
     NEVER,
     PRE_VOTE,
     PRE_VOTE_REPLY,
@@ -53,7 +54,6 @@ from tenfold.cluster.raft.state import (
     become_follower,
     send,
 )
-from tenfold.cluster.types import Role
 
 __all__ = ["ConfigurationRefused", "NotLeader", "RaftCore", "RaftSettings"]
 
@@ -95,7 +95,7 @@ class RaftCore(State):
             return
         assert ticks > 0
         self.clock += ticks
-        if self.role is not Role.LEADER:
+        if self.role is not LEADER:
             election.tick_election(self, ticks)
             return
         self.stamp = max(self.stamp, self.clock << STAMP_SHIFT)
@@ -172,7 +172,7 @@ class RaftCore(State):
 
         Raises NotLeader, without any effect, if this replica is not the leader or is transferring leadership.
         """
-        if self.role is not Role.LEADER or self.transferring:
+        if self.role is not LEADER or self.transferring:
             raise NotLeader(self.transferring or self.leader)
         assert entries
         quiescence.wake(self)
@@ -193,7 +193,7 @@ class RaftCore(State):
         The leader leaves a joint configuration automatically once it is committed. Raises NotLeader or
         ConfigurationRefused without any effect.
         """
-        if self.role is not Role.LEADER:
+        if self.role is not LEADER:
             raise NotLeader(self.leader)
         quiescence.wake(self)
         return reconfigure.propose(self, configuration)
@@ -220,7 +220,7 @@ class RaftCore(State):
 
         Raises NotLeader.
         """
-        if self.role is not Role.LEADER:
+        if self.role is not LEADER:
             raise NotLeader(self.leader)
         quiescence.wake(self)
         self.round_due = True
@@ -233,7 +233,7 @@ class RaftCore(State):
 
     def read_index(self, context: int) -> None:
         """Start a linearizable read. A later Ready contains a ReadState with this `context`. Raises NotLeader."""
-        if self.role is not Role.LEADER:
+        if self.role is not LEADER:
             raise NotLeader(self.leader)
         quiescence.wake(self)
         read_index.queue(self, context)
@@ -262,7 +262,7 @@ class RaftCore(State):
         The caller must check that `target` is in `configuration.voters`, or an assertion fails. `propose` is refused
         during the transfer.
         """
-        if self.role is not Role.LEADER:
+        if self.role is not LEADER:
             raise NotLeader(self.leader)
         quiescence.wake(self)
         transfer.begin(self, target)
@@ -273,7 +273,7 @@ class RaftCore(State):
         A follower that lost its leader campaigns as soon as a lease allows. A leader moves the follower to the end
         of its send order.
         """
-        if self.role is Role.LEADER:
+        if self.role is LEADER:
             thrift.move_to_back(self, replica)
         elif replica == self.leader:
             quiescence.wake(self)
@@ -281,7 +281,7 @@ class RaftCore(State):
 
     def peer_reconnected(self, replica: int) -> None:
         """Handle the hint that `replica` is reachable again. A leader probes it, since appends may have been lost."""
-        if self.role is Role.LEADER and replica in self.progress and replica != self.replica:
+        if self.role is LEADER and replica in self.progress and replica != self.replica:
             quiescence.wake(self)
             replication.probe_after_reconnect(self, replica)
 
@@ -318,7 +318,7 @@ class RaftCore(State):
 
     def snapshot_finished(self, replica: int, index: int, ok: bool) -> None:
         """Report that the transfer of the snapshot at `index` has ended. `ok` is whether the follower accepted it."""
-        if self.role is Role.LEADER:
+        if self.role is LEADER:
             replication.snapshot_finished(self, replica, index, ok)
 
     def stop_retaining(self, replica: int) -> None:
@@ -343,15 +343,15 @@ class RaftCore(State):
         assert log.base_index <= self.applied_index <= self.applying_index <= self.commit_index <= log.last_index
         assert self.applying_index <= log.persisted_index, "applied before it was fsynced"
         assert log.last_term <= self.term and self.durable_term <= self.handed_term <= self.term
-        assert (self.leader == self.replica) == (self.role is Role.LEADER)
+        assert (self.leader == self.replica) == (self.role is LEADER)
         assert self.kept_bytes == log.size_of(log.base_index + 1, self.applied_index + 1)
-        assert bool(self.progress) == (self.role is Role.LEADER)
+        assert bool(self.progress) == (self.role is LEADER)
         assert self.progress or not (self.reads or self.early_reads or self.transferring)
         unapplied = map(log.entry_at, range(self.applied_index + 1, log.last_index + 1))
         self.configurations.check_invariants(unapplied, self.applied_index)
         assert (self.configuration_index, self.configuration) == self.configurations.last
         assert self.peers == tuple(member for member in self.configuration.members if member != self.replica)
-        if self.role is Role.LEADER:
+        if self.role is LEADER:
             self._check_progress()
         else:
             assert not (self.voter_progress or self.outgoing_progress or self.departed), "only a leader tracks progress"

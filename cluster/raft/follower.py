@@ -8,14 +8,15 @@ from tenfold.cluster.raft.configurations import CONFIG, Configurations
 from tenfold.cluster.raft.messages import NOBODY, Entry, Message, SnapshotPoint
 from tenfold.cluster.raft.state import (
     APPEND_REPLY,
+    FOLLOWER,
     HEARTBEAT_REPLY,
+    LEADER,
     State,
     activate_configuration,
     become_follower,
     reset_election_timer,
     send,
 )
-from tenfold.cluster.types import Role
 
 
 def follow_leader(state: State, message: Message) -> None:
@@ -24,9 +25,9 @@ def follow_leader(state: State, message: Message) -> None:
     The promise is to support no candidate for the minimum election timeout (see `election.py`).
     """
     sender = message.sender
-    assert state.role is not Role.LEADER, f"two leaders in term {state.term}: {state.replica} and {sender}"
+    assert state.role is not LEADER, f"two leaders in term {state.term}: {state.replica} and {sender}"
     assert state.leader in (NOBODY, sender), f"two leaders in term {state.term}: {state.leader} and {sender}"
-    if state.role is not Role.FOLLOWER:
+    if state.role is not FOLLOWER:
         become_follower(state, state.term, sender)
     else:
         state.leader = sender

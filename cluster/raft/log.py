@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
+from itertools import accumulate, pairwise
 
 from tenfold.cluster.raft.messages import Entry
 
@@ -27,15 +28,26 @@ def _term(entry: Entry) -> int:
 class RaftLog:
     """The log. Entries passed to the constructor count as durable, because they were read from disk."""
 
-    __slots__ = ("_entries", "base_index", "base_term", "bytes", "handed_index", "last_index", "persisted_index")
+    __slots__ = (
+        "_entries",
+        "_totals",
+        "base_index",
+        "base_term",
+        "bytes",
+        "handed_index",
+        "last_index",
+        "persisted_index",
+    )
 
     def __init__(self, base_index: int = 0, base_term: int = 0, entries: Iterable[Entry] = ()) -> None:
         self.base_index = base_index
         self.base_term = base_term
         self._entries = list(entries)
+        # Running totals of the entries' sizes, one more than there are entries. A range's size is a difference of two.
+        self._totals = list(accumulate(map(entry_bytes, self._entries), initial=0))
         self.last_index = base_index + len(self._entries)
         self.handed_index = self.persisted_index = self.last_index
-        self.bytes = sum(map(entry_bytes, self._entries))
+        self.bytes = self._totals[-1]
         self.check_invariants()
 
     @property
@@ -61,19 +73,18 @@ class RaftLog:
         """
         assert self.base_index < lo <= hi_exclusive <= self.last_index + 1, f"[{lo}, {hi_exclusive}) of {self!r}"
         start = lo - self.base_index - 1
-        entries = self._entries[start : min(hi_exclusive - self.base_index - 1, start + count_max)]
-        size = 0
-        for position, entry in enumerate(entries):
-            size += len(entry.payload) + ENTRY_BYTES
-            if size > bytes_max and position:  # The first entry is included whatever its size.
-                return entries[:position]
-        return entries
+        stop = hi_exclusive - self.base_index - 1
+        if stop - start > 1:  # The first entry is included whatever its size.
+            totals = self._totals
+            first_too_large = bisect_right(totals, totals[start] + bytes_max, start + 2, stop + 1)
+            stop = min(first_too_large - 1, start + count_max)
+        return self._entries[start:stop]
 
     def size_of(self, lo: int, hi_exclusive: int) -> int:
-        """Return the size in bytes of the entries in [lo, hi)."""
+        """Return the size in bytes of the entries in [lo, hi). The range must be empty or in (base, last]."""
         start = lo - self.base_index - 1
         assert start >= 0, f"[{lo}, {hi_exclusive}) of {self!r}"
-        return sum(map(entry_bytes, self._entries[start : hi_exclusive - self.base_index - 1]))
+        return self._totals[hi_exclusive - self.base_index - 1] - self._totals[start] if lo < hi_exclusive else 0
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries whose indexes continue the log."""
@@ -82,15 +93,18 @@ class RaftLog:
         assert entries[0].index == self.last_index + 1, f"{entries[0]!r} does not continue {self!r}"
         self._entries += entries
         self.last_index += len(entries)
-        self.bytes += sum(map(entry_bytes, entries))
+        totals = self._totals
+        for entry in entries:
+            totals.append(totals[-1] + len(entry.payload) + ENTRY_BYTES)
+        self.bytes = totals[-1] - totals[0]
 
     def replace(self, entries: Sequence[Entry]) -> None:
         """Drop everything from the first entry's index on, then append `entries`."""
         first_index = entries[0].index
         assert self.base_index < first_index <= self.last_index + 1, f"{first_index} is outside of {self!r}"
         offset = first_index - self.base_index - 1
-        self.bytes -= sum(map(entry_bytes, self._entries[offset:]))
         del self._entries[offset:]
+        del self._totals[offset + 1 :]
         self.last_index = first_index - 1
         self.handed_index = min(self.handed_index, first_index - 1)
         self.persisted_index = min(self.persisted_index, first_index - 1)
@@ -103,14 +117,16 @@ class RaftLog:
         term = self.term_at(index)
         assert term is not None and index <= self.persisted_index, f"cannot compact {self!r} to {index}"
         count = index - self.base_index
-        self.bytes -= sum(map(entry_bytes, self._entries[:count]))
         del self._entries[:count]
+        del self._totals[:count]
+        self.bytes = self._totals[-1] - self._totals[0]
         self.base_index = index
         self.base_term = term
 
     def reset(self, index: int, term: int) -> None:
         """Replace the whole log with a snapshot. The driver makes that durable before any reply is sent."""
         self._entries.clear()
+        self._totals = [0]
         self.base_index = self.last_index = self.handed_index = self.persisted_index = index
         self.base_term = term
         self.bytes = 0
@@ -134,6 +150,7 @@ class RaftLog:
         assert self.base_index <= self.persisted_index <= self.handed_index <= self.last_index, repr(self)
         assert self.last_index == self.base_index + len(self._entries), repr(self)
         assert self.bytes == sum(map(entry_bytes, self._entries)), "bytes are counted"
+        assert [after - before for before, after in pairwise(self._totals)] == list(map(entry_bytes, self._entries))
         term = self.base_term
         for index, entry in enumerate(self._entries, self.base_index + 1):
             assert entry.index == index, f"{entry!r} stands at {index}"

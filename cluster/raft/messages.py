@@ -168,11 +168,11 @@ class Ready:
     7. Answer each of `read_states` once its index is applied.
     """
 
-    entries: list[Entry] = field(default_factory=list)
-    hard_state: HardState | None = None
-    messages_now: list[Message] = field(default_factory=list)
-    messages_after: list[Message] = field(default_factory=list)
-    committed: list[Entry] = field(default_factory=list)
-    read_states: list[ReadState] = field(default_factory=list)
-    snapshot: SnapshotPoint | None = None
-    must_sync: bool = False
+    entries: list[Entry]
+    hard_state: HardState | None
+    messages_now: list[Message]
+    messages_after: list[Message]
+    committed: list[Entry]
+    read_states: list[ReadState]
+    snapshot: SnapshotPoint | None
+    must_sync: bool

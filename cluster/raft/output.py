@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from tenfold.cluster.raft import appends, heartbeat, replication
 from tenfold.cluster.raft.messages import HardState, Ready
-from tenfold.cluster.raft.state import State
-from tenfold.cluster.types import Role
+from tenfold.cluster.raft.state import LEADER, State
 
 UNLIMITED = 1 << 62  # as a limit on the bytes or the number of entries
 APPENDS_PER_APPLY_BATCH = 2
@@ -22,7 +21,7 @@ def has_ready(state: State) -> bool:
         bool(state.messages_after)
         or bool(state.messages_now)
         or log.handed_index < log.last_index
-        or state.applying_index < min(state.commit_index, log.persisted_index)
+        or (state.applying_index < state.commit_index and state.applying_index < log.persisted_index)
         or state.replicate_due
         or state.handed_term != state.term
         or state.handed_vote != state.vote
@@ -37,28 +36,26 @@ def ready(state: State) -> Ready:
 
     A leader first builds the appends and heartbeats that are due.
     """
-    if state.role is Role.LEADER:
+    if state.role is LEADER:
         if state.replicate_due:
             appends.replicate(state)
         if state.round_due:
             heartbeat.send_round(state)
-    result = Ready()
     log = state.log
+    entries = []
     if log.handed_index < log.last_index:
-        result.entries = log.slice(log.handed_index + 1, log.last_index + 1, UNLIMITED, UNLIMITED)
+        entries = log.slice(log.handed_index + 1, log.last_index + 1, UNLIMITED, UNLIMITED)
         log.handed_index = log.last_index
-        result.must_sync = True
-    result.snapshot = state.snapshot
-    state.snapshot = None
-    if result.snapshot is not None:
-        result.must_sync = True
-    _hand_hard_state(state, result)
-    result.messages_now = state.messages_now
+    must_sync = bool(entries) or state.snapshot is not None
+    # The arguments are positional for speed, in the order of the fields of `Ready`.
+    result = Ready(
+        entries, None, state.messages_now, state.messages_after, [], state.read_states, state.snapshot, must_sync
+    )
     state.messages_now = []
-    result.messages_after = state.messages_after
     state.messages_after = []
-    result.read_states = state.read_states
     state.read_states = []
+    state.snapshot = None
+    _hand_hard_state(state, result)
     if state.stamp_used:
         # Reads that arrive from now on must not be confirmed by messages of this Ready.
         state.stamp += 1
@@ -74,8 +71,10 @@ def _hand_hard_state(state: State, result: Ready) -> None:
     durable log.
     """
     term_or_vote_changed = state.handed_term != state.term or state.handed_vote != state.vote
+    if not (term_or_vote_changed or result.must_sync):
+        return
     commit = min(state.commit_index, state.log.persisted_index)
-    if term_or_vote_changed or (result.must_sync and commit != state.handed_commit):
+    if term_or_vote_changed or commit != state.handed_commit:
         result.hard_state = HardState(state.term, state.vote, commit)
         result.must_sync = True
         state.handed_term = state.term
@@ -110,7 +109,7 @@ def persisted(state: State, index: int, term: int) -> None:
     if index <= log.persisted_index:
         return
     log.persisted_index = index
-    if state.role is Role.LEADER:
+    if state.role is LEADER:
         own_progress = state.progress.get(state.replica)
         if own_progress is not None and own_progress.record_match(index):
             replication.maybe_commit(state)
@@ -166,7 +165,7 @@ def compaction_point(state: State) -> int:
 def _retention_limit(state: State) -> int:
     """Return the highest index that may be compacted without hurting a follower that is catching up."""
     index = state.applied_index
-    if state.role is not Role.LEADER or state.kept_bytes > state.settings.log_bytes_retained_max:
+    if state.role is not LEADER or state.kept_bytes > state.settings.log_bytes_retained_max:
         return index
     for progress in state.progress.values():
         if progress.retain_after and state.log.base_index <= progress.retain_after < index:

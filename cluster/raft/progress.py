@@ -18,6 +18,11 @@ class ProgressState(StrEnum):
     SNAPSHOT = "snapshot"
 
 
+# Every append and reply tests for these, and looking up a member of an enum is slow.
+PROBE = ProgressState.PROBE
+REPLICATE = ProgressState.REPLICATE
+
+
 class Progress:
     """The replication state of one member.
 

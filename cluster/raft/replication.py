@@ -10,9 +10,8 @@ from __future__ import annotations
 
 from tenfold.cluster.raft import quorum, read_index, reconfigure, thrift, transfer
 from tenfold.cluster.raft.messages import Message
-from tenfold.cluster.raft.progress import Progress, ProgressState
-from tenfold.cluster.raft.state import APPEND_REPLY, HEARTBEAT_REPLY, State
-from tenfold.cluster.types import Role
+from tenfold.cluster.raft.progress import PROBE, REPLICATE, Progress, ProgressState
+from tenfold.cluster.raft.state import APPEND_REPLY, HEARTBEAT_REPLY, LEADER, State
 
 
 def record_ack(state: State, progress: Progress, stamp: int) -> None:
@@ -35,7 +34,7 @@ def may_wait(state: State, message: Message) -> bool:
         return False
     if state.reads or state.transferring or state.quiescent:
         return False
-    if progress.state is not ProgressState.REPLICATE or _is_append_due(state, message.sender, progress):
+    if progress.state is not REPLICATE or _is_append_due(state, message.sender, progress):
         return False
     if message.kind == HEARTBEAT_REPLY:
         return not progress.inflight
@@ -44,7 +43,7 @@ def may_wait(state: State, message: Message) -> bool:
 
 def on_append_reply(state: State, message: Message) -> None:
     """Update the follower's progress, then commit, transfer leadership or send more as that allows."""
-    if state.role is not Role.LEADER:
+    if state.role is not LEADER:
         return
     progress = state.progress[message.sender]
     record_ack(state, progress, message.context)
@@ -54,17 +53,16 @@ def on_append_reply(state: State, message: Message) -> None:
     index = message.index
     assert index <= state.log.last_index, f"{message!r} acknowledges what {state.log!r} never sent"
     match_advanced = progress.record_match(index)
-    if progress.state is ProgressState.PROBE:
-        if index == progress.match:
+    if progress.state is not REPLICATE:
+        has_found_match = index == progress.match if progress.state is PROBE else progress.match >= state.log.base_index
+        if has_found_match:
             progress.become_replicate()
-    elif progress.state is ProgressState.SNAPSHOT and progress.match >= state.log.base_index:
-        progress.become_replicate()
-    if progress.state is ProgressState.REPLICATE:
+    if progress.state is REPLICATE:
         _update_retention(state, progress)
     if match_advanced:
         thrift.score_race(state)
         maybe_commit(state)
-        if state.role is not Role.LEADER:
+        if state.role is not LEADER:
             return  # the commit removed this leader from the configuration
         if state.transferring == message.sender:
             transfer.maybe_send_timeout_now(state)
@@ -117,7 +115,7 @@ def _on_rejection(state: State, progress: Progress, message: Message) -> None:
 
 def on_heartbeat_reply(state: State, message: Message) -> None:
     """Record the acknowledgement, and resume replication if an append appears to be lost."""
-    if state.role is not Role.LEADER:
+    if state.role is not LEADER:
         return
     progress = state.progress[message.sender]
     record_ack(state, progress, message.context)
@@ -126,12 +124,10 @@ def on_heartbeat_reply(state: State, message: Message) -> None:
     if message.context <= progress.append_stamp:
         return  # The heartbeat is no newer than the last append, whose reply may still come.
     # A heartbeat sent after the last append was answered first, so the append or its reply was lost.
-    if progress.state is ProgressState.REPLICATE and progress.inflight:
+    if progress.state is REPLICATE and progress.inflight:
         progress.become_probe()
     progress.paused = False
-    if progress.state is ProgressState.PROBE or (
-        progress.state is ProgressState.REPLICATE and _is_append_due(state, message.sender, progress)
-    ):
+    if progress.state is PROBE or (progress.state is REPLICATE and _is_append_due(state, message.sender, progress)):
         state.replicate_due = True
 
 
@@ -164,9 +160,9 @@ def maybe_commit(state: State) -> None:
 def probe_after_reconnect(state: State, replica: int) -> None:
     """Probe a follower again after its connection broke, because pipelined appends may be lost."""
     progress = state.progress[replica]
-    if progress.state is ProgressState.REPLICATE:
+    if progress.state is REPLICATE:
         progress.become_probe()
-    if progress.state is ProgressState.PROBE:
+    if progress.state is PROBE:
         progress.paused = progress.match >= state.log.last_index
         if not progress.paused:
             state.replicate_due = True

@@ -44,6 +44,9 @@ SNAPSHOT = int(MessageKind.SNAPSHOT)
 TIMEOUT_NOW = int(MessageKind.TIMEOUT_NOW)
 FROM_LEADER = frozenset((APPEND, HEARTBEAT, SNAPSHOT, TIMEOUT_NOW))
 REPLIES = frozenset((PRE_VOTE_REPLY, VOTE_REPLY, APPEND_REPLY, HEARTBEAT_REPLY))
+# Looking up a member of an enum costs as much as ten simple statements, so replication uses these names.
+LEADER = Role.LEADER
+FOLLOWER = Role.FOLLOWER
 
 STAMP_SHIFT = 20  # a stamp is the leader's tick, shifted left, plus a counter that grows whenever messages are sent
 CONGESTED_TIMEOUTS = 5  # how many election timeouts a replica waits while large frames delay heartbeats
@@ -195,7 +198,7 @@ def send(state: State, message: Message) -> None:
 
 def send_as_leader(state: State, message: Message) -> None:
     """Queue a message to be sent during the sync (thesis, section 10.2.1), unless the term is not durable yet."""
-    assert state.role is Role.LEADER and message.term == state.term and message.receiver != state.replica
+    assert state.role is LEADER and message.term == state.term and message.receiver != state.replica
     if message.context and state.clock >= state.lease_wanted_until:  # `context` is the stamp
         message.leaseless = True
     if state.durable_term == state.term:

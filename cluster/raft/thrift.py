@@ -14,7 +14,7 @@ connection breaks, it moves to the end of the order.
 from __future__ import annotations
 
 from tenfold.cluster.raft import heartbeat, quorum
-from tenfold.cluster.raft.progress import Progress, ProgressState
+from tenfold.cluster.raft.progress import REPLICATE, Progress
 from tenfold.cluster.raft.state import NEVER, State
 
 RACE_EVERY = 32  # appends from one fair race to the next
@@ -40,7 +40,7 @@ def choose_front(state: State) -> None:
 
 def _is_healthy(state: State, progress: Progress) -> bool:
     """Return whether the follower takes pipelined appends and has answered within the election timeout."""
-    return progress.state is ProgressState.REPLICATE and heartbeat.answered_lately(state, progress)
+    return progress.state is REPLICATE and heartbeat.answered_lately(state, progress)
 
 
 def stop_deferring(state: State) -> None:

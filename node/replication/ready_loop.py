@@ -28,7 +28,8 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock, DiskFull
-from tenfold.cluster.raft.messages import Message, MessageKind, Ready
+from tenfold.cluster.raft.messages import Message, Ready
+from tenfold.cluster.raft.state import SNAPSHOT
 from tenfold.cluster.telemetry.events import Category
 from tenfold.node.metrics.replication import ReplicationMetrics
 from tenfold.node.replication.replica import Replica
@@ -72,7 +73,7 @@ class StepResult:
         self.ready = ready
         log = replica.core.log
         self.last_index = log.last_index
-        self.last_term = log.term_at(log.last_index) or 0  # `term_at` is None only for an index outside the log.
+        self.last_term = log.last_term
 
 
 class ReadyLoop:
@@ -394,7 +395,7 @@ class ReadyLoop:
         for observer in replica.observers:
             observer.on_sent(messages)
         for message in messages:
-            if message.kind == MessageKind.SNAPSHOT:
+            if message.kind == SNAPSHOT:
                 self._send_snapshot(replica, message)
             elif (node := replica.node_of.get(message.receiver)) is not None:
                 self._peers.send(node, replica.shard, [message])

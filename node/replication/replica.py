@@ -21,11 +21,12 @@ from collections.abc import Callable
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.raft.configurations import CONFIG
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, Entry, Message, MessageKind, Ready
-from tenfold.cluster.raft.state import NEVER
+from tenfold.cluster.raft.state import APPEND, LEADER, NEVER
 from tenfold.cluster.ring.shard_map import voters
-from tenfold.cluster.types import META_SHARD, EntryKind, Role
+from tenfold.cluster.types import META_SHARD, EntryKind
 from tenfold.node.replication.catch_up import CatchUpThrottle
 from tenfold.node.replication.elections import ELECTION_KINDS, ElectionHistory
 from tenfold.node.replication.executor import RUN_SLICES, LeaderExecutor
@@ -41,6 +42,7 @@ from tenfold.node.replication.watches import Watches
 from tenfold.node.storage.view import ShardState
 from tenfold.proto.gen import entry_pb2, meta_pb2
 
+PULSE = EntryKind.PULSE  # Looking up a member of an enum for every entry is slow.
 LEADER_MESSAGE_KINDS = frozenset((MessageKind.APPEND, MessageKind.HEARTBEAT))
 
 DEFERRED_MESSAGES_MAX = 8
@@ -166,7 +168,7 @@ class Replica:
 
         A deposed leader fails its waiting requests. In both cases, the watchers are woken.
         """
-        leader_term = self.core.term if self.core.role is Role.LEADER else 0
+        leader_term = self.core.term if self.core.role is LEADER else 0
         if leader_term == self._leader_term:
             return
         was_leading = self.leading
@@ -207,7 +209,7 @@ class Replica:
         # A leader has at most `proposal_bytes_pending_max` bytes pending. A backlog well beyond that, by the margin
         # below, builds up only while this node's storage refuses writes (a stall). The leader resends a dropped append.
         is_append_during_stall = (
-            message.kind == MessageKind.APPEND
+            message.kind == APPEND
             and self.unapplied_bytes > limits.log_bytes_kept_max + 2 * limits.proposal_bytes_pending_max
         )
         if is_append_during_stall or len(self._inbox) >= limits.inbox_messages_max:
@@ -240,7 +242,7 @@ class Replica:
         result instead of being queued.
         """
         core = self.core
-        if core.role is not Role.LEADER or core.transferring or self.closed:
+        if core.role is not LEADER or core.transferring or self.closed:
             proposal.fail(Code.NOT_LEADER)
             return
         if self.resends.absorb(proposal):
@@ -261,7 +263,7 @@ class Replica:
         The read fails at once if this replica does not lead, or if too many reads are waiting.
         """
         reads = self.reads
-        if self.core.role is not Role.LEADER or self.closed:
+        if self.core.role is not LEADER or self.closed:
             read.fail(Code.NOT_LEADER)
         elif reads.pending_count >= self.limits.reads_pending_max:
             read.fail(Code.OVERLOADED, f"shard {self.shard}: too many reads are waiting; try again later")
@@ -286,7 +288,7 @@ class Replica:
         A leader does a lease read instead, because no other replica bounds its age. A learner that has not caught up
         yet rejects the read with NOT_LEADER. `now` is in monotonic seconds.
         """
-        if self.core.role is Role.LEADER:
+        if self.core.role is LEADER:
             self.lease_read(read)
         elif not self.freshness.fresh_at and not self.core.configuration.votes(self.core.replica):
             read.fail(Code.NOT_LEADER)
@@ -336,9 +338,11 @@ class Replica:
         for observer in self.observers:
             observer.on_stepped(ready)
         if ready is not None:
-            self.reads.on_read_states(ready.read_states)
+            if ready.read_states:
+                self.reads.on_read_states(ready.read_states)
             self.to_apply.extend(ready.committed)
-        self.reads.answer_confirmed()
+        if self.reads.pending_count:
+            self.reads.answer_confirmed()
         return ready
 
     def _process_inbox(self, now: float) -> None:
@@ -381,7 +385,7 @@ class Replica:
         if self.core.transferring:
             return
         payload = entry_pb2.EntryPayload(time_ms=self.clock.time_ms, wall_ms=self.clock.wall_ms)
-        self.core.propose([Entry(0, 0, EntryKind.PULSE, payload.SerializeToString())])  # The core sets index and term.
+        self.core.propose([Entry(0, 0, PULSE, payload.SerializeToString())])  # The core sets index and term.
         self._pulse_due = False
         self._pulse_proposed = True
 
@@ -428,12 +432,12 @@ class Replica:
         core = self.core
         batch = self.proposals.in_log.pop(entry.index, None)
         outcomes = self.applier.apply(entry, want_results=batch is not None)
-        if entry.kind == EntryKind.CONFIG:
+        if entry.kind == CONFIG:
             self.state.set_configuration(Configuration.decode(entry.payload))
         self.state.set_applied(entry.index, entry.term, self.applier.time_ms)
         core.applied(entry.index)
         entry.parsed = None  # The entry may stay in memory for long, and its parsed form has two more copies of it.
-        if entry.kind == EntryKind.PULSE:
+        if entry.kind == PULSE:
             self._pulse_proposed = False
         elif self.leading and not self.clock.running and entry.term == core.term:
             # This is the first entry of this leader's term, so all earlier entries are applied.

@@ -13,6 +13,7 @@ one is current. A *service*, such as `kv` or `lock`, has a namespace of its own 
 from __future__ import annotations
 
 import struct
+from functools import partial
 from typing import NamedTuple
 
 from tenfold.cluster.ports import StateDamaged
@@ -44,7 +45,11 @@ class Header(NamedTuple):
     time_ms: int = 0
 
     def encode(self) -> bytes:
-        return _HEADER.pack(_HEADER_FORMAT, *self)
+        return encode_header(*self)
+
+
+encode_header = partial(_HEADER.pack, _HEADER_FORMAT)
+"""Encodes the fields of a `Header` without building one, which every applied entry would otherwise do."""
 
 
 def shard_of(key: bytes) -> int:

@@ -41,6 +41,7 @@ from tenfold.node.storage.shard_log import ReplicaPosition, ShardLog, ShardRound
 
 __all__ = ["Log", "RecoveredShard", "ShardRound"]
 
+_HARD_STATE = int(RecordKind.HARD_STATE)  # Nearly every round writes one, and looking up an enum member is slow.
 REASON_BYTES_MAX = 500
 """The reason for a quarantine is cut to this length."""
 ROLL_RETRIES_PER_SEGMENT = 8
@@ -224,11 +225,8 @@ class Log:
             assert current is not None, (
                 f"shard {addition.shard}: a round of replica {addition.replica}, which is not here"
             )
-            shard_log = current.copy()  # The real position changes only once the write has succeeded.
-            staged[addition.shard] = shard_log
-            shard_log.check(addition)
+            staged[addition.shard] = current.after(addition)  # The real position changes once the write has succeeded.
             sequence = _pack_shard_round(pieces, sequence, addition)
-            shard_log.advance(addition)
         if sequence == self._sequence:  # No record was packed.
             return 0
         length = sum(map(len, pieces))
@@ -416,7 +414,7 @@ def _pack_shard_round(pieces: list[bytes], sequence: int, addition: ShardRound) 
         sequence += len(addition.entries)
     if (hard_state := addition.hard_state) is not None:
         payload = pack_hard_state(hard_state.vote, hard_state.commit)
-        pieces += pack_record(sequence, shard, RecordKind.HARD_STATE, replica, 0, hard_state.term, payload)
+        pieces += pack_record(sequence, shard, _HARD_STATE, replica, 0, hard_state.term, payload)
         sequence += 1
     return sequence
 

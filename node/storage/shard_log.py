@@ -93,42 +93,37 @@ class ShardLog:
             return f"commit index {commit} above the last entry {self.last_index}"
         return ""
 
-    def check(self, addition: ShardRound) -> None:
-        """Raise AssertionError if `addition` would violate an invariant of the log."""
-        name = f"shard {self.shard}"
-        assert addition.replica == self.replica, f"{name}: round of replica {addition.replica}, here is {self.replica}"
-        assert not self.quarantine, f"{name}: a quarantined replica appends nothing ({self.quarantine})"
+    def after(self, addition: ShardRound) -> ShardLog:
+        """Return the position after `addition`. Raises AssertionError if that would violate an invariant of the log."""
+        shard = self.shard
+        assert addition.replica == self.replica, (
+            f"shard {shard}: round of replica {addition.replica}, here is {self.replica}"
+        )
+        assert not self.quarantine, f"shard {shard}: a quarantined replica appends nothing ({self.quarantine})"
         after = self.copy()  # Each part of the round is checked against the position after the earlier parts.
-        entries = addition.entries
-        hard_state = addition.hard_state
-        if addition.base is not None:
-            assert addition.base.index >= self.commit, f"{name}: base {addition.base.index} below commit {self.commit}"
-            after.rebase(addition.base)
-        if entries:
+        if (base := addition.base) is not None:
+            assert base.index >= self.commit, f"shard {shard}: base {base.index} below commit {self.commit}"
+            after.rebase(base)
+        if entries := addition.entries:
             first = entries[0]
-            assert first.index > after.base_index, f"{name}: entry {first.index} at or below base {after.base_index}"
+            assert first.index > after.base_index, (
+                f"shard {shard}: entry {first.index} at or below base {after.base_index}"
+            )
             problem = after.find_entry_problem(first.index, first.term)
-            assert not problem, f"{name}: {problem}"
+            assert not problem, f"shard {shard}: {problem}"
             last = entries[-1]
             assert last.index - first.index + 1 == len(entries), (
-                f"{name}: entries {first.index}..{last.index} have gaps"
+                f"shard {shard}: entries {first.index}..{last.index} have gaps"
             )
             after.last_index = last.index
-        if hard_state is not None:
-            problem = after.find_hard_state_problem(hard_state.term, hard_state.vote, hard_state.commit)
-            assert not problem, f"{name}: {problem}"
-
-    def advance(self, addition: ShardRound) -> None:
-        """Move the position past `addition`, which has passed `check`."""
-        if addition.base is not None:
-            self.rebase(addition.base)
-        if addition.entries:
-            self.last_index = addition.entries[-1].index
-            self.last_term = addition.entries[-1].term
+            after.last_term = last.term
         if (hard_state := addition.hard_state) is not None:
-            self.term = hard_state.term
-            self.vote = hard_state.vote
-            self.commit = hard_state.commit
+            problem = after.find_hard_state_problem(hard_state.term, hard_state.vote, hard_state.commit)
+            assert not problem, f"shard {shard}: {problem}"
+            after.term = hard_state.term
+            after.vote = hard_state.vote
+            after.commit = hard_state.commit
+        return after
 
     def rebase(self, point: SnapshotPoint) -> None:
         """Restart the log after an installed snapshot."""

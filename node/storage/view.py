@@ -36,6 +36,7 @@ from tenfold.node.storage.layout import (
     Header,
     configuration_key,
     data_prefix,
+    encode_header,
     header_key,
     prefix_end,
     read_configuration,
@@ -239,7 +240,7 @@ class ShardState:
         self.applied_index = index
         self.applied_term = term
         self.time_ms = time_ms
-        self._batch[self._key] = Header(self.replica, self.generation, index, term, time_ms).encode()
+        self._batch[self._key] = encode_header(self.replica, self.generation, index, term, time_ms)
 
     def set_configuration(self, configuration: Configuration) -> None:
         """Add the configuration to the batch. Call `set_applied` for the same entry afterwards."""

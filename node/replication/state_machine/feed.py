@@ -59,7 +59,9 @@ class Feed:
         self._sizes: array[int] = array("Q")
         self._head = 0
         self._bytes = 0  # The total size of the stored records.
-        # A cache of all records above `_tail_after`, so that a reader near the end need not scan the view.
+        # A cache of all records above `_tail_after`, so that a reader near the end need not scan the view. It
+        # stays empty until the first read, because followers and most leaders never have a reader.
+        self._has_been_read = False
         self._tail: deque[tuple[int, bytes]] = deque()
         self._tail_bytes = 0
         self._tail_after = 0
@@ -97,18 +99,24 @@ class Feed:
         if self._bytes > self._limits.feed_bytes_max or len(self._indexes) - self._head > self._limits.feed_records_max:
             self._drop_oldest(self._view)
 
+        if self._has_been_read:
+            self._cache(index, record)
+        else:
+            self._tail_after = index
+        for listener in self.listeners:
+            listener(index, groups)
+
+    def _cache(self, index: int, record: bytes) -> None:
+        """Cache the newest record, and evict the oldest if the cache is too large or the feed has dropped them."""
         self._tail.append((index, record))
-        self._tail_bytes += size
-        while self._tail:  # Evict the oldest cached records if the cache is too large or the feed has dropped them.
+        self._tail_bytes += len(record)
+        while self._tail:
             oldest_index, oldest_record = self._tail[0]
             if self._tail_bytes <= self._limits.feed_tail_bytes_max and oldest_index > self.floor:
                 break
             self._tail.popleft()
             self._tail_after = oldest_index
             self._tail_bytes -= len(oldest_record)
-
-        for listener in self.listeners:
-            listener(index, groups)
 
     def _drop_oldest(self, view: View) -> None:
         """Shrink the feed to seven eighths of its limits, so that the floor is not rewritten for every entry.
@@ -144,6 +152,7 @@ class Feed:
         returned index is below `last_index`. Raises as `require` does.
         """
         self.require(after_index)
+        self._has_been_read = True
         events: list[Event] = []
         resume_index = after_index
         matched_bytes = 0

@@ -94,7 +94,10 @@ def test_a_watcher_that_keeps_up_is_never_compacted():
 
 def test_a_watcher_near_the_end_does_not_scan_the_view():
     world = ShardWorld(tiny(feed_records_max=32, feed_bytes_max=4096, feed_tail_bytes_max=256), checked=False)
-    for number in range(20):
+    world.put(b"unread")
+    assert not world.applier.feed._tail, "a feed without a reader caches nothing"
+    assert len(read_all(world.applier.feed, 0)) == 1
+    for number in range(19):
         world.put(b"k%d" % number)
     view = world.views["feed"]
     view.reset()
