@@ -176,6 +176,9 @@ class View(ReadView, Protocol):
 
     def put(self, key: bytes, value: bytes) -> None: ...
 
+    def put_new(self, key: bytes, value: bytes) -> None:
+        """Like `put`, for a key that has never existed. If it is deleted soon, it need not reach the engine at all."""
+
     def put_all(self, prefix: bytes, keys: Iterable[bytes], values: Collection[bytes]) -> None:
         """Store each value under `prefix` followed by the corresponding key."""
 

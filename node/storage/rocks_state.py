@@ -271,7 +271,8 @@ class RocksState:
         rows = self._new_batch()
         put = rows.put
         deleted_keys = []
-        for key, value in batch.items():
+        for key in sorted(batch):  # RocksDB inserts neighbouring keys faster.
+            value = batch[key]
             if value is None:
                 rows.delete(key)
                 deleted_keys.append(key)
@@ -296,11 +297,11 @@ class RocksState:
             raise self._record_failure("read", error) from error
 
     def _record_gaps(self, deleted_keys: list[bytes]) -> None:
-        """Look for a gap in each service of each shard in which a batch has deleted many keys.
+        """Look for a gap in each service of each shard in which a batch has deleted many keys, which are sorted.
 
         Only the gap around the median key is recorded. If the deleted keys were contiguous, it covers them all.
         """
-        for prefix, group in groupby(sorted(deleted_keys), key=service_prefix):
+        for prefix, group in groupby(deleted_keys, key=service_prefix):
             keys = list(group)
             if len(keys) >= GAP_DELETES_MIN and not prefix.endswith(UNSCANNED_SERVICES):
                 self._gaps.record_around(keys[len(keys) // 2])

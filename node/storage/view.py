@@ -58,15 +58,17 @@ INSERT_KEYS_MAX = 8  # for more new keys than this, sorting is cheaper than inse
 class StateBatch(dict[bytes, bytes | None]):
     """The overlay: writes of all shards that are applied but not yet in the engine. None marks a deletion.
 
-    Views write by item assignment, and only `clear` and `forget` remove keys. `bytes` counts the values put since
+    Views write by item assignment, and only this class's methods remove keys. `bytes` counts the values put since
     `clear`. Values that `put_all` replaces are subtracted, because a shard's SQL database rewrites the same pages.
+    `new_keys` lists some of the keys that the engine certainly lacks.
     """
 
-    __slots__ = ("_sorted", "bytes")
+    __slots__ = ("_sorted", "bytes", "new_keys")
 
     def __init__(self) -> None:
         super().__init__()
         self.bytes = 0
+        self.new_keys: list[bytes] = []
         self._sorted: list[bytes] = []
 
     def keys_between(self, start: bytes, end: bytes) -> list[bytes]:
@@ -84,6 +86,15 @@ class StateBatch(dict[bytes, bytes | None]):
     def clear(self) -> None:
         super().clear()
         self.bytes = 0
+        self.new_keys.clear()
+        self._sorted.clear()
+
+    def drop_needless_deletions(self) -> None:
+        """Remove the deletions of new keys. Each would leave a tombstone that hides nothing."""
+        for key in self.new_keys:
+            if key in self and self[key] is None:
+                del self[key]
+        self.new_keys.clear()
         self._sorted.clear()
 
     def forget(self, shard: int) -> None:
@@ -91,6 +102,7 @@ class StateBatch(dict[bytes, bytes | None]):
         prefixes = (header_key(shard), configuration_key(shard), shard_prefix(shard))
         for key in [key for key in self if key.startswith(prefixes)]:
             del self[key]
+        self.new_keys.clear()  # A snapshot may now put the shard's keys into the engine directly.
         self._sorted.clear()
 
 
@@ -123,6 +135,11 @@ class ServiceView:
         batch = self._batch
         batch[self._prefix + key] = value
         batch.bytes += len(value)
+
+    def put_new(self, key: bytes, value: bytes) -> None:
+        """Put a key that has never existed. If the same batch deletes it again, the engine never sees it."""
+        self.put(key, value)
+        self._batch.new_keys.append(self._prefix + key)
 
     def put_all(self, prefix: bytes, keys: Iterable[bytes], values: Collection[bytes]) -> None:
         """Put each value under `prefix` plus its key. This is a hot path, so `map` replaces Python loops."""
@@ -350,6 +367,7 @@ class NodeState:
         """Write the overlay as one atomic batch and clear it. Return False, with nothing changed, on a stall."""
         self._stalled_batch = None
         if batch:
+            batch.drop_needless_deletions()
             if not self.engine.write(batch):
                 self._stalled_batch = batch
                 return False

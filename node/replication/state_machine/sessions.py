@@ -191,7 +191,8 @@ class Sessions:
         session.total_bytes += size
         session.last_used_ms = time_ms
         header = _RECORD.pack(session.low_water, time_ms, outcome.index, code)
-        view.put(_KEY.pack(session_id, sequence), header + result)
+        # `admit` passes a sequence number only once, and the session's next request usually deletes its result.
+        view.put_new(_KEY.pack(session_id, sequence), header + result)
 
     def _stored_outcome(self, session_id: int, sequence: int, view: View) -> Outcome:
         """Return the outcome that `record` has stored for a request. It must still exist."""

@@ -50,6 +50,24 @@ def test_a_view_is_an_ordered_map_over_overlay_and_engine(steps):
         assert all(view.get(key) == value for key, value in models[name].items()) and view.get(b"none such") is None
 
 
+def test_a_new_key_that_its_batch_deletes_again_never_reaches_the_engine():
+    engine, batch = MemoryState(), StateBatch()
+    node, view = NodeState(engine), ShardState(engine, 1, batch, 11).view("session")
+    view.put_new(b"stored", b"1")
+    assert node.write_batch(batch)
+    view.put_new(b"brief", b"2")
+    view.put_new(b"kept", b"3")
+    view.delete(b"brief")
+    view.delete(b"stored")
+    assert list(view.scan(b"", b"")) == [(b"kept", b"3")]
+    engine.medium.stalled = True
+    assert not node.write_batch(batch)
+    assert {key.partition(b"/")[2]: value for key, value in batch.items()} == {b"kept": b"3", b"stored": None}
+    assert list(view.scan(b"", b"")) == [(b"kept", b"3")]
+    engine.medium.stalled = False
+    assert node.write_batch(batch) and list(view.scan(b"", b"")) == [(b"kept", b"3")]
+
+
 def test_put_all_matches_individual_puts():
     batches = (StateBatch(), StateBatch())
     pairs = {b"a": b"1" * 100, b"b": b""}

@@ -39,6 +39,10 @@ class CountedView:
     def reset(self):
         self.gets = self.scans = self.puts = self.deletes = 0
 
+    def put_new(self, key, value):
+        self.puts += 1
+        self.view.put_new(key, value)
+
     def put_all(self, prefix, keys, values):
         for key, value in zip(keys, values, strict=True):
             self.put(prefix + key, value)
