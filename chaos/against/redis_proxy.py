@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from hashlib import sha1
+from typing import Any
 
 import hiredis
 
@@ -99,7 +100,8 @@ class _Upstream:
         reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._reply = reply
         self.send(args)
-        await asyncio.wait([reply, self.ended, *abandoned], return_when=asyncio.FIRST_COMPLETED)
+        awaited: list[asyncio.Future[Any]] = [reply, self.ended, *abandoned]
+        await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
         if not reply.done():
             raise Dropped
         return reply.result()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import re
 from pathlib import Path, PurePath
@@ -13,6 +14,7 @@ from tenfold.cluster.faults.kinds import Kind
 
 ID_DIGITS = 10
 ID = re.compile(f"[0-9a-f]{{{ID_DIGITS}}}")
+FILE_BYTES_MAX = 16 << 20
 
 
 def finding_id(trace: Trace) -> str:
@@ -38,16 +40,22 @@ def fault_family(fault: PlannedFault) -> str:
 
 
 def read_accepted(path: Path | None) -> frozenset[str]:
-    """Return the ids in a file, in which `#` starts a comment. Raises InvalidArgument."""
+    """Return the ids in a file. `#` starts a comment, and `ids:` may start a line. Raises InvalidArgument."""
     if path is None:
         return frozenset()
     try:
-        lines = path.read_text(encoding="utf-8-sig", errors="replace").splitlines()
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise invalid(str(path), error.strerror or "cannot be read") from None
+    if len(data) > FILE_BYTES_MAX:
+        raise invalid(str(path), f"larger than {FILE_BYTES_MAX} bytes, the limit for a list of ids")
+    # Ids are ASCII, so a comment in any other encoding does no harm.
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    lines = data.decode(encoding, errors="replace").splitlines()
     ids = set()
     for number, line in enumerate(lines, 1):
-        for word in line.partition("#")[0].split():
+        for word in line.partition("#")[0].lower().strip().removeprefix("ids:").split():
             if not ID.fullmatch(word):
                 problem = f"{word[:40]!r} is not an id of {ID_DIGITS} hexadecimal digits; start a comment with #"
                 raise invalid(str(path), f"line {number}: {problem}")

@@ -34,6 +34,7 @@ from tenfold.chaos.user_test.selection import parse_selection
 from tenfold.client.cli.interrupts import clear_cancellation
 from tenfold.client.cli.output import Exit, Output, note
 from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.formats.counts import format_count
 
 SHARDS_MAX = 1000
 EARLIER_SEARCHES_MAX = 50
@@ -93,6 +94,9 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         except asyncio.CancelledError:
             clear_cancellation()
             exploration.obstacle = INTERRUPTED
+    if (unused := settings.accepted - exploration.accepted.keys()) and exploration.is_complete and not options.shard:
+        first, count = min(unused), format_count(len(unused), "accepted id")
+        exploration.add_note("accepted", f"this program had no finding for {count}, such as {first}")
     if options.shard:
         exploration.add_note("shard", f"these are only the plans of shard {options.shard}")
     if experiment.command and "command" not in crashable and exploration.verdict == "ok":

@@ -517,3 +517,10 @@ def test_an_accepted_finding_does_not_count_and_hides_no_other(tmp_path):
     path.write_text(f"\n{finding.ids[0]} only statistics\n")
     with pytest.raises(TenfoldError, match="line 2: 'only' is not an id"):
         read_accepted(path)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
+def test_accepted_ids_are_read_as_editors_save_them_and_as_reports_print_them(tmp_path, encoding):
+    path = tmp_path / "accepted.txt"
+    path.write_bytes("00000000AB  # caf\u00e9\r\n  ids:    0123456789 abcdefabcd\r\n".encode(encoding))
+    assert read_accepted(path) == {"00000000ab", "0123456789", "abcdefabcd"}
