@@ -10,12 +10,11 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 from google.protobuf.message import Message
 
-from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.proto.gen.dump_pb2 import (
@@ -27,6 +26,9 @@ from tenfold.proto.gen.dump_pb2 import (
     DumpSettleReply,
     DumpSettleRequest,
 )
+
+if TYPE_CHECKING:  # Every node imports this module at its start, and must not load the client yet.
+    from tenfold.client.client import Client
 
 JSON: TypeAlias = Any
 """None, a bool, a number, a string, or a list or dict of these."""
