@@ -78,12 +78,12 @@ def start_capture(client, path):
 def run_program(cluster, call, variables, program):
     """Evaluate `program.call` on the client machine, and run the result if it is a coroutine. Return any failure."""
     script = f"import asyncio, {program.stem} as program; result = program.{call}; result and asyncio.run(result)"
-    # At a lower priority, the programs would get almost no CPU time beside other tests.
     command = cluster.client.command(sys.executable, "-c", script, cwd=program.parent)
     log = cluster.root / f"{program.stem}.log"
     with log.open("wb") as output:
         options = {"env": cluster.environment | variables, "stdout": output, "stderr": output, "timeout": TIMEOUT_S}
-        exit_code = subprocess.run(command, check=False, **options).returncode
+        # Linux divides the CPU among sessions. In pytest's, the programs would share one part with all other tests.
+        exit_code = subprocess.run(command, check=False, start_new_session=True, **options).returncode
     return f"{program.stem} {call}:\n{log.read_text()}\n" if exit_code else ""
 
 
