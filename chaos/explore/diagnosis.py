@@ -269,6 +269,8 @@ def _repeated_work(case: _Case) -> Diagnosis | None:
     write = max(candidates, key=lambda write: write.point.shape != case.hit.point.shape, default=None)
     if write is None:
         return None
+    if write.point.shape == case.hit.point.shape and evidence.is_applied_twice(case.fault, case.trace):
+        write = case.trace.attempts(case.fault)[-1]  # In a loop, the last write of the shape is a later call.
     is_own_retry = write in case.trace.retries.get(case.fault, ())
     receipts = [
         own for own in case.trace.requests_before(write) if own.actor == write.actor and vocabulary.is_receipt(own)

@@ -97,6 +97,18 @@ def test_a_retried_pop_of_the_only_job_is_known_although_the_data_is_as_usual():
     assert finding.story[1] == "The command goes on, but the entry that was in the lost reply is gone."
 
 
+def test_a_retry_within_a_consumers_loop_is_no_redelivery():
+    async def command(client):
+        while job := await client.move("jobs", "taken"):
+            await client.push("done", job)
+
+    program = Program(command, setup=lambda data: data.keys.update(jobs=["mail", "bill"]))
+    findings = explore(program, "lose-reply").findings
+    assert [each.cause.key for each in findings if each.plan[0].point.shape.operation == "RPUSH"] == [
+        "non-idempotent-retry"
+    ]
+
+
 def test_a_failure_that_fits_no_pattern_says_so():
     async def command(client):
         await client.set("a", 1)
