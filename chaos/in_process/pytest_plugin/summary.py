@@ -78,7 +78,7 @@ class Summary:
             if self._gave_up:
                 clauses.append(f"an error reached the test in {self._gave_up:,}, which only --tenfold-strict reports")
         if self._half_done:
-            clauses.append(f"{_count(len(self._half_done), 'call')} left work half done")
+            clauses.append(f"faults at {_count(len(self._half_done), 'site')} left work half done")
         if self._is_cut_short:
             clauses.append("the budget ended first")
         if self._statuses["unrepeatable"] or (self._has_failures and not self._findings):
