@@ -5,7 +5,7 @@ from __future__ import annotations
 import structlog
 
 from tenfold.cluster.local.aws_fallback import CANNOT_RESET, reset_fallback
-from tenfold.node.engines.reset.hook import ResetHook, WipeBlocked
+from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState, WipeBlocked
 
 log = structlog.get_logger("aws")
 
@@ -15,6 +15,9 @@ class FallbackReset(ResetHook):
 
     def __init__(self, url: str) -> None:
         self._url = url
+
+    async def save(self, lifetime: Lifetime) -> SavedState | None:
+        raise NotRestorable("the AWS fallback has data that a snapshot cannot hold")
 
     async def wipe_own_data(self, reset: int) -> None:
         try:
