@@ -71,6 +71,20 @@ def queue_compact(name):
     return len(queue) == 0 and f"the job is {job.get_status().value}, but is not in its queue"
 
 
+def unique_job(name):
+    import redis
+    import rq
+
+    store = redis.Redis(**REDIS)
+    # This loads the script, which only some servers have cached.
+    rq.Queue(f"first-{name}", connection=store).enqueue("os.getpid", job_id=f"first-{name}", unique=True)
+    queue = rq.Queue(name, connection=store)
+    try:
+        queue.enqueue("os.getpid", job_id=name, unique=True)
+    except rq.exceptions.DuplicateJobError:
+        return len(queue) == 1 and "the job was enqueued, and refused as a duplicate of itself"
+
+
 async def arq_enqueue(name):
     from arq.connections import RedisSettings, create_pool
 

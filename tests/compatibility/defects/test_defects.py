@@ -19,7 +19,15 @@ from tests.process.command import wait_until
 pytestmark = pytest.mark.compatibility
 
 HERE = Path(__file__).parent
-REDIS_DEFECTS = ("transaction", "redis_py_lock", "python_redis_lock", "walrus_lock", "cache_add", "queue_compact")
+REDIS_DEFECTS = (
+    "transaction",
+    "redis_py_lock",
+    "python_redis_lock",
+    "walrus_lock",
+    "cache_add",
+    "queue_compact",
+    "unique_job",
+)
 COUNTER = """
 import sys, boto3
 
