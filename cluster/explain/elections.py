@@ -108,7 +108,7 @@ class _Accounts:
             voters = [node for node in supporters if node in campaign.voters]
             sentences.append(f"{candidate} wins with {len(voters)} of {len(campaign.voters)} votes.")
         elif not campaign.has_started:
-            sentences.append("No majority supports its pre-vote, so it starts no new term and disturbs nobody.")
+            sentences.append("No majority supports its pre-vote, so it never starts this term and disturbs nobody.")
         else:
             sentences.append("It gets no majority of the votes.")
         if previous in self._absent:
@@ -170,7 +170,7 @@ class _Accounts:
             yield _answer_step(node, counted)
 
     def _silence(self, voters: list[str], answered: Mapping[str, object]) -> Iterator[ElectionStep]:
-        return (ElectionStep(node, "silent", "is not heard from") for node in voters if node not in answered)
+        return (ElectionStep(node, "silent", "gives no answer") for node in voters if node not in answered)
 
     def _steps_from_voters(self, candidacy: _Candidacy) -> Iterator[ElectionStep]:
         for node, ballot in self._ballots.get((candidacy, False), {}).items():

@@ -62,6 +62,7 @@ class Timeline:
         """A sentence for each follower whose answer has not arrived."""
         self.late: dict[str, str] = {}
         """A sentence for each follower whose answer arrived after the reply."""
+        self._first_asked: Sequence[str] = ()  # the followers to which a write went at once, if others had to wait
         self._node = node
         self._followers = followers
         self._call = call
@@ -80,6 +81,7 @@ class Timeline:
         if appended is None:
             return
         index = index or appended.index
+        self._first_asked = appended.peers
         self._add("append", appended, f"appends entry {index} to its log, in term {appended.term}")
         if synced := _first(self._own, Observation.SYNCED, lambda sync: sync.index >= index):
             self._add("fsync", synced, "has written and fsynced the entry", since=appended)
@@ -162,6 +164,19 @@ class Timeline:
         asked = "was asked only after the reply, and " if sent.time_s > self._call.replied_s else ""
         took = f"took {_ms(sent.time_s, answer.time_s):.1f} ms to answer"
         self.late[follower] = f"The reply did not wait for {follower}, which {asked}{took}{shares}"
+        if sent.time_s <= self._call.replied_s and (stand_in := self._stand_in(follower)):
+            waited = f"{self._node} waited {_ms(sent.time_s, stand_in.time_s):.1f} ms for {follower}"
+            self.late[follower] = f"{waited}, and then turned to {stand_in.peers[0]}. {follower} {took}{shares}"
+
+    def _stand_in(self, follower: str) -> Observation | None:
+        """Return the message to a spare follower, if the leader has sent one because `follower` was slow."""
+        if follower not in self._first_asked:
+            return None
+        index = self._call.reply.replies[0].index
+        return self._before_reply(
+            Observation.SENT,
+            lambda sent: 0 < sent.first_index <= index <= sent.index and sent.peers[0] not in self._first_asked,
+        )
 
     def _describe_absence(self, follower: str) -> str:
         if (gap := self._gaps.get(follower)) not in (None, Gap.OLD_RELEASE):

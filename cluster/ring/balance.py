@@ -245,7 +245,7 @@ def explain_balancing(assignment: Assignment, move: ReplicaMove) -> str:
     if preference.includes(shard, to):
         return f"{loads} {ring}, so {to} should hold it."
     if not preference.includes(shard, source):
-        return f"{loads} {ring}, so {source} need not hold it."
+        return f"{loads} {ring}, so {source} need not hold it. It goes to {to}, which had fewer."
     return f"{loads} The hash ring favours none of the shards that could move, so the first of them does."
 
 

@@ -41,7 +41,7 @@ async def dump(source: DumpSource) -> AsyncIterator[Record]:
 
 def _read_keys(engine: CacheEngine, space: Keyspace, keys: list[bytes]) -> Iterator[Record]:
     for key in keys:
-        value = space.find(key)
+        value = space.inspect(key)
         if space.db == MEMCACHED_DATABASE and isinstance(value, bytes):
             yield Record("memcached", "", key_text(key), plain(value[ITEM_HEADER.size :]), Contract.EPHEMERAL)
         elif value is not None:

@@ -88,7 +88,7 @@ async def test_a_partition_shows_as_silence_and_as_a_conflicting_entry():
         assert election.steps[-1].node == old and "no majority has answered" in election.steps[-1].text
         assert [cell.text for cell in column(explanation, old) if cell.state == "conflicting"] == ["put doomed"]
         (attempt,) = (attempt for attempt in explanation.elections if (attempt.candidate, attempt.term) == (old, 2))
-        assert attempt.outcome == "lost" and "starts no new term" in attempt.summary
+        assert attempt.outcome == "lost" and "never starts this term" in attempt.summary
 
 
 async def test_a_voter_says_why_it_refuses_a_candidate_with_an_old_log():
@@ -169,3 +169,16 @@ async def test_a_slowed_follower_is_explained_with_the_injected_delay(delay_ms):
         assert round_trips[slow] == pytest.approx(delay_ms, abs=10) and round_trips[fast] < 10
         assert put.majority == sorted([leader, fast]) and list(put.late) == [slow]
         assert f"took {round_trips[slow]:.1f} ms to answer" in put.summary
+
+
+async def test_the_time_spent_on_a_slow_follower_before_the_spare_one_is_named():
+    async with ClusterWorld() as world:
+        await world.put(b"key", b"value")
+        cluster = SimpleNamespace(addresses=world.addresses, dial=world.dial(world.process("viewer")))
+        usual = await explain_put(cluster, b"key", b"first")
+        (slow,) = set(usual.majority) - {usual.leader}
+        world.network.link(slow, usual.leader).delay_s = lambda: 0.3
+        put = await explain_put(cluster, b"key", b"second")
+        first, second = (step for step in put.steps if step.kind == "send")
+        waited = f"waited {second.at_ms - first.at_ms:.1f} ms for {slow}, and then turned to {second.peer}"
+        assert waited in put.summary and "did not wait" not in put.summary

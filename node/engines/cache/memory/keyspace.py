@@ -137,6 +137,15 @@ class Keyspace:
             raise wrong_type()
         return value
 
+    def inspect(self, key: bytes) -> Value | None:
+        """Like `find`, but for an observer: it changes neither the statistics nor the order of eviction."""
+        value = self.data.get(key)
+        if value is None:
+            value = self.load(key)
+        if value is None or self.expiries.get(key, NEVER_MS) <= self.clock():
+            return None
+        return self._live_fields(key, value) if type(value) is ExpiringHash else value
+
     def find_or_create(self, key: bytes, kind: type[C]) -> C:
         """Return a key's container, after creating an empty one if it is missing.
 

@@ -33,6 +33,15 @@ def write(space, key, value):
     space.memory.evict(10_000)
 
 
+def test_a_dump_neither_counts_as_a_hit_nor_keeps_a_key_from_eviction():
+    space = new_keyspace(4500, policy="lru")
+    for key in (b"a", b"b", b"c"):
+        write(space, key, VALUE)
+    assert (space.inspect(b"a"), space.inspect(b"x")) == (VALUE, None)
+    write(space, b"d", VALUE)
+    assert (space.pool.hits, space.pool.misses, space.inspect(b"a"), space.inspect(b"c")) == (0, 0, None, VALUE)
+
+
 def trace(scans):
     """Return keys with a Zipf distribution. With `scans`, a third are runs of 1000 keys that occur only once."""
     rng = random.Random(18)
