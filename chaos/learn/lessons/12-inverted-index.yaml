@@ -15,7 +15,7 @@ steps:
       tenfold search load posts.json --index plain --id id
     quiet: true
   - say: Look up some words in the index.
-    run: tenfold search terms plain text 'The rain Running runs run'
+    run: tenfold search show-terms plain text 'The rain Running runs run'
     expect: ['^rain +rain +2 .*a.*c', '^Running +running +1 ', '^run +run +0']
     then: The default analyzer only splits the text and lowers its case. "running", "runs" and "run" are three terms.
   - say: So this search finds nothing, although two posts are about running.
@@ -25,7 +25,7 @@ steps:
     run: |
       tenfold search create stemmed --fields text:text --analyzer english
       tenfold search load posts.json --index stemmed --id id > /dev/null 2>&1
-      tenfold search terms stemmed text 'The rain Running runs bakery'
+      tenfold search show-terms stemmed text 'The rain Running runs bakery'
       tenfold search run --index stemmed
     expect: ['^Running +run +2 ', '^runs +run +2 ', '^2 found']
     then: >

@@ -173,6 +173,7 @@ method_command(
         "text": "The words to look up.",
         "limit": "Show at most this many document IDs for each term.",
     },
+    name="show-terms",  # `tenfold search WORD` is a query, so a plain word here would change its meaning.
     headings={"total": "documents"},
 )
 method_command(
