@@ -10,6 +10,7 @@ PAUSE_SECONDS_MAX = 0.1
 NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers", "common", "misc"})
 
 ADAPTERS = (
+    "chaos/against/",
     "chaos/in_process/",
     "chaos/learn/",
     "chaos/pytest_explore/",
