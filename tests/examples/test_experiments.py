@@ -17,9 +17,14 @@ __all__ = ["installed"]
 pytestmark = pytest.mark.long
 
 EXAMPLES = sorted(path.parent.name for path in REPOSITORY.glob("examples/*/experiment.yaml"))
+ALWAYS_RUN = ("chat", "photos", "shop")
+"""Each experiment takes half a minute. These use the most services, apart from the tickets, which the demo runs."""
 EXPERIMENTS = [
-    *(pytest.param(name, "experiment.yaml", id=name) for name in EXAMPLES),
-    pytest.param("redlock", "restart.yaml", id="redlock-restart"),
+    *(
+        pytest.param(name, "experiment.yaml", id=name, marks=() if name in ALWAYS_RUN else pytest.mark.extended)
+        for name in EXAMPLES
+    ),
+    pytest.param("redlock", "restart.yaml", id="redlock-restart", marks=pytest.mark.extended),
 ]
 EVIDENCE = {
     ("redlock", "experiment.yaml"): "refused the write of a former holder",

@@ -22,6 +22,7 @@ from tenfold.bench.replication.testbed import describe_missing_postgres, open_te
 LIMIT_S = 60.0
 
 
+@pytest.mark.extended
 async def test_every_kind_of_request_works_and_feels_the_faults_of_its_setup():
     works = [work for work in Work if work is not Work.INSERT or not describe_missing_postgres()]
     slowed = [Setup(rtt_ms=40), Setup(fsync_ms=40), Setup(followers=Followers.ALL_SLOW)]

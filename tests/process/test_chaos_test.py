@@ -191,8 +191,8 @@ def test_minimize_finds_the_one_request_that_matters(tmp_path):
     ("name", "complaint"),
     [
         ("retry", "50 views were counted as"),
-        ("stale_read", "left a balance of"),
-        ("fencing", "issued twice"),
+        pytest.param("stale_read", "left a balance of", marks=pytest.mark.extended),
+        pytest.param("fencing", "issued twice", marks=pytest.mark.extended),
         pytest.param("early_ack", "have no result", marks=pytest.mark.extended),
         pytest.param("dual_write", "never announced", marks=pytest.mark.extended),
     ],

@@ -78,7 +78,7 @@ def test_the_command_is_killed_only_with_a_rerun_or_an_invariant(write, tmp_path
     assert_ok(tmp_path, "--faults", "crash", "--rerun", "--jobs", "2")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_the_lock_of_a_dead_background_worker_expires_early(write, tmp_path):
     worker = """
         with store.lock('lock', timeout=300):
@@ -187,7 +187,7 @@ def test_work_behind_a_long_lock_is_delayed_and_work_that_is_skipped_is_lost(wri
     only_finding(tmp_path, "--faults", "crash", "--fail-fast")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("arguments", "verdict"), [([], "ok"), (["--naive"], "violation")])
 def test_a_message_that_is_left_after_a_broken_download_is_delivered_again(tmp_path, arguments, verdict):
     words = (PROGRAMS / "finally_acknowledged.yaml", "--faults", "cut-reply:s3", "--fail-fast", "--", *arguments)
@@ -214,7 +214,7 @@ def test_a_race_between_tasks_that_share_a_connection_is_found_and_replays(write
     assert chaos(tmp_path, "test", finding["replay"])["findings"][0]["cause"] == "lost-update"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_relay_that_polls_in_transactions_is_idle_and_a_heartbeat_is_named(write, tmp_path):
     setup = """
         import psycopg

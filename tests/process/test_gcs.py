@@ -74,6 +74,7 @@ def test_a_backup_keeps_generations(tmp_path):
         tenfold("down")
 
 
+@pytest.mark.extended
 def test_exploration_finds_a_conditional_write_that_is_repeated_after_a_lost_reply(tmp_path):
     (tmp_path / "visits.py").write_text(COUNTER)
     steps = {step: f'{sys.executable} visits.py {step} "$@"' for step in ("setup", "command", "check")}

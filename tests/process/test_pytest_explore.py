@@ -38,7 +38,7 @@ def place_of(code):
     return f"app.py:{line} in"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_planted_bugs_fail_their_tests_with_their_lines_and_nothing_else_does(project):
     output = project.run(*EXPLORE, "-k", "not hang", "--junitxml=junit.xml")
     tests = results(output)

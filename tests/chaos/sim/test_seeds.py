@@ -263,7 +263,11 @@ def test_a_hole_in_kafkas_exactly_once_shows_as_a_duplicate(name):
         long("queues-lock-no-group", "queue"),
         long("quorums-are-one-too-small", "sql"),
         long("deletions-leave-no-trace", "search"),
-        *(long(bug.name, "blob") for bug in CATALOGUE.values() if bug.workload == "blob"),
+        *(
+            (extended if bug.name == "chunks-are-not-synced" else long)(bug.name, "blob")
+            for bug in CATALOGUE.values()
+            if bug.workload == "blob"
+        ),
         long("no-joint", "kv"),
         long("groups-take-old-epochs", "stream"),
         long("streams-let-both-win", "stream"),

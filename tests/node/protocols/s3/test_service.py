@@ -112,7 +112,7 @@ async def run_program(name, step, folder, variables):
     assert process.returncode == 0, f"{command}:\n{output.decode()}"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 async def test_s3_programs_keep_working_after_a_node_dies(tmp_path, monkeypatch):
     """Each program uploads a folder, moves and copies objects, and downloads the folder after a node was killed."""
     installed = {name for name in PROGRAMS if shutil.which(name)}
