@@ -31,6 +31,7 @@ def repository_copy(tmp_path):
     return tmp_path
 
 
+@pytest.mark.extended
 def test_tutorial_adds_a_working_service(repository_copy):
     def run(command):
         environment = os.environ | {"PYTHONPATH": str(repository_copy)}

@@ -29,7 +29,10 @@ COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE
 BLOCK_SECONDS_MAX = 300
 EXTENDED_PAGES = frozenset(
     f"docs/{page}.md"
-    for page in ("backup", "chaos", "faults", "operations", "postgres", "pytest", "simulator", "test-your-program")
+    for page in (
+        *("access", "backup", "blobs", "chaos", "edge", "faults", "firewall", "graph", "items", "operations"),
+        *("postgres", "pytest", "queues", "search", "search-mappings", "simulator", "streams", "test-your-program"),
+    )
 )
 """Pages with slow examples, whose commands also have tests of their own."""
 
