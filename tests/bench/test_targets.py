@@ -7,7 +7,7 @@ import pytest
 
 from tenfold import compose
 from tenfold.bench import compare, lock, move
-from tenfold.bench.comparisons import resources, stream
+from tenfold.bench.comparisons import kv, resources, stream
 from tenfold.bench.comparisons.stream import DeliveryDelay
 from tenfold.bench.load import Phase
 from tenfold.bench.lock import Expiry
@@ -214,3 +214,9 @@ async def test_the_idle_guards_accept_a_quiet_host_and_refuse_a_third_more(perce
     monkeypatch.setattr(resources, "BenchCluster", lambda **_: cluster)
     monkeypatch.setattr(resources, "asyncio", AsyncMock())
     assert [target.met for target in await resources.measure_idle_cpu(100)] == [met, met]
+
+
+@pytest.mark.parametrize(("ratio", "met"), [(1.7, True), (2.27, False)])
+def test_the_guard_on_a_single_put_accepts_grpcio_and_refuses_a_third_more(ratio, met):
+    against_etcd, _ = kv._single_caller_targets([{"tenfold_p50_ms": ratio, "etcd_p50_ms": 1.0}], "", "no h2load")
+    assert against_etcd.met is met
