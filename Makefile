@@ -27,7 +27,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # Shortens pip's output to its progress lines.
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -102,6 +102,59 @@ test-compatibility: ## run the quick starts of third-party libraries and tools a
 	@$(COMPATIBILITY)/venv/bin/pip --disable-pip-version-check install --quiet $(addprefix -r ,$(wildcard tests/compatibility/*/requirements.txt))
 	@npm install --silent --no-package-lock --install-links --prefix $(COMPATIBILITY) $(addprefix ./,$(dir $(wildcard tests/compatibility/*/package.json)))
 	@NODE_PATH=$(CURDIR)/$(COMPATIBILITY)/node_modules AWS_EC2_METADATA_DISABLED=true $(COMPATIBILITY)/venv/bin/pytest -m compatibility tests/compatibility
+
+# tests/languages/programs.py describes the projects. ONLY="redis aws" chooses folders, and TESTS options of pytest.
+LANGUAGES := build/languages
+ONLY ?= *
+LANGUAGE_FOLDERS := $(filter-out %/__pycache__/,$(wildcard $(ONLY:%=tests/languages/%/)))
+built = $(patsubst tests/languages/%/,$(LANGUAGES)/%/.built,$(dir $(wildcard $(addsuffix $(1),$(LANGUAGE_FOLDERS)))))
+sources = $(shell find tests/languages/$(1) tests/languages/quickstart -name '$(2)')
+ONLY_EXISTS = @[ -n "$(LANGUAGE_FOLDERS)" ] || { echo "ONLY=$(ONLY) names no folder of tests/languages." >&2; exit 1; }
+
+# Installs the Debian package $(2), unless the program $(1) is on the PATH.
+define require
+	@command -v $(1) >/dev/null || { [ "$$(id -u)" = 0 ] && apt-get update -qq && apt-get install --yes -qq $(2); } || \
+	  { echo "These tests need $(1). Install it, on Debian as the package $(2)." >&2; exit 1; }
+endef
+
+java-tools:
+	$(call require,javac,default-jdk-headless)
+	$(call require,mvn,maven)
+
+# From version 1.21, Go fetches the newer toolchain that a module asks for.
+go-tools:
+	$(call require,go,golang-go)
+	@go env GOTOOLCHAIN | grep -q . || { echo "These tests need Go 1.21 or newer, but this is $$(go version)." >&2; exit 1; }
+
+.PRECIOUS: $(LANGUAGES)/%/classpath
+$(LANGUAGES)/%/classpath: tests/languages/%/pom.xml | java-tools
+	@echo "setup: the jars of tests/languages/$*"
+	@mvn --batch-mode --quiet --file $< org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath -Dmdep.outputFile=$(CURDIR)/$@
+	@touch $@
+
+.SECONDEXPANSION:
+$(LANGUAGES)/%/go/.built: tests/languages/%/go/go.mod $$(call sources,$$*/go,*.go) | go-tools
+	@echo "setup: compiling tests/languages/$*/go"
+	@go build -C $(<D) -p 1 -o $(CURDIR)/$(@D)/ ./...
+	@touch $@
+
+$(LANGUAGES)/%/.built: $(LANGUAGES)/%/classpath $$(call sources,$$*,*.java) | java-tools
+	@echo "setup: compiling tests/languages/$*"
+	@rm -rf $(@D)/classes
+	@javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -cp "$$(cat $<)" -d $(@D)/classes $(filter %.java,$^)
+	@touch $@
+
+build-java-go: $(call built,java/pom.xml) $(call built,go/go.mod)
+	$(ONLY_EXISTS)
+
+build-real-servers: $(call built,server/pom.xml) $(call built,java/pom.xml)
+	$(ONLY_EXISTS)
+
+test-java-go: $(READY) build-java-go ## run the quick starts of Java and Go clients across a node kill; ONLY=redis chooses a folder
+	@AWS_EC2_METADATA_DISABLED=true $(PYTEST) -m "not real_server" $(LANGUAGE_FOLDERS) $(TESTS)
+
+test-real-servers: $(READY) build-real-servers ## compare Tenfold with real servers, most of them from Maven's jars; ONLY=kafka chooses a folder
+	@$(PYTEST) -m real_server $(LANGUAGE_FOLDERS) $(TESTS)
 
 # Each gets its own environment, because Flink's dependencies conflict with Tenfold's.
 build/stream-processors/%/.ready: examples/%/requirements.txt

@@ -27,8 +27,8 @@ for _name in ("NO_GCE_CHECK", "GCSFS_NO_TELEMETRY", "DISABLE_GCS_PYTHON_CLIENT_O
 
 HERE = Path(__file__).parent
 
-collect_ignore = ["container", "stream_processors"]
-"""These need podman, Spark or Flink. They run only when named, as in `make test-container`."""
+collect_ignore = ["container", "languages", "stream_processors"]
+"""These need podman, Java, Go, Spark or Flink. They run only when named, as in `make test-container`."""
 
 EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_hosts", "test_sql"})
 """Modules of tests/process that put a cluster under load or faults, and need most of the machine."""
