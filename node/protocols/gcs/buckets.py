@@ -88,7 +88,7 @@ def _patched_settings(previous: BlobSettings, resource: Json) -> BlobSettings:
                 versioning = "Enabled"
             case "versioning", {"enabled": False} | None:
                 versioning = "Suspended" if versioning else ""
-            case "storageClass", "STANDARD":
+            case ("storageClass", "STANDARD") | ("retentionPolicy", None):  # Every bucket is like this.
                 pass
             case _ if name not in OUTPUT_FIELDS:
                 raise unsupported(f"setting the bucket field {name} to {value}")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+import zlib
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -22,6 +24,7 @@ Json = dict[str, Any]
 JSON_BYTES_MAX = 128 * 1024
 NAME_BYTES_MAX = 1024
 PAGE_SIZE_MAX = 1000
+GZIP_WINDOW_BITS = 16 + zlib.MAX_WBITS
 IDEMPOTENCY_HEADER = "x-goog-gcs-idempotency-token"
 CONDITION_FIELDS = {
     "GenerationMatch": "generation_match",
@@ -52,12 +55,18 @@ class Call:
     sources: list[tuple[str, str]] = field(default_factory=list)
     """The buckets and keys that a copy, a move or a composition reads."""
     names_source_generation: bool = False
+    is_xml_download: bool = False
     batched: list[tuple[str, Call | GcsError]] = field(default_factory=list)
     """The calls of a batch, or their refusals, each after its Content-ID."""
 
     @property
     def base_url(self) -> str:
         return f"{self.http.scheme}://{self.http.headers.get('host', 'localhost')}"
+
+    @property
+    def is_compressed(self) -> bool:
+        """Whether the body is compressed for its transport, which the Java client does by default."""
+        return self.headers.get("content-encoding") == "gzip"
 
     @property
     def page_size(self) -> int:
@@ -73,10 +82,11 @@ class Call:
         return BlobConditions(**values)
 
     async def read_body(self, bytes_max: int) -> bytes:
-        """Return the whole body. One that announces more than `bytes_max` is refused without being read."""
+        """Return the whole body, decompressed. One that announces more than `bytes_max` is refused unread."""
         if self.data is None:
             try:
-                self.data = await self.http.read_body(bytes_max)
+                body = await self.http.read_body(bytes_max)
+                self.data = await asyncio.to_thread(_gunzip, body, bytes_max) if self.is_compressed else body
             except ValueError:
                 message = f"The body of this {self.operation} request has over {bytes_max} bytes."
                 raise GcsError(message, 413, "uploadTooLarge") from None
@@ -112,6 +122,20 @@ class Call:
             return b""
         identity = self.headers[IDEMPOTENCY_HEADER], self.operation, self.path, self.query, self.key
         return sha256(ascii(identity).encode()).digest()[:16]
+
+
+def _gunzip(body: bytes, bytes_max: int) -> bytes:
+    """Decompress a body. Raises ValueError if it would exceed `bytes_max`, and GcsError if it is malformed."""
+    decompressor = zlib.decompressobj(GZIP_WINDOW_BITS)
+    try:
+        data = decompressor.decompress(body, bytes_max + 1)
+    except zlib.error as error:
+        raise GcsError(f"The body is not valid gzip: {error}") from None
+    if len(data) > bytes_max:
+        raise ValueError
+    if body and (not decompressor.eof or decompressor.unused_data):
+        raise GcsError("The body must be exactly one complete gzip member.")
+    return data
 
 
 def require_unchanged(stored: BlobObject) -> Json:

@@ -18,6 +18,7 @@ from tenfold.node.protocols.http.server import Response
 from tenfold.proto.gen.blob_pb2 import BlobObject, BlobOp
 
 CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 RANGE = re.compile(r"bytes=([0-9]{0,19})-([0-9]{0,19})")
 
 
@@ -32,6 +33,10 @@ async def get(call: Call) -> Reply:
 
 async def _download(call: Call, stored: BlobObject) -> Response:
     headers = _download_headers(stored)
+    if call.is_xml_download:
+        headers |= _metadata_headers(stored)
+        if call.http.method == "HEAD":
+            return Response(200, headers, size=stored.size)
     may_transcode = headers.get("content-encoding") == "gzip" and "no-transform" not in headers.get("cache-control", "")
     if may_transcode and "gzip" not in call.headers.get("accept-encoding", ""):
         raise unsupported("decompressive transcoding; send Accept-Encoding: gzip")
@@ -63,6 +68,15 @@ def _download_headers(stored: BlobObject) -> dict[str, str]:
         "x-goog-metageneration": str(metageneration_of(stored)),
         "x-goog-stored-content-length": str(stored.size),
         "x-goog-stored-content-encoding": described.get("content-encoding", "identity"),
+    }
+
+
+def _metadata_headers(stored: BlobObject) -> dict[str, str]:
+    """Return the custom metadata that headers can carry."""
+    return {
+        f"x-goog-meta-{pair.name}": pair.value
+        for pair in stored.about.meta
+        if HEADER_NAME.fullmatch(pair.name) and not CONTROL_CHARACTER.search(pair.value)
     }
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote
 
 from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.gcs import access, buckets, copies, listings, objects, resumable, uploads
+from tenfold.node.protocols.gcs import access, buckets, copies, dialects, listings, objects, resumable, uploads
 from tenfold.node.protocols.gcs.call import CONDITION_FIELDS, JSON_BYTES_MAX, Call, checked_name, parse_json
 from tenfold.node.protocols.gcs.errors import GcsError, unsupported
 from tenfold.node.protocols.gcs.responses import Reply, parse_fields
@@ -57,7 +57,7 @@ ROUTES = {
     "uploads.write": Route(f"(PUT|POST) /upload{BUCKET}/o with upload_id", resumable.write, FOR_SESSION),
     "uploads.cancel": Route(f"DELETE /upload{BUCKET}/o with upload_id", resumable.cancel, FOR_SESSION),
     "buckets.get": Route(f"GET {BUCKET}/?", buckets.get),
-    "buckets.list": Route(f"GET {BUCKETS}/?", buckets.list_buckets, (*FOR_PAGE, "project")),
+    "buckets.list": Route(f"GET {BUCKETS}/?", buckets.list_buckets, (*FOR_PAGE, "project", "returnPartialSuccess")),
     "buckets.insert": Route(f"POST {BUCKETS}/?", buckets.insert, FOR_NEW_BUCKET),
     "buckets.patch": Route(f"PATCH {BUCKET}", buckets.patch),
     "buckets.delete": Route(f"DELETE {BUCKET}/?", buckets.delete),
@@ -70,13 +70,14 @@ SUPPORTED_VALUES = {
     "projection": ("full", "noacl"),
     "uploadType": ("media", "multipart", "resumable"),
     **dict.fromkeys(("prettyPrint", "versions", "includeFoldersAsPrefixes"), ("true", "false")),
+    "returnPartialSuccess": ("true", "false"),  # A listing of buckets is complete or fails, which satisfies both.
     **dict.fromkeys(("softDeleted", "enableObjectRetention", "includeTrailingDelimiter"), ("false",)),
     **dict.fromkeys(("predefinedAcl", "predefinedDefaultObjectAcl", "destinationPredefinedAcl"), PRIVATE_ACLS),
 }
 """In lower case, to which these parameters are converted."""
 UNSUPPORTED_HEADERS = (
     *("x-goog-encryption-", "x-goog-copy-source", "x-goog-if-", "x-goog-meta-", "x-goog-acl"),
-    *("x-goog-content-length-range", "x-http-method-override", "content-encoding", "if-range"),
+    *("x-goog-content-length-range", "x-http-method-override", "if-range"),
 )
 """The prefixes of the headers that would change what a request does."""
 
@@ -86,6 +87,7 @@ async def admit(call: Call, hook: RequestHook) -> None:
     for name, value in parse_qsl(call.query, keep_blank_values=True, errors="strict"):
         if call.arguments.setdefault(name, value) != value:
             raise GcsError(f"The parameter {name} has more than one value.")
+    dialects.normalize(call)
     call.operation, names = _match(call)
     _check_parameters(call)
     if call.operation not in OPERATIONS_WITH_DATA:
@@ -130,8 +132,16 @@ def check_headers(call: Call) -> None:
     for name in call.headers:
         is_unchecked_condition = name.startswith("if-") and call.operation != "objects.get"
         is_unchecked_hash = name == "x-goog-hash" and not call.path.startswith("/upload")
-        if name.startswith(UNSUPPORTED_HEADERS) or is_unchecked_condition or is_unchecked_hash:
+        is_undecoded = name == "content-encoding" and not _decodes_body(call)
+        if name.startswith(UNSUPPORTED_HEADERS) or is_unchecked_condition or is_unchecked_hash or is_undecoded:
             raise unsupported(f"the header {name} in {call.operation}")
+
+
+def _decodes_body(call: Call) -> bool:
+    """Return whether `Call.read_body` undoes the Content-Encoding. Streamed data and a batch's calls bypass it."""
+    is_multipart = call.operation == "objects.insert" and call.arguments.get("uploadType") == "multipart"
+    is_streamed = call.operation in OPERATIONS_WITH_DATA and not is_multipart
+    return call.is_compressed and call.data is None and not is_streamed
 
 
 def _set_names(call: Call, names: dict[str, str]) -> None:

@@ -121,6 +121,43 @@ def test_ranges_and_compressed_objects(bucket):
     assert packed.download_as_bytes() == b"text"
 
 
+def test_the_java_client_compresses_bodies_and_overrides_the_method(bucket):
+    def post(path, body, **headers):
+        return send(bucket, "POST", path, data=body, headers={"Content-Encoding": "gzip"} | headers)
+
+    parts = gzip.compress(b'--b\r\n\r\n{"name": "a"}\r\n--b\r\n\r\ntext\r\n--b--')
+    assert post("/upload/{}/o?uploadType=multipart", parts, **{"Content-Type": "multipart/related; boundary=b"}).ok
+    assert read(bucket, "a") == b"text"
+    patch = {"X-HTTP-Method-Override": "PATCH"}
+    assert post("/{}/o/a", gzip.compress(b'{"metadata": {"k": "v"}}'), **patch).json()["metadata"] == {"k": "v"}
+    assert post("/{}", gzip.compress(b'{"retentionPolicy": null}'), **patch).ok
+    assert post("/{}", gzip.compress(b'{"retentionPolicy": {"retentionPeriod": 1}}'), **patch).status_code == 400
+    assert post("/{}/o/a", gzip.compress(b" " * 200_000), **patch).status_code == 413
+    for malformed in (b"{}", gzip.compress(b"{}")[:-1], gzip.compress(b"{}") * 2):
+        assert "gzip" in post("/{}/o/a", malformed, **patch).json()["error"]["message"]
+    assert "content-encoding" in post("/upload/{}/o?uploadType=media&name=b", gzip.compress(b"text")).text
+    assert send(bucket, "POST", "/{}/o/a", headers={"X-HTTP-Method-Override": "DELETE"}).status_code == 400
+    assert names(bucket) == ["a"]
+
+
+def test_the_go_client_downloads_through_the_xml_api(bucket):
+    blob = bucket.blob("a/b ü")
+    blob.metadata = {"shop": "north", "no header": "x"}
+    blob.upload_from_string(b"17 sold")
+    path = f"/{bucket.name}/a%2Fb%20ü"
+    assert send(bucket, "GET", f"/{bucket.name}/a/b ü?generation={blob.generation}").content == b"17 sold"
+    assert send(bucket, "GET", path, headers={"Range": "bytes=3-"}).content == b"sold"
+    head = send(bucket, "HEAD", path).headers
+    assert (head["Content-Length"], head["X-Goog-Meta-Shop"]) == ("7", "north")
+    for header, current in (("X-Goog-If-Generation-Match", blob.generation), ("X-Goog-If-Metageneration-Match", 1)):
+        replies = [send(bucket, "GET", path, headers={header: str(value)}) for value in (current, current + 1)]
+        assert [reply.status_code for reply in replies] == [200, 412]
+    assert send(bucket, "HEAD", f"{path}x").status_code == 404
+    assert "X-Goog-Signature" in send(bucket, "GET", f"{path}?X-Goog-Signature=1").json()["error"]["message"]
+    assert "XML API" in send(bucket, "GET", f"/{bucket.name}").text
+    assert send(bucket, "GET", "/storage/v1/b?returnPartialSuccess=false").ok
+
+
 def test_a_download_omits_a_stored_value_that_no_header_can_carry(cluster, bucket):
     with SyncClient(cluster.addresses) as owner:
         owner.blob.put(bucket.name, "a", b"x", content_type="text/plain\n")
@@ -386,6 +423,13 @@ def test_a_policy_denies_only_its_principal_and_its_keys_in_a_batch(cluster, s3,
     with pytest.raises(exceptions.Forbidden), limited.client.batch():
         limited.delete_blobs(["a", "b"])
     assert names(bucket) == ["a"]
+
+
+def test_a_policy_denies_a_download_through_the_xml_api(s3, bucket):
+    put(bucket, "a/b")
+    deny(s3, bucket, "GetObject", "/a/b")
+    for method in ("GET", "HEAD"):
+        assert send(bucket, method, f"/{bucket.name}/a%2Fb").status_code == 403
 
 
 def test_a_policy_hides_settings_in_the_list_of_buckets(s3, bucket):
