@@ -5,7 +5,7 @@ are recognised by the service that the request was signed for. Other requests ar
 disabled is the module `node/protocols/NAME/service.py`, which defines `open_service`. It is imported on the service's
 first request. Requests for any other AWS service go to the emulator that `--aws-fallback` names, if there is one.
 
-The JSON protocols are also served over HTTP/2, which the JavaScript SDK uses for Kinesis.
+The JSON protocols are also served over HTTP/2, which the JavaScript and Java SDKs use for Kinesis.
 
 Invariant: if the cluster has a secret, only requests that are signed with it or with a named credential are served.
 This module verifies JSON and Query requests. S3 verifies its own, because it streams their bodies.
@@ -13,6 +13,7 @@ This module verifies JSON and Query requests. S3 verifies its own, because it st
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 import time
@@ -46,6 +47,9 @@ from tenfold.node.protocols.sts import service as sts
 PLAINTEXT_REFUSAL = HTTP_REFUSAL
 BODY_BYTES_MAX = 16 * 1024 * 1024
 """The size limit of a JSON request."""
+CBOR_TYPE = "application/x-amz-cbor-1.1"
+INLINE_CBOR_BYTES_MAX = 8 * 1024
+"""Each byte may be a value, which takes microseconds to convert."""
 FORM_NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
 """The XML namespace of errors in the form-encoded Query protocol."""
 QUERY_SERVICES = "sns", "sts"
@@ -185,15 +189,32 @@ class _Router:
     async def _handle_json(self, service: Service, request: Request) -> Response:
         """Verify the signature of a request in an AWS JSON protocol, and pass the request to `service`.
 
-        A request in CBOR, or with a body of more than `BODY_BYTES_MAX`, is refused.
+        A body of more than `BODY_BYTES_MAX` is refused. Only Kinesis may be called in CBOR.
         """
-        if "cbor" in request.headers.get("content-type", ""):
-            message = "CBOR is not supported. Set CBOR_ENABLED=false for the Java SDK 2, or AWS_CBOR_DISABLE=1 for 1."
+        content_type = request.headers.get("content-type", "")
+        if content_type == CBOR_TYPE and request.headers["x-amz-target"].startswith(TARGETS["kinesis"]):
+            return await self._handle_cbor(service, request)
+        if "cbor" in content_type:
+            message = f"CBOR is not supported, except for Kinesis as {CBOR_TYPE}. Send JSON."
             return _json_error("SerializationException", message, 415)
         error = await self._read_and_verify(request, BODY_BYTES_MAX)
         if error:
             return _json_error(error.code, str(error), error.status)
         return await service(request)
+
+    async def _handle_cbor(self, service: Service, request: Request) -> Response:
+        """Verify the signature of a request in CBOR, let `service` answer it in JSON, and convert the response."""
+        cbor = await load_module("tenfold.node.protocols.aws.cbor")  # Few clients need awscrt.
+        error = await self._read_and_verify(request, BODY_BYTES_MAX)
+        if not error:
+            try:
+                request.replace_body(await _convert(cbor.to_json, await request.read_body()))
+            except ValueError as problem:
+                error = AwsError("SerializationException", f"The request body is not valid CBOR: {problem}")
+        response = _json_error(error.code, str(error), error.status) if error else await service(request)
+        assert isinstance(response.body, bytes)
+        body = await _convert(cbor.from_json, response.body)
+        return Response(response.status, response.headers | {"Content-Type": CBOR_TYPE}, body)
 
     async def _handle_query(self, service: Service, request: Request) -> Response:
         """Verify the signature of a form-encoded request, and pass the request to `service`."""
@@ -240,6 +261,11 @@ class _Router:
         if _is_form_encoded(request):
             return _form_error("InvalidAction", message)
         return _json_error("UnknownOperationException", message)
+
+
+async def _convert(convert: Callable[[bytes], bytes], body: bytes) -> bytes:
+    """Convert a body. A large one is converted in a thread, so that the node's other work continues."""
+    return await asyncio.to_thread(convert, body) if len(body) > INLINE_CBOR_BYTES_MAX else convert(body)
 
 
 def _is_for_other_service(signed_for: str, target_prefix: str) -> bool:

@@ -161,6 +161,10 @@ class Request:
         self._body = body.getvalue()
         return self._body
 
+    def replace_body(self, body: bytes) -> None:
+        """Make `read_body` return a converted form of the body that it has read."""
+        self._body = body
+
 
 async def serve(
     handler: Callable[[Request], Awaitable[Response]],

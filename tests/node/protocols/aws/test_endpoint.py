@@ -28,12 +28,12 @@ SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
 
 
 @asynccontextmanager
-async def running_endpoint(secret, hook=RequestHook, **settings):
+async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dynamodb"), **settings):
     listener = socket.create_server(("127.0.0.1", 0))
     endpoints = SimpleNamespace(
         node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
         client=AsyncMock(),
-        settings=ProtocolSettings(["s3", "sqs", "dynamodb"], secret, **settings),
+        settings=ProtocolSettings(list(services), secret, **settings),
         hook=hook,
         is_in_use=lambda protocol: False,
     )
