@@ -61,17 +61,21 @@ class Operation:
     def check(self, call: Call) -> None:
         """Raise S3Error for a parameter that the handler would not honour."""
         query = {*self.selectors, *self.query}
+        headers = [*self.selectors, *self.headers]
         if self.handler is objects.get_object:
+            # The Java SDK sends the checksum of the request's own, empty body.
+            headers += [name for name, value in EMPTY_BODY_CHECKSUM.items() if call.headers.get(name) == value]
             # Links to objects carry cache busters such as ?v=2, which S3 allows. So a read accepts any parameter that
             # has a value and that no operation declares. One without a value may be an unsupported subresource.
             query |= {name for name, value in call.arguments.items() if value and name not in QUERY_PARAMETERS}
         check_query(call.arguments, query)
-        check_headers(self.method, call.headers, (*self.selectors, *self.headers))
+        check_headers(self.method, call.headers, headers)
 
 
 # Groups of headers and query parameters that several operations honour.
 CHECKSUM_VALUES = tuple(checksums.PREFIX + algorithm for algorithm in checksums.ALGORITHMS)
 BODY_HEADERS = (*CHECKSUM_VALUES, "x-amz-decoded-content-length", "x-amz-sdk-checksum-algorithm", "x-amz-trailer")
+EMPTY_BODY_CHECKSUM = {checksums.PREFIX + "crc32": "AAAAAA==", "x-amz-sdk-checksum-algorithm": "CRC32"}
 CHECKSUM_CHOICE = (checksums.ALGORITHM_HEADER, checksums.TYPE_HEADER)
 WRITE_CONDITIONS = ("if-match", "if-none-match")
 COPY_SOURCE_HEADERS = (

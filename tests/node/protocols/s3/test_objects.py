@@ -101,6 +101,14 @@ def test_trailing_checksums(world, bucket, code, trailers):
     )
 
 
+def test_a_read_may_carry_the_checksum_of_its_own_empty_body_as_from_the_java_sdk(world, bucket):
+    world.send("PUT", f"/{bucket}/k", b"data")
+    headers = {"x-amz-checksum-crc32": checksum("crc32", b""), "x-amz-sdk-checksum-algorithm": "CRC32"}
+    assert world.send("GET", f"/{bucket}/k", headers=headers).body == b"data"
+    headers["x-amz-checksum-crc32"] = checksum("crc32", b"data")
+    assert world.send("GET", f"/{bucket}/k", headers=headers).code == "NotImplemented"
+
+
 # -- reading and writing -----------------------------------------------------------------------------------------------
 
 
