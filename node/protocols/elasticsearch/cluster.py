@@ -1,6 +1,8 @@
 """The Elasticsearch endpoints about the cluster: its name and version, its health, `_stats` and the `_cat` tables.
 
 Each shard is a Raft group. Only its leader is reported, as the primary, and the other replicas are not shown.
+
+The Java client refuses a response that lacks a required field, so those without a counterpart have neutral values.
 """
 
 from __future__ import annotations
@@ -20,6 +22,21 @@ from tenfold.proto.gen.search_pb2 import SearchQuery
 
 VERSION = "9.0.0"
 """The release of Elasticsearch that clients are shown."""
+VERSION_INFO = MappingProxyType(
+    {
+        "number": VERSION,
+        "build_flavor": "default",
+        **dict.fromkeys(("build_type", "build_hash", "build_date", "lucene_version"), "unknown"),
+        "build_snapshot": False,
+        "minimum_wire_compatibility_version": "8.18.0",
+        "minimum_index_compatibility_version": "8.0.0",
+    }
+)
+SEGMENT_MEMORY_FIELDS = (
+    *("memory", "terms_memory", "stored_fields_memory", "term_vectors_memory", "norms_memory", "points_memory"),
+    *("doc_values_memory", "index_writer_memory", "version_map_memory", "fixed_bit_set_memory"),
+)
+"""Parts of Lucene's use of the Java heap, so always zero here."""
 HEALTH_TIMEOUT_S = 30.0
 HEALTH_TIMEOUT_S_MAX = 300.0
 HEALTH_POLL_S = 0.1
@@ -52,8 +69,8 @@ class ClusterHandlers:
 
     async def _info(self, call: Call) -> Json:
         """Answer `GET /`, from which clients read the version."""
-        version = {"number": VERSION, "build_flavor": "default", "minimum_wire_compatibility_version": "8.18.0"}
-        return {"name": self._nodes()[0], "cluster_name": "tenfold", "version": version, "tagline": "Tenfold"}
+        cluster = {"cluster_name": "tenfold", "cluster_uuid": "_na_"}  # This is Elasticsearch's value for none.
+        return {"name": self._nodes()[0], **cluster, "version": dict(VERSION_INFO), "tagline": "Tenfold"}
 
     async def _data_streams(self, call: Call) -> Json:
         """List no data streams. The Python client's `helpers.reindex` asks whether its target is one."""
@@ -79,6 +96,12 @@ class ClusterHandlers:
             "relocating_shards": 0,
             "initializing_shards": 0,
             "unassigned_shards": 0,
+            "unassigned_primary_shards": 0,
+            "delayed_unassigned_shards": 0,
+            "number_of_pending_tasks": 0,
+            "number_of_in_flight_fetch": 0,
+            "task_max_waiting_in_queue_millis": 0,
+            "active_shards_percent_as_number": 100.0,
         }
 
     async def _wait_for_nodes(self, call: Call) -> bool:
@@ -151,10 +174,16 @@ class ClusterHandlers:
 def _sum_stats(results: Sequence[ShardResult | None]) -> JsonObject:
     """Sum the shards' statistics in the format of `_stats`. None stands for a shard without documents."""
     present = [result for result in results if result]
+    size = sum(result["bytes"] for result in present)
     stats = {
-        "docs": {"count": sum(result["total"] for result in present)},
-        "store": {"size_in_bytes": sum(result["bytes"] for result in present)},
-        "segments": {"count": sum(result["segments"] for result in present)},
+        "docs": {"count": sum(result["total"] for result in present), "total_size_in_bytes": size},
+        "store": {"size_in_bytes": size, "reserved_in_bytes": 0},
+        "segments": {
+            "count": sum(result["segments"] for result in present),
+            **{f"{name}_in_bytes": 0 for name in SEGMENT_MEMORY_FIELDS},
+            "max_unsafe_auto_id_timestamp": -1,
+            "file_sizes": {},
+        },
     }
     return {"primaries": stats, "total": stats}
 

@@ -341,6 +341,17 @@ async def test_mapping_analyze_cat_and_health_describe_the_indexes(world):
     assert (await world("GET", "/_cluster/health/lines", wait_for_status="yellow"))[1]["active_primary_shards"] == 3
 
 
+async def test_responses_about_the_cluster_have_the_fields_that_the_java_client_requires(world):
+    _, info = await world("GET", "/")
+    assert "cluster_uuid" in info
+    assert {"build_date", "build_hash", "build_snapshot", "build_type", "lucene_version"} <= info["version"].keys()
+    _, health = await world("GET", "/_cluster/health")
+    assert (health["active_shards_percent_as_number"], health["unassigned_primary_shards"]) == (100, 0)
+    stats = (await world("GET", "/lines/_stats"))[1]["_all"]["total"]
+    assert stats["docs"]["total_size_in_bytes"] == stats["store"]["size_in_bytes"]
+    assert (stats["store"]["reserved_in_bytes"], stats["segments"]["memory_in_bytes"]) == (0, 0)
+
+
 async def test_msearch_reports_failures_per_search(world):
     _, response = await world("POST", "/lines/_msearch", [{}, {"size": 0}, {"index": "nowhere"}, {}])
     assert [entry["status"] for entry in response["responses"]] == [200, 404]
