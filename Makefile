@@ -133,9 +133,10 @@ $(LANGUAGES)/%/classpath: tests/languages/%/pom.xml | java-tools
 	@touch $@
 
 .SECONDEXPANSION:
+# The tag spares Google's storage client the packages of a gRPC transport that it does not use by default.
 $(LANGUAGES)/%/go/.built: tests/languages/%/go/go.mod $$(call sources,$$*/go,*.go) | go-tools
 	@echo "setup: compiling tests/languages/$*/go"
-	@go build -C $(<D) -p 1 -o $(CURDIR)/$(@D)/ ./...
+	@go build -C $(<D) -p 1 -tags disable_grpc_modules -o $(CURDIR)/$(@D)/ ./...
 	@touch $@
 
 $(LANGUAGES)/%/.built: $(LANGUAGES)/%/classpath $$(call sources,$$*,*.java) | java-tools

@@ -25,8 +25,10 @@ async def started(command, variables, **options):
 
 
 async def kill_leader(cluster):
-    """Kill the leader of the first data shard."""
-    await cluster.kill((await cluster.leaders())[1])
+    """Kill the leader of the first data shard, once it has one."""
+    while 1 not in (leaders := await cluster.leaders()):
+        await asyncio.sleep(0.05)
+    await cluster.kill(leaders[1])
 
 
 async def run_across_kill(cluster, command, kill=kill_leader, variables=None, timeout_s=TIMEOUT_S):

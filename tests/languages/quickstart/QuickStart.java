@@ -2,6 +2,7 @@ import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
 import java.util.Objects;
+import java.util.concurrent.Callable;
 
 /** What the Java programs share. tests/compatibility/across_kill.py describes how they talk to their test. */
 public final class QuickStart {
@@ -46,6 +47,21 @@ public final class QuickStart {
             throw error;
         }
         throw new AssertionError("expected " + type.getName());
+    }
+
+    /** Repeats a call that is safe to repeat while it throws this type of exception. The test limits the time. */
+    public static <T> T retry(Class<? extends Exception> type, Callable<T> call) throws Exception {
+        while (true) {
+            try {
+                return call.call();
+            } catch (Exception error) {
+                if (!type.isInstance(error)) {
+                    throw error;
+                }
+                System.err.println("retrying after " + error);
+                Thread.sleep(100);
+            }
+        }
     }
 
     public static String env(String name) {

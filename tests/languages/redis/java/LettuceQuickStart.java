@@ -45,7 +45,8 @@ public class LettuceQuickStart {
 
         var replies = IntStream.range(0, 100).mapToObj(n -> connection.async().incr("visits")).toArray(RedisFuture[]::new);
         QuickStart.expect(true, LettuceFutures.awaitAll(Duration.ofSeconds(60), replies));
-        QuickStart.expect("" + 100 * round, redis.eval("return redis.call('get', KEYS[1])", ScriptOutputType.VALUE, "visits"));
+        String visits = redis.eval("return redis.call('get', KEYS[1])", ScriptOutputType.VALUE, "visits");
+        QuickStart.expect("" + 100 * round, visits);
 
         redis.multi();
         redis.rpush("jobs", "job " + round);

@@ -1,0 +1,14 @@
+"""The AWS SDKs for Java and Go work with their default options, also after a failover."""
+
+import pytest
+
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tests.compatibility.across_kill import run_across_kill
+from tests.languages.kills import kill_connected_nodes_and_leader
+from tests.languages.programs import go, java
+
+
+@pytest.mark.parametrize(("language", "program"), [(java, "AwsQuickStart"), (go, "sdk")])
+async def test_a_quick_start_continues_when_its_node_and_the_leader_are_killed(language, program):
+    async with LocalCluster(nodes=3, shards=1, protocols=["s3", "dynamodb", "sqs", "sns", "kinesis"]) as cluster:
+        await run_across_kill(cluster, language("aws", program), kill_connected_nodes_and_leader)
