@@ -119,7 +119,6 @@ def test_every_service_is_written_at_one_host_and_read_at_the_others(cluster):
     run_across_hosts(cluster, "create() or program.write_and_read(0) or program.check_shield()", cluster.hosts)
 
 
-@pytest.mark.extended
 def test_unchanged_clients_keep_working_after_a_kill_and_a_cut(cluster):
     primary = wait_for_postgres(cluster, standbys=2)["primary"]
     to_cut, survivor = [node for node in cluster.hosts if node != primary]
