@@ -61,7 +61,7 @@ class Work(NamedTuple):
     """Writes to its peers' streams. One carries the Raft messages of all shards, a heartbeat, or both."""
 
     def minus(self, other: Work) -> Work:
-        return Work(*(ours - theirs for ours, theirs in zip(self, other, strict=True)))
+        return Work(*(later - earlier for later, earlier in zip(self, other, strict=True)))
 
     def times(self, factor: float) -> Work:
         return Work(*(amount * factor for amount in self))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from hashlib import sha1
 from typing import Any
@@ -36,22 +36,12 @@ class RedisProxy(GatedServer):
         self._hook = self._create_hook("redis")
         self._scripts = _ScriptCache()
 
-    @asynccontextmanager
-    async def serving(self, listener: socket.socket) -> AsyncIterator[None]:
-        def create_protocol() -> asyncio.Protocol:
-            return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._handle)
-
-        with closing(await self._listen(listener, create_protocol)):
-            try:
-                yield
-            finally:
-                await self._cancel_handlers()
+    def serving(self, listener: socket.socket) -> AbstractAsyncContextManager[None]:
+        return self._serving_streams(listener, self._handle)
 
     async def _handle(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        # Python 3.11 logs an error for a handler that ends by its cancellation.
-        with self._handling(), closing(to_client), suppress(OSError, EOFError, asyncio.CancelledError):
-            async with _Upstream.open(self._server, to_client.write) as upstream:
-                await _Connection(self._hook, self._scripts, upstream, to_client).serve(from_client)
+        async with _Upstream.open(self._server, to_client.write) as upstream:
+            await _Connection(self._hook, self._scripts, upstream, to_client).serve(from_client)
 
 
 async def identify_redis(server: RealServer) -> str:
@@ -66,6 +56,8 @@ async def identify_redis(server: RealServer) -> str:
     fields = dict(line.partition(":")[::2] for line in text.splitlines())
     if "redis_version" not in fields:
         raise invalid("against", f"the server at {server.address} answers INFO with {text.strip()[:100]!r}")
+    if fields.get("server_name") == "tenfold":
+        raise invalid("against", f"the server at {server.address} is a Tenfold cluster, and so confirms nothing")
     if fields.get("redis_mode", fields.get("server_mode")) != "standalone":
         raise invalid("against", f"the server at {server.address} must be standalone, or it would redirect its clients")
     return f"Valkey {fields['valkey_version']}" if "valkey_version" in fields else f"Redis {fields['redis_version']}"

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import socket
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 
 import structlog
@@ -18,6 +18,8 @@ from tenfold.node.faults.table import FaultTable
 from tenfold.node.faults.tracer import Tracer
 from tenfold.node.protocols.endpoints.own_user import OwnUserOnly
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedRequest, TraceEvent
+
+StreamHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
 
 class GatedServer(ABC):
@@ -43,6 +45,24 @@ class GatedServer(ABC):
     async def _listen(self, listener: socket.socket, factory: Callable[[], asyncio.Protocol]) -> asyncio.Server:
         """Accept the connections of this process's user, and close those of the host's other users."""
         return await asyncio.get_running_loop().create_server(partial(OwnUserOnly, factory), sock=listener)
+
+    @asynccontextmanager
+    async def _serving_streams(self, listener: socket.socket, handle: StreamHandler) -> AsyncIterator[None]:
+        """Implement `serving` for a server that handles each connection as a pair of streams."""
+
+        async def handle_and_close(from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+            # Python 3.11 logs an error for a handler that ends by its cancellation.
+            with self._handling(), closing(to_client), suppress(OSError, EOFError, asyncio.CancelledError):
+                await handle(from_client, to_client)
+
+        def create_protocol() -> asyncio.Protocol:
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(), handle_and_close)
+
+        with closing(await self._listen(listener, create_protocol)):
+            try:
+                yield
+            finally:
+                await self._cancel_handlers()
 
     @contextmanager
     def _handling(self) -> Iterator[None]:

@@ -6,7 +6,7 @@ import asyncio
 import re
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, closing, suppress
 from functools import partial
 
 from tenfold.chaos.dependencies.dependency import TCP_KINDS, TCP_METHOD, TCP_OPERATION
@@ -30,25 +30,15 @@ HEADERS_BYTES_MAX = 4 * READ_BYTES
 
 
 class TcpProxy(Proxy):
-    @asynccontextmanager
-    async def serving(self, listener: socket.socket) -> AsyncIterator[None]:
-        def create_protocol() -> asyncio.Protocol:
-            return asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._handle)
-
-        with closing(await self._listen(listener, create_protocol)):
-            try:
-                yield
-            finally:
-                await self._cancel_handlers()
+    def serving(self, listener: socket.socket) -> AbstractAsyncContextManager[None]:
+        return self._serving_streams(listener, self._handle)
 
     async def _handle(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
         url = self.dependency.url
-        # Python 3.11 logs an error for a handler that ends by its cancellation.
-        with self._handling(), closing(to_client), suppress(OSError, asyncio.CancelledError):
-            from_server, to_server = await asyncio.open_connection(url.hostname, url.port)
-            with closing(to_server):
-                relay = _Relay(to_client, to_server, partial(self._ticket, TCP_METHOD, (), to_client.transport))
-                await relay.run(self._read_client(from_client), from_server)
+        from_server, to_server = await asyncio.open_connection(url.hostname, url.port)
+        with closing(to_server):
+            relay = _Relay(to_client, to_server, partial(self._ticket, TCP_METHOD, (), to_client.transport))
+            await relay.run(self._read_client(from_client), from_server)
 
     async def _read_client(self, from_client: asyncio.StreamReader) -> AsyncIterator[bytes]:
         """Yield what a client sends. Raises Dropped if it starts with an HTTP request that a web page may have sent."""

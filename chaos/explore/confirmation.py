@@ -52,14 +52,14 @@ def require_confirmable(experiment: Experiment) -> None:
 
 
 def find_obstacle(
-    plan: Plan, own: Assessment | None, exploration: Exploration, names: Mapping[RealServer, str]
+    plan: Plan, on_tenfold: Assessment | None, exploration: Exploration, names: Mapping[RealServer, str]
 ) -> Confirmation | None:
-    """Return why the plan, with its result `own` on Tenfold, is not to be run on the servers."""
-    if own is None or exploration.obstacle:
+    """Return why the plan, given its result on Tenfold, is not to be run on the servers."""
+    if on_tenfold is None or exploration.obstacle:
         return Confirmation(Answer.UNKNOWN, f"nothing to confirm: {exploration.reason}")
-    if own.result is not Result.VIOLATION:
+    if on_tenfold.result is not Result.VIOLATION:
         return Confirmation(Answer.UNKNOWN, "nothing to confirm: with this plan, no check fails on Tenfold")
-    used = {shape.protocol for shape in own.run.trace.shapes}
+    used = {shape.protocol for shape in on_tenfold.run.trace.shapes}
     for server, name in names.items():
         if used.isdisjoint(PROTOCOLS[server.kind]):
             return Confirmation(Answer.UNKNOWN, f"nothing to confirm: the program has no requests for {name}")
@@ -67,8 +67,10 @@ def find_obstacle(
             if fault.point.shape.protocol in PROTOCOLS[server.kind] and fault.action.kind not in PROXY_FAULTS:
                 reason = "a proxy cannot change what the server does"
                 return Confirmation(Answer.CANNOT_INJECT, f"{fault.action} cannot be injected on {name}: {reason}")
-        held = (request for request in own.run.trace.requests if request.message.protocol in PROTOCOLS[server.kind])
-        expiries = own.run.trace.incidents(IncidentKind.EXPIRY)
+        held = (
+            request for request in on_tenfold.run.trace.requests if request.message.protocol in PROTOCOLS[server.kind]
+        )
+        expiries = on_tenfold.run.trace.incidents(IncidentKind.EXPIRY)
         for holding in (holding for request in held for holding in request.holdings):
             if any(holding in expiry.text for expiry in expiries):
                 reason = f"it lets {holding} expire early, which a proxy cannot do"
@@ -77,7 +79,7 @@ def find_obstacle(
 
 
 def conclude(
-    own: Assessment, real: Assessment | None, exploration: Exploration, names: Mapping[RealServer, str]
+    on_tenfold: Assessment, real: Assessment | None, exploration: Exploration, names: Mapping[RealServer, str]
 ) -> Confirmation:
     """Compare the result of a plan on Tenfold with that on the servers, whose search is `exploration`."""
     servers = " and ".join(names.values())
@@ -85,28 +87,28 @@ def conclude(
         return Confirmation(Answer.UNKNOWN, f"unknown on {servers}: {exploration.obstacle}. {NEVER_EMPTIED}")
     if real is None or exploration.obstacle or not real.is_judged:
         return Confirmation(Answer.UNKNOWN, f"unknown on {servers}: {exploration.reason}")
-    if real.result is not Result.VIOLATION and (shape := _find_shifted_point(own, real)):
+    if real.result is not Result.VIOLATION and (shape := _find_shifted_point(on_tenfold, real)):
         problem = f"the program had sent other requests before {describe_shape(shape)}, so the fault hit another call"
         return Confirmation(Answer.UNKNOWN, f"unknown on {servers}: {problem}. {NEVER_EMPTIED}")
     if real.result is not Result.VIOLATION:
         return Confirmation(Answer.NOT_REPRODUCED, f"not reproduced on {servers}")
-    assert own.run.failure is not None and real.run.failure is not None
-    if own.run.failure.run.name != real.run.failure.run.name:
+    assert on_tenfold.run.failure is not None and real.run.failure is not None
+    if on_tenfold.run.failure.run.name != real.run.failure.run.name:
         return Confirmation(Answer.UNKNOWN, f"another failure on {servers}: {describe_failure(real.run.failure)}")
     imitated = _imitated_protocols(real, list(names))
     remark = f", with Tenfold's own {', '.join(imitated)}" if imitated else ""
     return Confirmation(Answer.CONFIRMED, f"confirmed on {servers}{remark}")
 
 
-def _find_shifted_point(own: Assessment, real: Assessment) -> Shape | None:
+def _find_shifted_point(on_tenfold: Assessment, real: Assessment) -> Shape | None:
     """Return the shape of the first fault if a sequential program has come to it on another way than on Tenfold."""
-    if own.run.trace.is_concurrent:
+    if on_tenfold.run.trace.is_concurrent:
         return None
     first, second = (
         [request.point.shape for request in trace.requests_before(next(iter(trace.hits.values())))]
-        for trace in (own.run.trace, real.run.trace)
+        for trace in (on_tenfold.run.trace, real.run.trace)
     )
-    return None if first == second else next(iter(own.run.trace.hits)).point.shape
+    return None if first == second else next(iter(on_tenfold.run.trace.hits)).point.shape
 
 
 def _imitated_protocols(assessment: Assessment, servers: Sequence[RealServer]) -> list[str]:

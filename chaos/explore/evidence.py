@@ -231,13 +231,13 @@ def find_overwrites(trace: Trace) -> list[Interleaving]:
     lasting = set(lasting_writes(trace.requests))
     overwrites = []
     for request in trace.requests:
-        own = reads[request.actor]
+        open_reads = reads[request.actor]
         if not request.message.is_write:
             if request.actor not in trace.concurrent_actors:
-                own[:] = [read for read in own if not _is_same_read(read, request, by_answer=False)]
-            own[:] = [*own[-OPEN_READS_MAX:], request] if request.status is Status.OK else own
-        elif basis := next((read for read in reversed(own) if read.conflicts_with(request)), None):
-            own.remove(basis)
+                open_reads[:] = [read for read in open_reads if not _is_same_read(read, request, by_answer=False)]
+            open_reads[:] = [*open_reads[-OPEN_READS_MAX:], request] if request.status is Status.OK else open_reads
+        elif basis := next((read for read in reversed(open_reads) if read.conflicts_with(request)), None):
+            open_reads.remove(basis)
             if request not in lasting:
                 continue
             if basis in rivals and rivals[basis].conflicts_with(request):

@@ -53,9 +53,9 @@ async def replay(options: Options, out: Path | None, minimize: bool, against: Se
     if servers and confirmation is None:
         assert assessment is not None
         note(f"the plan fails on Tenfold; running it on {' and '.join(names.values())}")
-        own = assessment
+        on_tenfold = assessment
         assessment, exploration = await _run_plan(experiment, directory, servers)
-        confirmation = conclude(own, assessment, exploration, names)
+        confirmation = conclude(on_tenfold, assessment, exploration, names)
     report = write_report(experiment, exploration, directory)
     fields = {
         "seed": experiment.seed,

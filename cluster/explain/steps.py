@@ -161,9 +161,9 @@ class Timeline:
             self._note_late(follower, sent, answer, shares)
 
     def _note_late(self, follower: str, sent: Observation, answer: Observation, shares: str = "") -> None:
-        asked = "was asked only after the reply, and " if sent.time_s > self._call.replied_s else ""
+        lateness = "was asked only after the reply, and " if sent.time_s > self._call.replied_s else ""
         took = f"took {_ms(sent.time_s, answer.time_s):.1f} ms to answer"
-        self.late[follower] = f"The reply did not wait for {follower}, which {asked}{took}{shares}"
+        self.late[follower] = f"The reply did not wait for {follower}, which {lateness}{took}{shares}"
         if sent.time_s <= self._call.replied_s and (stand_in := self._stand_in(follower)):
             waited = f"{self._node} waited {_ms(sent.time_s, stand_in.time_s):.1f} ms for {follower}"
             self.late[follower] = f"{waited}, and then turned to {stand_in.peers[0]}. {follower} {took}{shares}"

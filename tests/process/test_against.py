@@ -73,8 +73,9 @@ async def server(tmp_path):
             yield f"redis://:hunter2@127.0.0.1:{servers.primary_port}", store
 
 
-async def confirm(directory, url, command, fault, *, resp=2, variables=None):
-    (directory / "app.py").write_text(PROGRAM)
+async def confirm(directory, url, command, fault, *, resp=2, variables=None, fixed_url=None):
+    program = PROGRAM.replace('os.environ["REDIS_URL"]', repr(fixed_url)) if fixed_url else PROGRAM
+    (directory / "app.py").write_text(program)
     steps = {"setup": "setup", "command": command, "check": "check"}
     document = {step: f"{sys.executable} app.py {name}" for step, name in steps.items()}
     document |= {"env": {"RESP": str(resp)}, "plan": [{"process": "command", "protocol": "redis", **fault}]}
@@ -96,6 +97,14 @@ async def test_a_transaction_that_is_repeated_is_confirmed_and_other_data_stays(
     assert (code, result["against"]["text"]) == (1, f"confirmed on Redis {store.info()['redis_version']}"), result
     assert (store.get("visits"), store.get("unrelated")) == (b"2", b"kept")
     assert not [path for path in (tmp_path / "build").rglob("*") if path.is_file() and b"hunter2" in path.read_bytes()]
+
+
+@pytest.mark.extended
+async def test_a_program_with_a_fixed_address_confirms_nothing(tmp_path, server):
+    url, _ = server
+    fault = {"fault": "lose-reply", "op": "INCRBY", "resource": "visits"}
+    code, result = await confirm(tmp_path, url, "guarded", fault, fixed_url=url)
+    assert (code, result["against"]["answer"]) == (2, "unknown"), result
 
 
 @pytest.mark.extended

@@ -87,6 +87,7 @@ def _server(connection: Connection) -> Section:
     system = os.uname()
     return {
         "redis_version": VERSION,
+        "server_name": "tenfold",  # Valkey has this field too.
         **_zeros("redis_git_sha1 redis_git_dirty redis_build_id io_threads_active"),
         "redis_mode": "standalone",
         "os": f"{system.sysname} {system.release} {system.machine}",

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tenfold.chaos.against.ports import identify
 from tenfold.chaos.against.redis_proxy import _read_value
 from tenfold.chaos.against.servers import parse_servers
 from tenfold.chaos.explore.confirmation import Answer, conclude, find_obstacle
@@ -11,6 +12,7 @@ from tenfold.chaos.explore.search import Search, Settings
 from tenfold.chaos.gating.plan import Action, PlannedFault, Point, Shape
 from tenfold.cluster.errors import TenfoldError
 from tests.chaos.explore.world import Program, in_virtual_time
+from tests.node.protocols.redis.redis_world import DurableWorld
 
 REDIS = dict.fromkeys(parse_servers(["redis=redis://127.0.0.1:1"]), "Redis 7")
 LOST_REPLY = (PlannedFault(Point(Shape("command", "redis", "INCRBY", "n")), Action("lose-reply")),)
@@ -81,13 +83,13 @@ async def count(client):
 
 
 def test_the_answer_follows_from_the_run_on_the_server():
-    own, exploration = replay(count)
-    assert find_obstacle(LOST_REPLY, own, exploration, REDIS) is None
-    assert conclude(own, *replay(count), REDIS) == (Answer.CONFIRMED, "confirmed on Redis 7")
-    assert conclude(own, *replay(count, check=lambda _: True), REDIS).answer is Answer.NOT_REPRODUCED
+    on_tenfold, exploration = replay(count)
+    assert find_obstacle(LOST_REPLY, on_tenfold, exploration, REDIS) is None
+    assert conclude(on_tenfold, *replay(count), REDIS) == (Answer.CONFIRMED, "confirmed on Redis 7")
+    assert conclude(on_tenfold, *replay(count, check=lambda _: True), REDIS).answer is Answer.NOT_REPRODUCED
     for real in (replay(count, attempts=1), replay(lambda client: client.set("n", 1))):
-        assert conclude(own, *real, REDIS).answer is Answer.UNKNOWN
-    assert "never empties" in conclude(own, *replay(count, check=lambda _: False), REDIS).text
+        assert conclude(on_tenfold, *real, REDIS).answer is Answer.UNKNOWN
+    assert "never empties" in conclude(on_tenfold, *replay(count, check=lambda _: False), REDIS).text
 
 
 def test_a_pass_after_other_requests_does_not_count_as_not_reproduced():
@@ -95,8 +97,8 @@ def test_a_pass_after_other_requests_does_not_count_as_not_reproduced():
         await client.get("left-over")
         await count(client)
 
-    own, _ = replay(count)
-    assert "another call" in conclude(own, *replay(with_leftovers, check=lambda _: True), REDIS).text
+    on_tenfold, _ = replay(count)
+    assert "another call" in conclude(on_tenfold, *replay(with_leftovers, check=lambda _: True), REDIS).text
 
 
 def test_a_confirmation_names_the_services_that_were_still_imitated():
@@ -105,8 +107,8 @@ def test_a_confirmation_names_the_services_that_were_still_imitated():
         await client.send("jobs", 1)
         await client.insert("orders", {})
 
-    own, exploration = replay(command)
-    assert conclude(own, own, exploration, REDIS).text == "confirmed on Redis 7, with Tenfold's own sqs"
+    on_tenfold, exploration = replay(command)
+    assert conclude(on_tenfold, on_tenfold, exploration, REDIS).text == "confirmed on Redis 7, with Tenfold's own sqs"
 
 
 def test_nothing_is_confirmed_that_does_not_fail_on_tenfold_or_does_not_use_the_server():
@@ -135,3 +137,10 @@ def test_a_plan_that_ends_a_lease_early_cannot_be_injected():
     workers = {"worker.1": worker(0), "worker.2": worker(0.1)}
     obstacle = find_obstacle(plan, *replay(None, plan, lambda data: data.keys["n"] == 2, workers=workers), REDIS)
     assert obstacle.answer is Answer.CANNOT_INJECT and "the claim on lock" in obstacle.text
+
+
+async def test_a_tenfold_cluster_is_refused_as_a_real_redis():
+    async with asyncio.timeout(30), DurableWorld(nodes=1) as world:
+        (server,) = parse_servers([f"redis=redis://:{world.secret}@127.0.0.1:{world.port('n1')}"])
+        with pytest.raises(TenfoldError, match="is a Tenfold cluster, and so confirms nothing"):
+            await identify(server)
