@@ -1,10 +1,12 @@
 """Where the adapters lead a client. These tests open no connection."""
 
 import socket
+from types import SimpleNamespace
 
 import pytest
+from botocore.loaders import Loader
 
-from tenfold.chaos.in_process.pytest_plugin.adapters import fixed_addresses, libpq
+from tenfold.chaos.in_process.pytest_plugin.adapters import botocore, fixed_addresses, libpq
 from tenfold.chaos.in_process.pytest_plugin.adapters.context import Context
 from tenfold.chaos.in_process.pytest_plugin.messages import Cluster
 
@@ -48,3 +50,11 @@ def test_only_the_standard_ports_of_this_host_are_redirected():
     for family, address in ((socket.AF_INET6, ("::1", 6379, 0, 0)), (socket.AF_UNIX, "/tmp/.s.PGSQL.5432")):
         with pytest.raises(ConnectionRefusedError):
             fixed_addresses._redirect(family, address, served)
+
+
+def test_sessions_share_a_model_only_if_they_search_the_same_folders(tmp_path):
+    loader_class = type("PatchedLoader", (Loader,), {})
+    botocore._share_models(SimpleNamespace(Loader=loader_class), context())
+    assert loader_class().load_data("partitions") is loader_class().load_data("partitions")
+    (tmp_path / "partitions.json").write_text('{"mine": true}')
+    assert loader_class(extra_search_paths=[str(tmp_path)]).load_data("partitions") == {"mine": True}

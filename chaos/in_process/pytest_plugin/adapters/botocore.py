@@ -1,6 +1,6 @@
 """Give the cluster's address to clients that would call AWS: old ones, and those of a test that clears the variables.
 
-botocore reads AWS_ENDPOINT_URL from version 1.31 on.
+botocore reads AWS_ENDPOINT_URL from version 1.31 on. The adapter also saves each new session from parsing its models.
 """
 
 from __future__ import annotations
@@ -29,4 +29,18 @@ def _patch_endpoints(module: Any, context: Context) -> None:
     creator._get_client_args = with_endpoint
 
 
-PATCHES: Patches = MappingProxyType({"botocore.client": _patch_endpoints})
+def _share_models(module: Any, _: Context) -> None:
+    """Let sessions share their service models, as the clients of one session do.
+
+    moto starts a new session for each test, and parsing the models again can be half of a test's time.
+    """
+    caches: dict[tuple[object, ...], dict[object, object]] = {}
+
+    def cache_of(loader: Any) -> dict[object, object]:
+        sources = (type(loader), type(loader.file_loader), *loader.search_paths, *loader.extras_types)
+        return caches.setdefault(sources, {})
+
+    module.Loader._cache = property(cache_of, lambda _loader, _empty: None)
+
+
+PATCHES: Patches = MappingProxyType({"botocore.client": _patch_endpoints, "botocore.loaders": _share_models})
