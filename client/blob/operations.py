@@ -110,7 +110,7 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
             self._settings_cache.forget(bucket)
         has_notifications = any(result.told for result in results)
         if has_notifications:  # They wait in the shard's outbox, which holds operations for other shards.
-            self._transactions.start_outbox_delivery(self.shard_of(bucket))
+            await self._transactions.propagate_outbox(self.shard_of(bucket))
         return results
 
     async def run_query(self, kind: BlobQuery.Kind.ValueType, /, bucket: str, **fields: Any) -> BlobAnswer:

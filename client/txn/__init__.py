@@ -303,6 +303,16 @@ class Transactions(Coordinator):
             self._shards_to_deliver |= new_shards
             self._context.tasks(self._deliver_outboxes(new_shards), "put off")  # The string is the task's name.
 
+    async def propagate_outbox(self, *shards: int) -> None:
+        """Deliver the outboxes of these shards: in the background, or at once if the cluster has only one shard.
+
+        Exploration uses one shard. A lag there must come from a planned fault, not from the load of the machine.
+        """
+        if self.shards == 1:
+            await self._deliver_outboxes(set(shards))
+        else:
+            self.start_outbox_delivery(*shards)
+
     async def _deliver_outboxes(self, shards: set[int]) -> None:
         """Deliver each shard's outbox. Errors are ignored, because the shard's leader also delivers it.
 

@@ -112,7 +112,7 @@ class WriteOperations(TableOperations):
         table = await self._schema(request["TableName"])
         write = _build_write(checked, table, meter, return_values)
         (result,) = await self._items.run(write.op, token=idempotency_token(request["Invocation"]))
-        self._start_index_updates([write])
+        await self._update_indexes([write])
         meter.add_write(table, result)
         response = _returned_attributes(return_values, result, request) | meter.report_one_table()
         if collections := _describe_collections(request, [write]):
@@ -151,7 +151,7 @@ class WriteOperations(TableOperations):
                 errors.append(result)
                 unprocessed.setdefault(name, []).append(entry)
             else:
-                self._start_index_updates([write])
+                await self._update_indexes([write])
                 meter.add_write(write.table, result[0])  # Each run had a single operation.
         if errors:
             _raise_unless_partial_failure(errors, len(writes))
@@ -172,7 +172,7 @@ class WriteOperations(TableOperations):
             if error.code not in CANCELLATION_CODES:
                 raise
             raise transaction_cancelled(len(actions), await self._find_failures(ops, error)) from None
-        self._start_index_updates(writes)
+        await self._update_indexes(writes)
         for write, result in zip(writes, results, strict=True):
             meter.add_write(write.table, ItemResult.FromString(result))
         return meter.report_all_tables() | _collection_metrics(request, writes)
@@ -248,13 +248,13 @@ class WriteOperations(TableOperations):
         details = {"results": [matches[0].document]} if matches and item_op.told else {}
         return TenfoldError(Code.CONDITION_FAILED, "The conditional request failed", **details)
 
-    def _start_index_updates(self, writes: Sequence[_Write]) -> None:
-        """Start delivering the index updates that committed writes have left in their shards' outboxes.
+    async def _update_indexes(self, writes: Sequence[_Write]) -> None:
+        """Deliver the index updates that committed writes have left in their shards' outboxes.
 
         An index entry may belong in another shard than its item, so a write only queues the update (transactional
-        outbox). This does not wait for the delivery.
+        outbox).
         """
-        self._txn.start_outbox_delivery(*{self._txn.shard_of(write.op.key) for write in writes if write.table.indexes})
+        await self._txn.propagate_outbox(*{self._txn.shard_of(write.op.key) for write in writes if write.table.indexes})
 
 
 def _build_write(checked: _WriteRequest, table: Schema, meter: CapacityMeter, return_values: str = "NONE") -> _Write:

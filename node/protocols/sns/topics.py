@@ -99,10 +99,10 @@ class TopicClient:
         """Commit messages at most once per idempotency token, and return the id and the sequence number of each.
 
         For a duplicate in a FIFO topic, the id is that of the original. The messages go to the shard's outbox, and this
-        node starts to deliver them to their queues in the background. If it fails to, the shard's leader delivers them.
+        node delivers them to their queues. If it fails to, the shard's leader delivers them.
         """
         (result,) = await self._transactions.run(_to_txn_op(name, FanoutOp(messages=messages)), token=token)
-        self._transactions.start_outbox_delivery(self._transactions.shard_of(name.encode()))
+        await self._transactions.propagate_outbox(self._transactions.shard_of(name.encode()))
         return FanoutResult.FromString(result).published
 
 

@@ -99,6 +99,9 @@ class OneShard:
     def start_outbox_delivery(self, *shards):
         """Leave the outbox undelivered."""
 
+    async def propagate_outbox(self, *shards):
+        """Leave the outbox undelivered."""
+
     async def find_results(self, key, token, deadline_s=None):
         query = TxnQuery(kind=TxnQuery.STATE, op=TxnOp(key=token))
         decisions = self.world.follower.query(query, self.world.follower_view, self._applied_ms).decisions

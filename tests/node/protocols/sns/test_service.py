@@ -22,8 +22,8 @@ RED = {"colour": {"DataType": "String", "StringValue": "red"}}
 class World(Endpoint):
     """Three shards. Publishing does not start the delivery, as if its node had died, so `receive` does."""
 
-    def __init__(self):
-        super().__init__(shards=3)
+    def __init__(self, shards=3):
+        super().__init__(shards=shards)
         self.shards.start_outbox_delivery = lambda *shards: None
         self.service = SnsService(self.client)
 
@@ -100,6 +100,16 @@ async def test_a_publish_reaches_each_queue_once_in_the_form_of_its_subscription
     assert envelope.items() >= expected.items()
     assert envelope["MessageAttributes"] == {"colour": {"Type": "String", "Value": "red"}}
     assert (len(await world.bodies("blue")), len(await world.bodies("large"))) == (0, 1)
+
+
+@pytest.mark.parametrize(("shards", "count"), [(1, 1), (3, 0)])
+async def test_only_with_one_shard_the_reply_waits_for_the_delivery(shards, count):
+    world = World(shards)
+    topic = await world.topic("sales")
+    await world.subscribe(topic, "raw", **RAW)
+    await world.sns("Publish", TopicArn=topic, Message="sold")
+    assert len((await world.call("ReceiveMessage", QueueUrl="raw")).get("Messages", [])) == count
+    await world.close()
 
 
 async def test_a_fifo_topic_numbers_its_messages_and_deduplicates_for_five_minutes(world):
