@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.bench.explore.compiled import BuildError, build
 from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
@@ -43,29 +44,54 @@ class Trial:
         return f"{self.verdict} ({self.plans} plans{', --thorough' if self.is_thorough else ''})"
 
 
+@dataclass(frozen=True)
+class Program:
+    name: str
+    variables: dict[str, str]
+    """Where the commands of a Java or Go program find what was built."""
+
+
 def program_names() -> list[str]:
     return sorted(path.stem for path in PROGRAMS.glob("*.yaml"))
 
 
-async def run_trial(name: str, out: Path, budget: str, *, is_naive: bool, has_check: bool) -> Trial:
+async def build_programs(names: list[str], out: Path) -> tuple[list[Program], dict[str, str]]:
+    """Return the programs that can run on this host, and the reason for leaving out each of the others."""
+    programs = []
+    left_out = {}
+    for name in names:
+        try:
+            programs.append(Program(name, await build(PROGRAMS / name, (out / f"{name}-build").absolute())))
+        except BuildError as error:
+            left_out[name] = str(error)
+    return programs, left_out
+
+
+async def run_trial(program: Program, out: Path, budget: str, *, is_naive: bool, has_check: bool) -> Trial:
     """Explore one version of a program. If a whole search misses a bug, try whether a reduction is to blame."""
-    trial = await _explore(name, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=False)
+    trial = await _explore(program, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=False)
     if is_naive and trial.is_complete and trial.verdict not in FINDING_VERDICTS:
-        return await _explore(name, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=True)
+        return await _explore(program, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=True)
     return trial
 
 
-async def _explore(name: str, out: Path, budget: str, *, is_naive: bool, has_check: bool, is_thorough: bool) -> Trial:
+async def _explore(
+    program: Program, out: Path, budget: str, *, is_naive: bool, has_check: bool, is_thorough: bool
+) -> Trial:
     """The report replaces the last one in a folder of `out`."""
     from tenfold.chaos.explore.session import ExploreOptions, build_explored_experiment, explore
     from tenfold.chaos.user_test.experiment import ExploreRules
     from tenfold.chaos.user_test.options import Options
 
+    name = program.name
     directory = out / f"{name}-{'naive' if is_naive else 'correct'}-{'check' if has_check else 'no-check'}"
     shutil.rmtree(directory, ignore_errors=True)
-    program = Options([str(PROGRAMS / f"{name}.yaml"), *(["--naive"] if is_naive else [])])
-    options = ExploreOptions(program, ExploreRules(thorough=is_thorough), budget=budget, fail_fast=True, out=directory)
+    arguments = Options([str(PROGRAMS / f"{name}.yaml"), *(["--naive"] if is_naive else [])])
+    options = ExploreOptions(
+        arguments, ExploreRules(thorough=is_thorough), budget=budget, fail_fast=True, out=directory
+    )
     experiment = build_explored_experiment(options)
+    experiment = replace(experiment, env={**experiment.env, **program.variables})
     if not has_check:
         experiment = replace(experiment, check=None, invariant=None)
     result = (await explore(experiment, options)).exploration
@@ -109,14 +135,18 @@ async def bench_explore(
     modes = [(check, naive) for check in ((True,) if only_checked else (True, False)) for naive in (True, False)]
     trials = []
     rows = []
-    for name in names or program_names():
+    programs, left_out = await build_programs(names or program_names(), out / "explore")
+    for program in programs:
         row = [
-            await run_trial(name, out / "explore", budget, is_naive=naive, has_check=check) for check, naive in modes
+            await run_trial(program, out / "explore", budget, is_naive=naive, has_check=check) for check, naive in modes
         ]
-        rows.append([name, *(trial.cell for trial in row)])
+        rows.append([program.name, *(trial.cell for trial in row)])
         trials += row
     columns = [f"{'naive' if naive else 'correct'}, {'check' if check else 'no check'}" for check, naive in modes]
-    text = "\n".join([render_table(["program", *columns], rows), "", *summarize(trials)])
+    omissions = [f"left out {name}: {reason}" for name, reason in left_out.items()]
+    text = "\n".join([render_table(["program", *columns], rows), "", *summarize(trials), *omissions])
     refused = [trial.name for trial in trials if trial.has_check and not trial.is_naive and trial.verdict != "ok"]
     problem = f"these correct programs did not pass with their check: {', '.join(refused)}" if refused else ""
-    publish(output, out, "explore", {"trials": list(map(asdict, trials))}, text, problem)
+    if names and left_out and not problem:
+        problem = f"these programs cannot be built: {', '.join(left_out)}"
+    publish(output, out, "explore", {"trials": list(map(asdict, trials)), "left_out": left_out}, text, problem)

@@ -1,0 +1,3 @@
+processes:
+  worker: {command: '"$PROGRAM" work "$@"', wait: true}
+check: '"$PROGRAM" check'
