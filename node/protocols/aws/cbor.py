@@ -43,14 +43,14 @@ def _write(encoder: AwsCborEncoder, name: str, value: JsonValue) -> None:
     if isinstance(value, dict):
         encoder.write_map_start(len(value))
         for member_name, member in value.items():
-            encoder.write_text(member_name)
+            encoder.write_data_item(member_name)
             _write(encoder, member_name, member)
     elif isinstance(value, list):
         encoder.write_array_start(len(value))
         for element in value:
             _write(encoder, "", element)
     elif name == "Data":
-        encoder.write_bytes(b64decode(value))
+        encoder.write_data_item(b64decode(value))
     elif name.endswith("Timestamp"):
         encoder.write_tag(TIMESTAMP_TAG)
         encoder.write_int(round(value * 1000))
