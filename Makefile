@@ -158,14 +158,16 @@ test-real-servers: $(READY) build-real-servers ## compare Tenfold with real serv
 	@$(PYTEST) -m real_server $(LANGUAGE_FOLDERS) $(TESTS)
 
 # Each gets its own environment, because Flink's dependencies conflict with Tenfold's.
-build/stream-processors/%/.ready: examples/%/requirements.txt
-	@echo "setup: the packages of examples/$*"
+build/stream-processors/%/.ready: examples/%/requirements.txt examples/%/pom.xml | java-tools
+	@echo "setup: the packages and the Kafka connector of examples/$*"
 	@$(PYTHON) -m venv --clear $(@D)
 	@$(@D)/bin/pip --disable-pip-version-check install --quiet --no-compile -r $<
+	@mvn --batch-mode --quiet --file examples/$*/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+	  -DoutputDirectory=$(CURDIR)/$(@D)/jars
 	@touch $@
 
-test-stream-processors: $(READY) $(patsubst %,build/stream-processors/%/.ready,spark flink) ## run the Spark and Flink examples across kills (needs Java 17 and Python 3.11)
-	@$(PYTEST) tests/stream_processors
+test-stream-processors: $(READY) $(patsubst %,build/stream-processors/%/.ready,spark flink) ## run the Spark and Flink examples across kills (needs Java 17, Maven and Python 3.11)
+	@$(PYTEST) tests/stream_processors $(TESTS)
 
 CONTAINER := $(CURDIR)/build/container
 CONTAINER_PACKAGES := buildah iproute2 iptables mmdebstrap podman runc

@@ -1,1 +1,1 @@
-"""Flink with high availability through ZooKeeper: a job resumes after its job manager has crashed."""
+"""Flink between two topics, with high availability through ZooKeeper: exact totals, although processes crash."""

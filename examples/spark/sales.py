@@ -9,8 +9,8 @@ from pathlib import Path
 
 from pyspark.sql import DataFrame, SparkSession, functions
 from redis import Redis
-from topic_source import TopicSource
 
+CONNECTOR_JARS = Path(sys.prefix, "jars")
 NAIVE = "--naive" in sys.argv
 TIMEOUT_S = 60
 
@@ -35,12 +35,17 @@ def overwrite_totals(totals: DataFrame, batch_id: int) -> None:
 def run(checkpoints: str) -> None:
     os.environ["PYSPARK_PYTHON"] = sys.executable
     os.environ["SPARK_LOCAL_IP"] = "127.0.0.1"
-    os.environ["PYTHONPATH"] = str(Path(__file__).parent)  # The workers of Spark import the source.
     settings = {"spark.sql.shuffle.partitions": 1, "spark.sql.session.timeZone": "UTC", "spark.ui.enabled": False}
+    settings["spark.jars"] = ",".join(map(str, CONNECTOR_JARS.iterdir()))
     spark = SparkSession.builder.master("local[1]").config(map=settings).getOrCreate()
-    spark.dataSource.register(TopicSource)
-    records = spark.readStream.format("topic").option("topic", "sales").load()
-    sales = records.selectExpr("string(key) shop", "bigint(string(value)) amount", "timestamp_millis(time_ms) time")
+    records = (
+        spark.readStream.format("kafka")
+        .option("kafka.bootstrap.servers", os.environ["KAFKA_BOOTSTRAP_SERVERS"])
+        .option("subscribe", "sales")
+        .option("startingOffsets", "earliest")
+        .load()
+    )
+    sales = records.selectExpr("string(key) shop", "bigint(string(value)) amount", "timestamp time")
     if NAIVE:  # The mistake: Spark repeats an unfinished batch after a crash, and its sums are added again.
         writer = sales.writeStream.foreachBatch(add_to_totals)
     else:  # The fix: the totals are in Spark's checkpoint, and writing one a second time changes nothing.

@@ -39,6 +39,11 @@ class Programs:
     def logs(self):
         return sorted(self.directory.glob("*.log"))
 
+    def pause(self, process):
+        """Send SIGSTOP to a process and its descendants. Their connections stay open."""
+        for member in [psutil.Process(process.pid), *psutil.Process(process.pid).children(recursive=True)]:
+            member.suspend()
+
     def kill(self, process):
         """Send SIGKILL to a process and its descendants, some of which have process groups of their own."""
         self.running.remove(process)

@@ -1,14 +1,17 @@
-"""The Flink example resumes from its checkpoint after its job manager and a node are killed."""
+"""The Flink example commits each total once, although nodes, its task manager and its job manager are killed."""
 
 import csv
 import json
+import os
 import random
 import socket
 import urllib.request
 from collections import Counter
+from contextlib import closing
 from datetime import datetime, timedelta
 
 import pytest
+from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from tests.process.command import REPOSITORY
 
@@ -16,31 +19,64 @@ OPENING = datetime(2025, 1, 1, 9)
 
 
 class Sales:
-    """Writes one sale a second to the job's input, and keeps the true totals."""
+    """Produces one sale for each second of the shop's day, and keeps the true totals."""
 
-    def __init__(self, directory):
-        self.directory = directory
+    def __init__(self, stream):
+        self.stream = stream
         self.random = random.Random(1)
         self.totals = Counter()
+        self.second = 0
+        for topic in ("sales", "totals"):
+            stream.create(topic, partitions=1)
 
-    def write(self, seconds):
-        draft = self.directory / "draft"
-        with draft.open("w") as file:
-            for second in seconds:
-                shop, amount = self.random.choice(["north", "south", "west"]), self.random.randint(1, 999)
-                moment = OPENING + timedelta(seconds=second)
-                print(moment, shop, amount, sep=",", file=file)
-                self.totals[str(moment.replace(second=0)), shop] += amount
-        return draft.rename(self.directory / f"sales/{seconds.start}.csv")
+    def close_a_window(self):
+        """Produce sales until the middle of the next minute, whose first half then exists only in Flink's state."""
+        for _ in range(60 if self.second else 90):
+            shop, amount = self.random.choice(["north", "south", "west"]), self.random.randint(1, 999)
+            moment = OPENING + timedelta(seconds=self.second)
+            self.stream.produce("sales", f"{moment},{shop},{amount}")
+            self.totals[str(moment.replace(second=0)), shop] += amount
+            self.second += 1
 
     def expected(self):
         """Return the rows of all minutes but the last, whose window is still open."""
         last_minute, _ = max(self.totals)
         return sorted([*window, str(total)] for window, total in self.totals.items() if window[0] < last_minute)
 
-    def published(self):
-        parts = self.directory.glob("totals/part-*")
-        return sorted(row for part in parts for row in csv.reader(part.read_text().splitlines()))
+
+class Reader:
+    """Collects the rows of the topic `totals` at an isolation level."""
+
+    def __init__(self, isolation_level):
+        servers = os.environ["KAFKA_BOOTSTRAP_SERVERS"]
+        settings = {"group.id": "test", "enable.auto.commit": False, "isolation.level": isolation_level}
+        self.consumer = Consumer({"bootstrap.servers": servers, **settings})
+        self.consumer.assign([TopicPartition("totals", 0, OFFSET_BEGINNING)])
+        self.lines = []
+
+    def rows(self):
+        self.lines += [message.value().decode() for message in self.consumer.consume(100, 0.1) if not message.error()]
+        return sorted(csv.reader(self.lines))
+
+    def close(self):
+        self.consumer.close()
+
+
+@pytest.fixture
+def sales(tenfold):
+    return Sales(tenfold.client.stream)
+
+
+@pytest.fixture
+def committed(sales):
+    with closing(Reader("read_committed")) as reader:
+        yield reader
+
+
+@pytest.fixture
+def written(sales):
+    with closing(Reader("read_uncommitted")) as reader:
+        yield reader
 
 
 def free_port():
@@ -65,18 +101,14 @@ def start_job_manager(programs):
 
 
 @pytest.mark.tenfold(shards=1)
-def test_a_standby_resumes_the_job(tenfold, programs, tmp_path):
-    sales = Sales(tmp_path)
-
-    def sell_and_compare(seconds):
-        path = sales.write(seconds)
-        programs.wait_for(lambda: len(sales.published()) >= len(sales.expected()))
-        assert sales.published() == sales.expected()
-        return path
+def test_each_total_is_committed_once(tenfold, programs, sales, committed, written):
+    def compare():
+        programs.wait_for(lambda: len(committed.rows()) >= len(sales.expected()))
+        assert committed.rows() == sales.expected()
 
     leader, _ = start_job_manager(programs)
     _, standby_port = start_job_manager(programs)
-    programs.start("flink", "launch.py", "taskmanager")
+    task_manager = programs.start("flink", "launch.py", "taskmanager")
     submission = programs.start("flink", "launch.py", "submit", REPOSITORY / "examples/flink/sales.py")
     programs.wait_for(lambda: submission.poll() == 0)
     (job,) = get(standby_port, "jobs")["jobs"]
@@ -84,15 +116,31 @@ def test_a_standby_resumes_the_job(tenfold, programs, tmp_path):
     def count_checkpoints():
         return programs.wait_for(lambda: get(standby_port, f"jobs/{job['id']}/checkpoints"))["counts"]
 
-    first_file = sell_and_compare(range(90))
-    for node in tenfold.nodes:  # Every session loses its connection, and every shard its leader.
+    sales.close_a_window()
+    compare()
+    for node in tenfold.nodes:  # Every session loses its connection, and every partition its leader.
         with tenfold.faults.kill(node):
-            target = count_checkpoints()["completed"] + 2
-            programs.wait_for(lambda target=target: count_checkpoints()["completed"] >= target)
+            sales.close_a_window()
+            compare()
     assert count_checkpoints()["restored"] == 0
 
-    first_file.unlink()  # The first half of the second minute now exists only in the checkpoint.
-    tenfold.kill(programs.wait_for(lambda: tenfold.leaders().get(1)))  # the leader of the znodes
+    # The task manager dies between a checkpoint and its commit. Its successor must commit the same transaction.
+    with tenfold.faults.error("kafka", op="EndTxn") as refusal:
+        sales.close_a_window()
+        programs.wait_for(refusal.hits)
+        programs.kill(task_manager)
+    assert len(committed.rows()) < len(sales.expected())
+    programs.start("flink", "launch.py", "taskmanager")
+    compare()
+
+    # Without a job manager no checkpoint covers the next totals. They must be aborted and written again.
+    programs.pause(leader)  # After a kill, the task manager would see the broken connection and stop writing.
+    sales.close_a_window()
+    uncovered = sales.expected()[-1]
+    programs.wait_for(lambda: uncovered in written.rows())
+    tenfold.kill(programs.wait_for(lambda: tenfold.leaders().get(1)))  # the leader of the znodes and the partitions
     programs.kill(leader)
-    sell_and_compare(range(90, 210))
-    assert count_checkpoints()["restored"] >= 1
+    compare()
+    programs.wait_for(lambda: written.rows().count(uncovered) > 1)
+    sales.close_a_window()
+    compare()

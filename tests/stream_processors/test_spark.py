@@ -49,7 +49,7 @@ def committed_offset(checkpoints):
     batches = [int(path.name) for path in checkpoints.glob("commits/[0-9]*")]
     if not batches:
         return 0
-    return json.loads((checkpoints / f"offsets/{max(batches)}").read_text().splitlines()[-1])["0"]
+    return json.loads((checkpoints / f"offsets/{max(batches)}").read_text().splitlines()[-1])["sales"]["0"]
 
 
 @pytest.mark.parametrize("naive", [False, True], ids=["correct", "naive"])
