@@ -30,7 +30,7 @@ class Options:
     pytest_command: Sequence[str]
 
     def replay_command(self, path: Path) -> list[str]:
-        return [*self.pytest_command, "--tenfold-replay", str(path)]
+        return [*self.pytest_command, f"--tenfold-replay={path}"]
 
 
 def parse_options(start: Start) -> Options:

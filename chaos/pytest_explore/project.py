@@ -20,6 +20,7 @@ from tenfold.cluster.wire.core_settings import without_core_settings
 PACKAGE = "tenfold_in_process"
 PYTHON_MIN = (3, 9)
 PYTEST_MAJOR_MIN = 7
+PATH_OPTIONS = ("--tenfold-accepted", "--tenfold-out", "--tenfold-replay", "--tenfold-setup")
 INSPECT_TIMEOUT_S = 60.0
 INSPECT = """
 import json, sys
@@ -41,8 +42,11 @@ def run_pytest(python: Path | None, options: Mapping[str, str], arguments: Seque
     interpreter = find_python(python)
     environment = without_core_settings(os.environ)
     blocked = ["-p", "no:tenfold"] if _check_python(interpreter, environment) else []
-    own_words = ["tenfold", "pytest", *(["--python", str(python)] if python else []), "--"]
-    launch = Launch(sys.executable, environment.get("PYTHONPATH", ""), own_words)
+    arguments = attach_values(arguments)
+    own_options = {"python": str(python), **options} if python else options
+    own_words = [word for name, value in own_options.items() for word in (f"--{name}", value)]
+    command = ["tenfold", "pytest", *own_words, "--", *arguments]
+    launch = Launch(sys.executable, environment.get("PYTHONPATH", ""), command)
     with tempfile.TemporaryDirectory(prefix="tenfold-plugin-") as folder:
         Path(folder, PACKAGE).symlink_to(Path(in_process.__file__).parent)
         environment[LAUNCH_VARIABLE] = json.dumps(launch)
@@ -60,6 +64,21 @@ def run_pytest(python: Path | None, options: Mapping[str, str], arguments: Seque
         ]
         words += [f"--tenfold-{name}={value}" for name, value in options.items()]
         return _wait_for(subprocess.Popen([*words, *arguments], env=environment))
+
+
+def attach_values(arguments: Sequence[str]) -> list[str]:
+    """Write each option that may name a path as one word with its value.
+
+    pytest looks for its configuration before it knows a plugin's options. It would take a value that is an existing
+    path for a folder of tests, and so miss the project's own configuration.
+    """
+    words: list[str] = []
+    for word in arguments:
+        if words and words[-1] in PATH_OPTIONS:
+            words[-1] += f"={word}"
+        else:
+            words.append(word)
+    return words
 
 
 def find_python(python: Path | None) -> Path:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.pytest_explore.project import find_python, run_pytest
+from tenfold.chaos.pytest_explore.project import attach_values, find_python, run_pytest
 from tenfold.cluster.errors import InvalidArgument
 from tests.process.command import LIMIT_S, cluster_pids
 
@@ -104,13 +104,20 @@ def read_report(project):
 
 @pytest.mark.long
 def test_one_cause_is_one_finding_with_its_line_and_every_setup_runs_once(project):
-    process = start(project, "pytest", "--setup", SETUP, "--", "--tenfold-faults=lose-reply")
+    # pytest finds the configuration, without which it collects nothing, only from the folder of the tests.
+    (project / "backend").mkdir()
+    (project / "backend/pytest.ini").write_text("[pytest]\npython_files = check_*.py\npython_functions = check_*\n")
+    (project / "test_app.py").unlink()
+    (project / "backend/check_app.py").write_text(TESTS.replace("def test_", "def check_"))
+    (project / "build/chaos").mkdir(parents=True)
+    options = "--tenfold-faults=lose-reply", "--tenfold-out", "build/chaos"
+    process = start(project, "pytest", "--setup", SETUP, "--", *options, "backend")
     output = finish(project, process)
     assert process.returncode == 1 and "1 failed, 2 passed" in output, output
     report = read_report(project)
     (finding,) = report["findings"]
     assert "app.py:8 in visit" in finding["summary"]
-    assert (finding["also_in"], len(finding["ids"])) == (["test_app.py::test_page"], 2)
+    assert (finding["also_in"], len(finding["ids"])) == (["check_app.py::check_page"], 2)
     assert (report["adapters"], report["undisturbed"], report["complete"]) == (["fixed addresses"], [], True)
     assert (project / "setups.txt").read_text().split() == ["command", "session"]
 
@@ -145,6 +152,11 @@ def test_a_killed_pytest_leaves_no_cluster(project):
     while any((project / "tmp").glob("tenfold-*")):
         assert time.monotonic() < deadline_s
         time.sleep(0.05)
+
+
+def test_pytest_cannot_take_the_value_of_an_option_for_a_folder_of_tests():
+    arguments = ["--tenfold-out", "/reports", "--tenfold-strict", "tests", "--tenfold-replay=a.yaml", "-k", "x"]
+    assert attach_values(arguments) == ["--tenfold-out=/reports", *arguments[2:]]
 
 
 def test_the_interpreter_is_the_named_one_then_the_active_one_then_the_local_one(tmp_path, monkeypatch):

@@ -1,6 +1,7 @@
 """`pytest --tenfold-explore` on a project with planted bugs."""
 
 import json
+import shlex
 import socket
 from pathlib import Path
 from xml.etree import ElementTree
@@ -196,8 +197,10 @@ def test_a_worker_of_xdist_derives_its_own_variables_and_its_finding_replays(pro
     output = project.run(*EXPLORE, "-n", "1")
     (test,) = results(output).values()
     assert test["findings"], output
-    output = project.run("--tenfold-replay", test["findings"][0]["replay"])
-    assert "1 failed in" in output, output
+    _, *arguments = shlex.split(output.partition("replay: ")[2].partition("\n")[0])
+    assert arguments[-2:] == ["-n0", f"--tenfold-replay={test['findings'][0]['replay']}"]
+    output = project.run(*arguments)
+    assert "violation: the test fails under the plan" in output, output
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import warnings
 from argparse import Namespace
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import asdict
 from pathlib import Path
@@ -46,7 +46,7 @@ SETUP_OUTPUT_CHARACTERS_MAX = 4000
 
 
 class ExploreHooks:
-    def __init__(self, arguments: Namespace, directory: Callable[[], Path]) -> None:
+    def __init__(self, arguments: Namespace, typed_words: Sequence[str], directory: Callable[[], Path]) -> None:
         self.is_enabled = bool(arguments.tenfold_explore or arguments.tenfold_replay)
         """Whether the whole session is explored, and not only the marked tests."""
         self.has_own_faults = False
@@ -58,7 +58,7 @@ class ExploreHooks:
         self._initial_variables: set[str] = set()
         self._waiting: dict[str, ItemRun] = {}
         self._adapters: Adapters | None = None
-        installed = [sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest"]]
+        installed = [sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest", *typed_words]]
         self._launch = Launch(*json.loads(os.environ.get(LAUNCH_VARIABLE) or json.dumps(installed)))
         self._link = ExplorerLink(self._launch)
         self._resources.callback(self._link.close)
@@ -70,8 +70,8 @@ class ExploreHooks:
         names = ("budget", "timeout", "faults", "accepted", "replay", "aws_fallback", "standard_ports")
         has_workers = bool(options.get("numprocesses") or options.get("tx"))
         typed = {name: options[f"tenfold_{name}"] for name in names}
-        for_replay = {"--tenfold-setup": options["tenfold_setup"], "--tenfold-aws-fallback": typed["aws_fallback"]}
-        command = [*self._launch.command, *(f"{name}={value}" for name, value in for_replay.items() if value)]
+        # A replay repeats the whole command, whose paths and options choose the configuration. Workers prevent --pdb.
+        command = [*self._launch.command, *(["-n0"] if "PYTEST_XDIST_WORKER" in os.environ else [])]
         answer = self._link.exchange(Start(**typed, has_workers=has_workers, pytest_command=command))
         if isinstance(answer, Refused):
             raise pytest.UsageError(answer.reason)

@@ -101,7 +101,7 @@ def _start(config: pytest.Config, arguments: Namespace) -> None:
         results: Any = config.pluginmanager.get_plugin(RESULTS_NAME)
         return Path(results.directory)
 
-    hooks = ExploreHooks(arguments, directory)
+    hooks = ExploreHooks(arguments, list(map(str, config.invocation_params.args)), directory)
     config.add_cleanup(hooks.close)
     hooks.start()
     config.pluginmanager.register(hooks, HOOKS_NAME)
