@@ -16,6 +16,7 @@ import msgspec
 from tenfold.chaos.in_process.pytest_plugin.messages import Interrupt, Origin, Phase, Probe, Stop, encode, parse
 from tenfold.chaos.pytest_explore.recording import PROCESS
 from tenfold.chaos.pytest_explore.transactions import Transactions
+from tenfold.chaos.user_test.attribution import is_from_other_process
 from tenfold.chaos.user_test.threads import threads_below
 from tenfold.proto.gen.trace_pb2 import TracedRequest
 
@@ -50,6 +51,7 @@ class PytestProcess:
         self._probe = probe
         self._probe_lines = probe.makefile("rb")
         self._is_answer_overdue = False
+        self._is_of_child: dict[str, bool] = {}  # by the connections of the current run
 
     @classmethod
     async def connect(cls, control_descriptor: int, probe_descriptor: int) -> PytestProcess:
@@ -76,6 +78,7 @@ class PytestProcess:
     def begin_run(self) -> None:
         self.phase = Phase.FIXTURE
         self.origins = {}
+        self._is_of_child = {}
         self.shared_setup_s = 0.0
 
     def enter(self, phase: Phase) -> None:
@@ -95,7 +98,12 @@ class PytestProcess:
             return None
         if not message.is_housekeeping:
             port = message.client.rpartition(":")[2]
-            self.origins[message.id] = self._ask(Probe(int(port) if port.isdecimal() else 0, len(self.origins) + 1))
+            if message.pid or message.client not in self._is_of_child:
+                self._is_of_child[message.client] = is_from_other_process(message, os.getppid())
+            probe = Probe(
+                int(port) if port.isdecimal() else 0, len(self.origins) + 1, self._is_of_child[message.client]
+            )
+            self.origins[message.id] = self._ask(probe)
             if self.before_request is not None:
                 self.before_request(message)
         return self

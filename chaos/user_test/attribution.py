@@ -21,6 +21,16 @@ def find_sender(message: TracedRequest, commands: Sequence[RunningCommand]) -> R
     return None
 
 
+def is_from_other_process(message: TracedRequest, pid: int) -> bool:
+    """Return whether the connection of a request is known not to be one of this process. A closed one is not known."""
+    if message.pid:
+        return message.pid != pid
+    client, server = _split(message.client), _split(message.server)
+    inode = peer_socket_inode(client, server)
+    # It is looked up again, because the process may have closed it during the search.
+    return bool(inode) and not _has_descriptor(pid, f"socket:[{inode}]") and peer_socket_inode(client, server) == inode
+
+
 def has_event_loop(pid: int) -> bool:
     """Return whether a process uses epoll, as asyncio, gevent and Node.js do to run several tasks in one thread."""
     return _has_descriptor(pid, "anon_inode:[eventpoll]")

@@ -34,9 +34,13 @@ def results(output):
     return {test["test"].rpartition("::test_")[2]: test for test in report["tests"]}
 
 
-def place_of(code):
+def line_of(code):
     line = APP[: APP.index(code)].count("\n") + 1
-    return f"app.py:{line} in"
+    return f"app.py:{line}"
+
+
+def place_of(code):
+    return f"{line_of(code)} in"
 
 
 @pytest.mark.extended
@@ -171,6 +175,40 @@ def test_neither_xfail_nor_a_thread_that_always_dies_hides_a_finding(project):
     )
     output = project.run(*EXPLORE, "--junitxml=junit.xml")
     assert len(list(ElementTree.parse(project.root / "junit.xml").iter("failure"))) == 2, output
+
+
+SENDERS = """
+import app, asyncio, multiprocessing, redis, uvloop
+
+def test_uvloop():
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(app.vote())
+
+def test_spy(monkeypatch):
+    send = redis.connection.AbstractConnection.send_command
+    def spy(*arguments, **keywords):
+        return send(*arguments, **keywords)
+    monkeypatch.setattr(redis.connection.AbstractConnection, "send_command", spy)
+    app.cache.set("arranged", 1)
+    app.rename("a")
+
+def test_child():
+    child = multiprocessing.get_context("fork").Process(target=app.log, args=["a"])
+    child.start()
+    assert app.cache.blpop("log", 60)
+    child.join()
+"""
+
+
+@pytest.mark.long
+def test_a_request_gets_the_line_of_its_sender_and_never_that_of_a_bystander(project):
+    project.write(SENDERS)
+    tests = results(project.run(*EXPLORE, "-n", "1", "--tenfold-budget=1ms"))
+    assert {name: list(test["sites"]) for name, test in tests.items()} == {
+        "uvloop": ["INCRBY (redis) at " + line_of('incr("votes")')],
+        "spy": ["SET (redis) at " + line_of('set("name"')],
+        "child": ["RPUSH (redis) at an unknown line"],
+    }
 
 
 @pytest.mark.long

@@ -234,6 +234,7 @@ class Probe:
 
     port: int
     number: int
+    is_from_child: bool = False
 
 
 @dataclass(frozen=True)
@@ -255,6 +256,8 @@ class Origin:
     thread: int = 0
     number: int = 0
     step: int = 0
+    is_from_child: bool = False
+    """Whether another process than pytest's has sent it. Its place is then unknown."""
 
 
 @dataclass(frozen=True)

@@ -53,7 +53,8 @@ class Observer:
     def note_request(self, probe: Probe) -> Origin:
         """Count a request that is waiting at the gate, and return its origin. This runs in a thread of its own."""
         self.request_count = probe.number
-        return replace(self._stacks.origin_of(probe.port), number=probe.number, step=self._step)
+        origin = Origin(is_from_child=True) if probe.is_from_child else self._stacks.origin_of(probe.port)
+        return replace(origin, number=probe.number, step=self._step)
 
     @contextmanager
     def tracing(self) -> Iterator[None]:

@@ -41,7 +41,7 @@ ORMS = ("django", "sqlalchemy", "sqlmodel")
 TRANSPORTS = ("aiohttp", "anyio", "gevent", "grpc", "httpcore", "httpx", "requests", "urllib3")
 CLIENT_PACKAGES = frozenset({*(name for names in DRIVERS.values() for name in names), *ORMS, *TRANSPORTS})
 """Packages that send requests for their callers, and so are never a call site."""
-RUNNER_MODULES = ("_pytest.", "pluggy.", "pytest_asyncio.", "anyio.pytest_plugin")
+RUNNER_MODULES = ("_pytest.", "pluggy.", "pytest_asyncio.", "anyio.pytest_plugin", "execnet.", "xdist.")
 STANDARD_LIBRARY = (sysconfig.get_path("stdlib"), "<")
 TEST_FILES = ("test_*.py", "*_test.py", "tests.py", "conftest.py", "tests/__init__.py")
 OWN_PACKAGE = __name__.rpartition(".pytest_plugin.")[0]
@@ -121,6 +121,8 @@ class Stacks:
     def watch_sockets(self, patch: pytest.MonkeyPatch) -> None:
         for name in ("send", "sendall", "sendmsg"):
             patch.setattr(socket.socket, name, self._recording(getattr(socket.socket, name)))
+        if uvloop := sys.modules.get("uvloop"):
+            patch.setattr(uvloop.Loop, "run_forever", _run_uvloop)
 
     def _recording(self, send: Callable[..., Any]) -> Callable[..., Any]:
         def record_and_send(connection: socket.socket, *arguments: Any, **keywords: Any) -> Any:
@@ -183,7 +185,15 @@ class Stacks:
 def own_frames(frames: list[Frame]) -> list[Frame]:
     """Return the frames of the tests and of the code under test."""
     inside_runner = takewhile(lambda frame: frame.source is not Source.RUNNER, frames)
-    return [frame for frame in inside_runner if frame.source not in (Source.PYTHON, Source.CLIENT)]
+    shown = [frame for frame in inside_runner if frame.source is not Source.PYTHON]
+    return [frame for frame in _without_spies(shown) if frame.source is not Source.CLIENT]
+
+
+def _without_spies(frames: list[Frame]) -> list[Frame]:
+    """Drop the functions with which a test has wrapped a part of a client that the code under test has called."""
+    inner = list(takewhile(lambda frame: frame.source not in APPLICATION, frames))
+    is_in_call = 0 < len(inner) < len(frames) and inner[0].source is inner[-1].source is Source.CLIENT
+    return frames[len(inner) :] if is_in_call and inner[0].site.path == inner[-1].site.path else frames
 
 
 def is_in_client(frames: list[Frame]) -> bool:
@@ -227,13 +237,18 @@ def _libpq_port(frames: Iterable[FrameType]) -> int | None:
     return None
 
 
+def _run_uvloop(self: Any) -> None:
+    """Give uvloop's `run_forever` a frame, in which `_tasks_of` finds the loop."""
+    super(sys.modules["uvloop"].Loop, self).run_forever()
+
+
 def _tasks_of(stack: list[tuple[FrameType, int]]) -> list[Any]:
     """Return the tasks of the event loops on a stack. Importing asyncio would import ssl before gevent can patch it."""
     asyncio = sys.modules.get("asyncio")
     if asyncio is None:
         return []
-    run_forever = asyncio.BaseEventLoop.run_forever.__code__
-    loops = [frame.f_locals["self"] for frame, _ in stack if frame.f_code is run_forever]
+    running = (asyncio.BaseEventLoop.run_forever.__code__, _run_uvloop.__code__)
+    loops = [frame.f_locals["self"] for frame, _ in stack if frame.f_code in running]
     return [task for loop in loops for task in asyncio.all_tasks(loop)]
 
 
