@@ -155,6 +155,15 @@ def thread_ended(case: Disturbance) -> str:
     return f"{_quote(error.text)}, which the disturbed call raised, ended a thread" if error else ""
 
 
+def process_ended(case: Disturbance) -> str:
+    """The injected error ended a forked process, which had nobody to report it to."""
+    error = case.run.ending.child_error
+    is_injected = case.origin.is_from_child and case.has_failed and not case.is_retry_answered
+    if not error or not is_injected or case.clean.ending.child_error:
+        return ""
+    return f"the disturbed request of a child process failed, and {_quote(error)} ended such a process"
+
+
 def call_raised(case: Disturbance) -> str:
     """The disturbed call met a failure that no retry overcame, and ended with an exception."""
     raised = case.raised
@@ -269,6 +278,7 @@ def teardown_failed(case: Disturbance) -> str:
 RULES: tuple[Callable[[Disturbance], str], ...] = (
     injected_error,
     thread_ended,
+    process_ended,
     call_raised,
     caught_by_test,
     error_response,
@@ -290,7 +300,7 @@ def find_excuse(run: Recording, clean: Recording) -> Excuse | None:
         return Excuse("uncontested-hold", subject, "no request of the code under test passed the held one")
     for fault in reversed(run.trace.hits):
         case = Disturbance(run, clean, fault, raised)
-        for rule in RULES if raised.how is not Failed.TIMEOUT else (thread_ended,):
+        for rule in RULES if raised.how is not Failed.TIMEOUT else (thread_ended, process_ended):
             if evidence := rule(case):
                 return Excuse(rule.__name__.replace("_", "-"), subject, evidence)
     return None

@@ -339,6 +339,8 @@ class Ending:
     returns: tuple[Return, ...] = ()
     counts: tuple[Site, ...] = ()
     """The lines that returned an integer from a function that had sent requests."""
+    child_error: str = ""
+    """A client's error that has ended a process of `multiprocessing`."""
 
 
 def encode(message: Any) -> bytes:

@@ -6,6 +6,7 @@ reruns, so the ordinary run of a test keeps its coverage and its debugger.
 
 from __future__ import annotations
 
+import mmap
 import os
 import subprocess
 import sys
@@ -49,6 +50,7 @@ class Observer:
         self._returns: list[Return] = []
         self._counts: set[Site] = set()
         self._arrivals: dict[int, tuple[int, int]] = {}  # of exceptions in the test function, by their ids
+        self._child_error: mmap.mmap | None = None
 
     def note_request(self, probe: Probe) -> Origin:
         """Count a request that is waiting at the gate, and return its origin. This runs in a thread of its own."""
@@ -61,6 +63,7 @@ class Observer:
         """Observe this thread during the block, and the threads that start in it."""
         previous, previous_for_threads = sys.gettrace(), vars(threading)["_trace_hook"]
         self._is_tracing = True
+        self._child_error = mmap.mmap(-1, TEXT_CHARACTERS_MAX)  # A forked child shares this, and is traced too.
         threading.settrace(self._on_call)
         sys.settrace(self._on_call)
         try:
@@ -115,6 +118,11 @@ class Observer:
             self.add_errors(
                 [replace(seen, has_ended_thread=True) for seen in self._client_errors_in(arguments.exc_value)]
             )
+
+    def note_lost_child(self, error: ClientError) -> None:
+        """This runs in the child."""
+        if self._child_error is not None:
+            self._child_error[:] = error.text.encode(errors="replace").ljust(TEXT_CHARACTERS_MAX)[:TEXT_CHARACTERS_MAX]
 
     def add_errors(self, errors: list[ClientError]) -> None:
         if len(self._client_errors) < OBSERVATIONS_MAX:
@@ -195,8 +203,13 @@ class Observer:
 
     def complete(self, ending: Ending) -> Ending:
         """Return `ending` with the observations."""
+        child_error = b"" if self._child_error is None else self._child_error[:].rstrip(b"\0 ")
         return replace(
-            ending, client_errors=tuple(self._client_errors), returns=tuple(self._returns), counts=tuple(self._counts)
+            ending,
+            client_errors=tuple(self._client_errors),
+            returns=tuple(self._returns),
+            counts=tuple(self._counts),
+            child_error=child_error.decode(errors="ignore"),
         )
 
 
@@ -220,12 +233,18 @@ class _CallTracer:
                 self.observer.note_return(frame, argument, self._first_request)
             elif event == "return" and argument is None and _is_outermost(frame):  # An exception is leaving it.
                 self.observer.add_errors([replace(error, has_ended_thread=True) for error in self._errors])
+            elif event == "return" and argument is None and self._errors and _is_target_of_process(frame):
+                self.observer.note_lost_child(self._errors[0])
         return self
 
 
 def _is_outermost(frame: FrameType) -> bool:
     """Return whether a frame is the first of a greenlet, or the target of a thread."""
     return frame.f_back is None or frame.f_back.f_code.co_filename == threading.__file__
+
+
+def _is_target_of_process(frame: FrameType) -> bool:
+    return frame.f_back is not None and frame.f_back.f_globals.get("__name__") == "multiprocessing.process"
 
 
 def _process_of(frame: FrameType, value: object, first_request: int) -> tuple[object, int]:

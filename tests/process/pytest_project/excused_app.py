@@ -30,6 +30,10 @@ def pay_or(success, failure):
     return success
 
 
+def pay_quietly():
+    pay_or(None, lambda _: None)
+
+
 def post():
     return pay_or(HTTPStatus.OK, lambda _: HTTPStatus.SERVICE_UNAVAILABLE)
 

@@ -1,5 +1,6 @@
 """Tests of excused_app.py. Each is named after a rule, and one that ends in `_bug` must not be excused."""
 
+import multiprocessing
 import threading
 import time
 
@@ -42,6 +43,24 @@ def test_thread_ended_bug():
     thread.start()
     thread.join()
     assert app.plain.get("counted")
+
+
+def in_child(target):
+    child = multiprocessing.get_context("fork").Process(target=target)
+    child.start()
+    child.join()
+
+
+@rejected
+def test_process_ended():
+    in_child(app.pay)
+    assert app.plain.get("paid") == b"5"
+
+
+@rejected
+def test_process_ended_bug():
+    in_child(app.pay_quietly)
+    assert app.plain.get("paid") == b"5"
 
 
 def test_call_raised():
