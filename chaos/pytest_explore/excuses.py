@@ -30,6 +30,8 @@ from tenfold.cluster.faults.kinds import Kind
 
 COUNTING_WRITES = ("DEL", "UNLINK", "HDEL", "HSET", "SADD", "SREM", "ZADD", "ZREM", "XACK", "XDEL")
 """Redis commands that are safe to repeat, but then report that they have changed nothing."""
+IN_ABORTED_TRANSACTION = "25P02"
+"""After an error, Postgres gives this answer to every statement of the transaction without running it."""
 QUOTE_CHARACTERS_MAX = 160
 
 
@@ -72,7 +74,8 @@ class Disturbance:
             )
         if not is_commit(self.hit):
             last = self.run.trace.attempts(self.fault)[-1]
-            return last.fault is None and self.run.origin_of(last).step == self.origin.step
+            is_same_call = self.run.origin_of(last).step == self.origin.step
+            return last.fault is None and is_same_call and last.outcome != IN_ABORTED_TRANSACTION
         # All commits look alike, so a repeated transaction is known by its writes.
         earlier = self.run.trace.requests_before(self.hit)
         written = {

@@ -118,6 +118,16 @@ def insert_quietly(database):
         database.execute("INSERT INTO orders VALUES (1)")
 
 
+def insert_again(database, table, *recovery):
+    with contextlib.suppress(psycopg.Error):
+        return database.execute(f"INSERT INTO {table} VALUES (1)")
+    for statement in recovery:
+        database.execute(statement)
+    with contextlib.suppress(psycopg.Error):
+        return database.execute(f"INSERT INTO {table} VALUES (1)")
+    raise Taken
+
+
 def insert_twice_if_lost():
     for _ in range(2):
         with contextlib.suppress(psycopg.Error), psycopg.connect(autocommit=True) as database:

@@ -191,6 +191,19 @@ def test_call_raised_after_repeated_transaction_bug(database):
     app.register()
 
 
+@errors
+def test_call_raised_in_aborted_transaction(database):
+    database.execute("BEGIN")
+    app.insert_again(database, "orders")
+
+
+@errors
+def test_call_raised_in_next_transaction_bug(database):
+    database.execute("BEGIN")
+    database.execute("CREATE TABLE items (item int)")
+    app.insert_again(database, "items", "ROLLBACK AND CHAIN")
+
+
 @pytest.fixture
 def enclosing(database):
     database.execute("BEGIN")
