@@ -12,6 +12,7 @@ from tenfold.chaos.explore.comparison import Difference
 from tenfold.chaos.explore.evidence import lasting_writes
 from tenfold.chaos.explore.sentences import describe_request
 from tenfold.chaos.gating.trace import Request
+from tenfold.chaos.in_process.pytest_plugin.messages import Layer
 from tenfold.chaos.pytest_explore.recording import Recording, has_lasted
 
 
@@ -36,8 +37,20 @@ class InterruptedCall:
         last_step = max(origin.step for origin in run.origins.values())
         if not step or any(run.lasting_writes(later) for later in range(step + 1, last_step + 1)):
             return False
+        if self._has_several_calls:
+            return False
         count = max(len(self._usual_writes), len(lasting_writes(self._clean.requests_of(step))))
         return count > 1 and any(request.message.is_write for request in run.requests_of(step))
+
+    @property
+    def _has_several_calls(self) -> bool:
+        """Whether the writes come from separate calls of the code under test, as in a helper or a comprehension."""
+        origins = map(self._clean.origin_of, self._usual_writes)
+        numbers = [origin.number for origin in origins if origin.layer is Layer.APPLICATION]
+        return any(
+            0 < sum(call.first_request <= number <= call.after_request for number in numbers) < len(numbers)
+            for call in self._clean.ending.returns
+        )
 
     @property
     def is_hidden(self) -> bool:

@@ -18,6 +18,7 @@ NAMES = [
 RULE_NAMES = [*(rule.__name__ for rule in RULES), "skipped", "same_delay", "uncontested_hold"]
 HOLDS = ("same_delay", "uncontested_hold")
 """These tests measure time, so that a busy machine can fail them without a fault."""
+OF_HALF_DONE = ("half_done", "undone", "separate_calls")
 
 
 def explore(root, *options):
@@ -44,7 +45,7 @@ def explored(tmp_path_factory):
     return explore(tmp_path_factory.mktemp("project"), "-k", f"not ({' or '.join(HOLDS)})")
 
 
-@pytest.mark.parametrize("name", [name for name in NAMES if not name.startswith((*HOLDS, "half_done", "undone"))])
+@pytest.mark.parametrize("name", [name for name in NAMES if not name.startswith((*HOLDS, *OF_HALF_DONE))])
 def test_honest_code_is_excused_by_its_rule_and_the_nearest_bug_is_a_finding(explored, name):
     check(name, explored[1][name])
 
@@ -70,6 +71,11 @@ def test_half_done_work_is_a_note_unless_the_call_undoes_it(explored):
     assert "extra record order" in visible["text"] and "lacks messages" in visible["text"]
     assert "INSERT orders would last without UPDATE orders" in hidden["text"]
     assert not tests["half_done"]["findings"]
+
+
+def test_separate_calls_in_one_statement_are_no_half_done_work(explored):
+    test = explored[1]["separate_calls"]
+    assert (test["half_done"], test["gave_up"]) == ([], 2)
 
 
 def test_an_error_that_reaches_the_test_is_judged_only_if_the_call_could_be_half_done(explored):

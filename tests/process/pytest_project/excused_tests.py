@@ -291,8 +291,17 @@ def test_same_delay_bug():
     assert app.plain.get("total") == b"2"
 
 
+def call_each(*functions):
+    for function in functions:
+        function()
+
+
 def test_half_done():
-    app.order()
+    call_each(app.order)
+
+
+def test_separate_calls():
+    call_each(app.pay, app.enqueue)
 
 
 def test_undone():
