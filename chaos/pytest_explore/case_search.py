@@ -5,9 +5,11 @@ from __future__ import annotations
 import hashlib
 import re
 import shlex
+from collections.abc import Hashable
 from itertools import dropwhile
 from pathlib import Path
 
+from tenfold.chaos.explore.accepted import fault_family
 from tenfold.chaos.explore.candidate import Candidate, Round
 from tenfold.chaos.explore.evidence import CleanTraces
 from tenfold.chaos.explore.exploration import Exploration
@@ -18,8 +20,9 @@ from tenfold.chaos.explore.reports import Report
 from tenfold.chaos.explore.runs import Result, Run
 from tenfold.chaos.explore.search import Search, Settings
 from tenfold.chaos.explore.sentences import describe_failure, describe_plan
+from tenfold.chaos.explore.vocabulary import is_commit
 from tenfold.chaos.gating.trace import Request
-from tenfold.chaos.in_process.pytest_plugin.messages import Case, CaseResult, Origin
+from tenfold.chaos.in_process.pytest_plugin.messages import Case, CaseResult, Layer, Origin
 from tenfold.chaos.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.pytest_explore.options import Options
 from tenfold.chaos.pytest_explore.replay_file import write_replay
@@ -132,6 +135,14 @@ class CaseSearch:
 
     def defect_of(self, finding: Finding) -> str:
         return keys_of(finding.plan, self._runner.origin_of(self._last_hit(finding)), self.case.node_id).defect
+
+    def call_path_of(self, finding: Finding) -> Hashable:
+        """Return what findings share if one call has one bug, and only the arguments from their tests differ."""
+        request = self._last_hit(finding)
+        origin = self._runner.origin_of(request)
+        if origin.layer is not Layer.APPLICATION or not origin.callers or is_commit(request):
+            return self.defect_of(finding)
+        return origin.callers, request.message.operation, fault_family(finding.plan[-1]), finding.cause
 
     def finish(self, counted: set[str]) -> CaseResult:
         """Write the test's report and return its result. `counted` has the untried plans that other results count."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 import math
 import time
+from collections.abc import Hashable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -146,13 +147,15 @@ class SuiteSearch:
 
     def _merge_findings(self) -> dict[str, list[str]]:
         """Leave each defect with the first test that shows it, and return the others. Marked tests keep theirs."""
-        first: dict[str, Finding] = {}
+        first: dict[Hashable, tuple[str, Finding]] = {}
         also_in: dict[str, list[str]] = {}
         for search in self._searches:
             findings = search.exploration.findings
             for finding in list(findings):
-                defect = search.defect_of(finding)
-                known = first.setdefault(defect, finding)
+                defect, call_path = search.defect_of(finding), search.call_path_of(finding)
+                entry = first.setdefault(defect, first.get(call_path, (defect, finding)))
+                first.setdefault(call_path, entry)
+                defect, known = entry
                 if known is not finding and not search.case.is_marked:
                     known.variant_ids.update(finding.ids)
                     also_in.setdefault(defect, []).append(search.case.node_id)

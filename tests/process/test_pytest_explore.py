@@ -177,6 +177,42 @@ def test_neither_xfail_nor_a_thread_that_always_dies_hides_a_finding(project):
     assert len(list(ElementTree.parse(project.root / "junit.xml").iter("failure"))) == 2, output
 
 
+ARGUMENTS = """
+import app, pytest
+
+@pytest.fixture(autouse=True)
+def table():
+    key = {"AttributeName": "id"}
+    app.dynamodb.create_table(
+        TableName="accounts", BillingMode="PAY_PER_REQUEST",
+        KeySchema=[key | {"KeyType": "HASH"}], AttributeDefinitions=[key | {"AttributeType": "S"}],
+    )
+
+def read(name):
+    return app.dynamodb.get_item(**app.ACCOUNT)["Item"][name]["N"]
+
+@pytest.mark.parametrize("name", ["cents", "points"])
+def test_update(name):
+    app.update(f"ADD {name} :n")
+    assert read(name) == "5"
+
+def test_refund():
+    app.refund()
+    assert read("refunds") == "5"
+"""
+
+
+@pytest.mark.long
+def test_one_call_with_other_arguments_is_one_finding_and_another_caller_is_another(project):
+    project.write(ARGUMENTS)
+    tests = results(project.run(*EXPLORE))
+    assert {name: [finding["also_in"] for finding in test["findings"]] for name, test in tests.items()} == {
+        "update[cents]": [["test_user.py::test_update[points]"]],
+        "update[points]": [],
+        "refund": [[]],
+    }
+
+
 SENDERS = """
 import app, asyncio, multiprocessing, redis, uvloop
 

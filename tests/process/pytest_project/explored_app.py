@@ -21,6 +21,14 @@ def deposit():
     dynamodb.update_item(**ACCOUNT, UpdateExpression="ADD cents :n", ExpressionAttributeValues={":n": {"N": "5"}})
 
 
+def update(expression):
+    dynamodb.update_item(**ACCOUNT, UpdateExpression=expression, ExpressionAttributeValues={":n": {"N": "5"}})
+
+
+def refund():
+    update("ADD refunds :n")
+
+
 def rename(name):
     cache.set("name", name)
 
