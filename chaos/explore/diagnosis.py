@@ -161,7 +161,9 @@ def _paging_by_offset(case: _Case) -> Diagnosis | None:
 
 
 def _is_same_listing(earlier: Request, page: Request) -> bool:
-    """The first page may have no offset, and so another shape."""
+    """The first page may have no offset, and so another shape. The same range once more is no next page."""
+    if page.message.operation in vocabulary.RANGES_BY_POSITION and earlier.message.summary == page.message.summary:
+        return False
     return earlier.actor == page.actor and earlier.point.shape[:4] == page.point.shape[:4]
 
 
@@ -232,7 +234,8 @@ def _special_reply(case: _Case) -> Diagnosis | None:
     if action.kind == Kind.REORDER:
         return Diagnosis(Cause.ASSUMED_ORDER, hit, [case.fault_step], remedy=remedy)
     is_cut = action.kind == Kind.CUT_REPLY and not hit.message.is_write and not _acknowledges_anyway(case)
-    if (action.kind in (Kind.PARTIAL, Kind.SHORT_PAGE) and action.mode != "repeat") or is_cut:
+    is_partial = (action.kind in (Kind.PARTIAL, Kind.SHORT_PAGE) and action.mode != "repeat") or is_cut
+    if is_partial and (case.damage or not evidence.has_extra_request(hit, case.trace, case.clean)):
         return Diagnosis(Cause.IGNORED_PARTIAL_RESULT, hit, [case.fault_step], remedy=remedy)
     return None
 

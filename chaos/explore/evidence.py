@@ -286,3 +286,9 @@ def _count_by_shape(requests: Iterable[Request]) -> Counter[Shape]:
 def _words_of(requests: Iterable[Request]) -> set[str]:
     """Return the words in the arguments of requests, apart from ids and numbers."""
     return {word for request in requests for word in WORD.findall(mask_ids(request.message.summary))}
+
+
+def has_extra_request(request: Request, trace: Trace, clean: CleanTraces) -> bool:
+    """Return whether requests like this one were sent more often than in a clean run, as after a retry."""
+    shape = request.point.shape
+    return trace.count_of(shape) > clean.latest.count_of(shape)

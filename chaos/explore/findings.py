@@ -26,6 +26,7 @@ from tenfold.chaos.explore.sentences import (
 from tenfold.chaos.gating.plan import CRASHES, HOLDS, GateFault, Plan, PlannedFault, Shape
 from tenfold.chaos.gating.trace import Request, Trace, mask_ids
 from tenfold.chaos.gating.waiting_work import describe_wait
+from tenfold.cluster.faults.kinds import Kind
 
 DIFFERENCES_IN_SUMMARY = 2
 UNKNOWN_RACE_REMEDY = (
@@ -35,6 +36,11 @@ UNKNOWN_CRASH_REMEDY = "Record the work before it starts, acknowledge it last, a
 UNKNOWN_OUTCOME_REMEDY = (
     "A failed call may have taken effect. Read the data back, or repeat it with an idempotency key."
 )
+UNKNOWN_REPEAT_REMEDY = (
+    "The request was repeated or continued. Check how the replies are combined, and whether a check depends on the "
+    "number of requests or on the order of the results."
+)
+INCOMPLETE_REPLIES = (Kind.PARTIAL, Kind.SHORT_PAGE, Kind.CUT_REPLY)
 
 
 @dataclass
@@ -159,6 +165,9 @@ class Finding:
             return UNKNOWN_CRASH_REMEDY
         if fault.action.hides_success and request.message.is_write:
             return UNKNOWN_OUTCOME_REMEDY
+        is_repeated = evidence.has_extra_request(request, self.evidence.run.trace, self.clean)
+        if fault.action.kind in INCOMPLETE_REPLIES and is_repeated and not request.message.is_write:
+            return UNKNOWN_REPEAT_REMEDY
         is_single_answer = fault.action in request.offered and not fault.fails_retries
         return request.rule_for(fault.action).remedy if is_single_answer else Cause.IGNORED_ERROR.remedy
 

@@ -75,6 +75,26 @@ def test_paging_by_offset_names_the_write_that_moves_the_rows():
     assert 'lacks "ben"' in finding.headline
 
 
+@pytest.mark.parametrize(("starts", "is_paging"), [((0, 1), True), ((0, 0), False)])
+def test_the_same_range_of_a_list_once_more_is_no_next_page(starts, is_paging):
+    async def reader(client):
+        first, second = [
+            await client.call("redis", "LRANGE", ["jobs"], [start, start], lambda data: data.rows) for start in starts
+        ]
+        if first != second:
+            await client.insert("errors", "a job was skipped")
+
+    async def writer(client):
+        await client.pause(0.2)
+        await client.call("redis", "LPOP", ["jobs"], [], lambda data: data.rows.pop(0).key)
+
+    def setup(data):
+        data.rows += [Record("redis", "db0", name, name) for name in ("mail", "bill", "ship")]
+
+    (finding,) = explore(Program(workers={"reader": reader, "writer": writer}, setup=setup), "race").findings
+    assert (finding.cause.key == "paging-by-offset") == is_paging
+
+
 def test_a_retry_that_is_refused_because_of_its_first_attempt():
     async def command(client):
         if await client.set("claim", 1, nx=True):

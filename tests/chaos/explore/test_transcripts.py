@@ -70,6 +70,14 @@ def test_the_bug_of_a_naive_program_is_planned_found_and_explained(name):
     assert replace(finding.plan[0], fails_retries=False) in planned
 
 
+def test_a_program_that_repeats_a_cut_download_is_not_said_to_ignore_it():
+    knowledge, runs = replayed("broken_download", "correct")
+    run = next(run for run in runs if any(fault.action.kind == "cut-reply" for fault in run.trace.hits))
+    failed = replace(run, violation=replayed("broken_download", "naive")[1][-1].violation)
+    finding = Finding(assess(failed, knowledge, Criteria(has_check=True)), knowledge.clean)
+    assert (finding.cause.key, "was repeated" in finding.remedy) == ("unknown", True)
+
+
 @pytest.mark.parametrize("name", EXPECTED)
 def test_the_correct_program_withstands_such_faults(name):
     knowledge, runs = replayed(name, "correct")

@@ -28,7 +28,7 @@ from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 LATENCY_S = 0.001
 OFFERED = [Rule(kind, protocol="redis").to_message() for kind in ("error", "throttle", "lose-reply")]
-READS = ("GET", "SELECT", "ListObjectsV2", "SMEMBERS")
+READS = ("GET", "SELECT", "ListObjectsV2", "SMEMBERS", "LRANGE")
 
 
 class Rejected(ConnectionError):
