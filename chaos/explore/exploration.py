@@ -64,6 +64,8 @@ class Exploration:
     failed_clean_run: Run | None = None
     cut_short: Ending | None = None
     requires_complete: bool = False
+    is_of_test: bool = False
+    """Whether pytest runs the program, so that advice must name its options."""
     runs: int = 0
     elapsed_s: float = 0.0
     own_cost_s: float = 0.0
@@ -155,7 +157,8 @@ class Exploration:
         """Return what a verdict without findings rests on, apart from the plans that ran."""
         clauses = []
         if assumed := self.coverage.totals[Result.ASSUMED]:
-            clauses.append(f"{assumed:,} more are assumed to behave like one that ran (--thorough runs them)")
+            advice = "" if self.is_of_test else " (--thorough runs them)"
+            clauses.append(f"{assumed:,} more are assumed to behave like one that ran{advice}")
         if intended := self.excused_by(*MAY_BE_INTENDED):
             clauses.append(f"{format_count(len(intended), 'difference')} may be intended")
         if self.excused_by(Rule.VARIES, Rule.DEPENDS_ON_ORDER):
@@ -175,6 +178,8 @@ class Exploration:
         tried = (
             "the only plan that was tried" if coverage.tried == 1 else f"all {coverage.tried:,} plans that were tried"
         )
+        if self.is_of_test:
+            return f"no plan was judged, because an error or a delay reached the test in {tried}; add --tenfold-strict"
         if not coverage.totals[Result.DELAYED]:
             return (
                 f"no plan was judged, because the program gave up in {tried}; add --invariant to check such runs, "

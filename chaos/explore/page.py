@@ -174,9 +174,10 @@ def _excused_section(exploration: Exploration) -> Html:
 
 def _gave_up_section(exploration: Exploration) -> Html:
     rows = [(describe_plan(plan), reason) for plan, reason in exploration.gave_up.items()]
+    options = "--invariant checks such runs, --rerun runs the command again, and --strict"
     return section(
         "Where the program gave up",
-        "It failed openly, so its data was not checked. --invariant checks such runs, --rerun runs the command again, "
-        "and --strict makes each of them a finding.",
+        "It failed openly, so its data was not checked. "
+        f"{'--tenfold-strict' if exploration.is_of_test else options} makes each of them a finding.",
         details(format_count(exploration.coverage.totals[Result.GAVE_UP], "plan"), table(("Plan", "Result"), rows)),
     )

@@ -23,7 +23,7 @@ from tenfold.chaos.explore.sentences import describe_failure, describe_plan
 from tenfold.chaos.explore.vocabulary import is_commit
 from tenfold.chaos.gating.trace import Request
 from tenfold.chaos.in_process.pytest_plugin.messages import Case, CaseResult, Layer, Origin
-from tenfold.chaos.pytest_explore.judged_runner import JudgedRunner
+from tenfold.chaos.pytest_explore.judged_runner import HANGS, JudgedRunner
 from tenfold.chaos.pytest_explore.options import Options
 from tenfold.chaos.pytest_explore.replay_file import write_replay
 from tenfold.chaos.pytest_explore.runner import Attempt
@@ -58,6 +58,7 @@ class CaseSearch:
         rules = ExploreRules(strict=case.strict)
         settings = Settings(selection, rules, has_check=True, accepted=options.accepted, chains=False)
         self._search = Search([runner], settings, lambda _: None)
+        self.exploration.is_of_test = True
         planned = Planner(CleanTraces([first.run.trace]), selection).single_faults()
         self._estimate = [candidate for candidate in planned if candidate.round is not Round.REST]
         self.sites = {self._keys_of(candidate).site: False for candidate in self._estimate}
@@ -164,10 +165,10 @@ class CaseSearch:
     def _report(self) -> CaseResult:
         case, exploration = self.case, self.exploration
         if exploration.failed_clean_run and (failure := exploration.failed_clean_run.failure):
-            exploration.obstacle = (
-                f"when it is run again without a fault, {describe_failure(failure)}; look for global state, "
-                "or for a database connection that is created on import"
-            )
+            advice = "look for global state, or for a database connection that is created on import"
+            if failure.reason == HANGS:
+                advice = f"reruns are slower, so raise --tenfold-timeout, or {advice}"
+            exploration.obstacle = f"when it is run again without a fault, {describe_failure(failure)}; {advice}"
         if self._runner.needs_fresh_fixtures:
             exploration.add_note("fixtures", "all its fixtures were set up for each run, since it failed on used ones")
         name = re.sub(r"[^A-Za-z0-9_]+", "-", case.node_id.partition("::")[2])[:NAME_CHARACTERS_MAX].strip("-")

@@ -25,6 +25,7 @@ from tenfold.chaos.report.user_test import ProcessRun
 from tenfold.chaos.user_test.outcome import Failure
 from tenfold.client.dump import Contract
 
+HANGS = "the test hangs"
 PAUSE_MARGIN = 1.2
 """The control of a hold waits a little longer, so that it also fails a test that the hold failed narrowly."""
 FRESH_RETRIES_MAX = 3
@@ -199,7 +200,7 @@ def _failure_of(failed: Attempt, test: str) -> Failure:
     if ending.raised is None:
         reason, output = "the test is skipped", ""
     elif ending.raised.how is Failed.TIMEOUT:
-        reason, output = "the test hangs", f"{ending.output}\nit was interrupted after --tenfold-timeout"
+        reason, output = HANGS, f"{ending.output}\nit was interrupted after --tenfold-timeout"
     else:
         reason, output = "the test fails", f"{ending.output}\n{ending.raised.message}"
     return Failure(ProcessRun(PROCESS, test, failed.start_s, failed.end_s, "exited", 1, output), reason)

@@ -22,11 +22,12 @@ from tenfold.chaos.pytest_explore.options import Options
 from tenfold.chaos.pytest_explore.pytest_process import Stopped
 from tenfold.chaos.pytest_explore.runner import Bench, CaseRunner
 from tenfold.chaos.pytest_explore.sharing import Ledger
-from tenfold.chaos.report.markup import format_count
+from tenfold.chaos.report.markup import format_count, shorten
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
 PROGRESS_INTERVAL_S = 20.0
+REASON_CHARACTERS_MAX = 160
 OVERHEAD_SHARE_MAX = 0.5
 """Restoring the data between the ordinary runs counts against the budget, but never takes more than this of it."""
 
@@ -50,8 +51,13 @@ class SuiteSearch:
         self._overhead_s += time.monotonic() - start_s - (first.end_s - first.start_s)
         if not case.is_enabled:
             return CaseResult(case.node_id, "excluded")
-        if not first.has_passed or not first.run.trace.shapes:
-            return CaseResult(case.node_id, "no_requests" if first.has_passed else "not_passed")
+        if not first.has_passed:
+            raised = first.recording.ending.raised
+            return CaseResult(
+                case.node_id, "not_passed", shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
+            )
+        if not first.run.trace.shapes:
+            return CaseResult(case.node_id, "no_requests")
         search = CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)))
         if not search.sites:
             return CaseResult(case.node_id, "spared", hides_commits=search.hides_commits)

@@ -248,9 +248,10 @@ def test_a_request_gets_the_line_of_its_sender_and_never_that_of_a_bystander(pro
 
 
 @pytest.mark.long
-def test_a_session_that_stops_early_is_not_complete(project):
-    project.write("def test_first(): assert False\ndef test_second(): pass\n")
-    project.run(*EXPLORE, "-x")
+def test_a_session_that_stops_early_names_the_error_and_is_not_complete(project):
+    project.write("def test_first(): raise KeyError(1)\ndef test_second(): pass\n")
+    output = project.run(*EXPLORE, "-x")
+    assert "note: 1 test failed without faults" in output and "  1 with KeyError: 1" in output, output
     (report,) = project.root.glob("build/chaos/*/report.json")
     assert not json.loads(report.read_text())["complete"]
 

@@ -25,6 +25,7 @@ STATUSES = {
 }
 CONTROL_CHARACTERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 TERMINAL_ENTRIES_MAX = 12
+COMMON_ERRORS_MAX = 3
 
 
 class Summary:
@@ -122,12 +123,23 @@ class Summary:
         )
         return [*self._advice, hidden_commits] if hiding_count else self._advice
 
+    def _plain_failures(self) -> list[str]:
+        """Return the commonest errors of the tests that failed without faults. They often share one cause."""
+        errors = Counter(result.reason for result in self._results if result.status == "not_passed" and result.reason)
+        lines = [f"  {count:,} with {error}" for error, count in errors.most_common(COMMON_ERRORS_MAX)]
+        heading = (
+            f"note: {_count(sum(errors.values()), 'test')} failed without faults; if that is new, the cluster answers "
+            "unlike your usual server or mock, as docs/compatibility.md may explain"
+        )
+        return [heading, *lines] if errors else []
+
     def lines(self) -> list[str]:
         results, statuses = self._results, self._statuses
         lines = [f"{_count(statuses[name], 'test')} {text}" for name, text in STATUSES.items() if statuses[name]]
         lines += _limited(
             [f"  {result.test}: {result.reason}" for result in results if result.status == "unrepeatable"]
         )
+        lines += self._plain_failures()
         if self._adapters:
             lines.append(f"adapters: {', '.join(self._adapters)}")
         lines += [f"note: {text}" for text in self._suite_notes()]
@@ -138,8 +150,9 @@ class Summary:
             lines.append(f"excused: {', '.join(f'{count:,} by {rule}' for rule, count in rules.most_common())}")
         if self._sites:
             tried_count = len(self._sites) - len(self._undisturbed)
-            heading = "incomplete" if self._is_cut_short else "coverage"
-            lines.append(f"{heading}: {tried_count:,} of {_count(len(self._sites), 'request site')} got a fault")
+            sites = f"{tried_count:,} of {_count(len(self._sites), 'request site')} got a fault"
+            left = f"the budget ended with {_count(self._planned - self._tried, 'plan')} left"
+            lines.append(f"incomplete: {left}; {sites}" if self._is_cut_short else f"coverage: {sites}")
             lines += _limited([f"  never disturbed: {site}" for site in self._undisturbed])
         lines += [f"verdict: {self.verdict}: {self.reason}", f"report:  {self._path}"]
         return [CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines]
