@@ -48,6 +48,11 @@ ERRORS = {
 
 A code that is not listed has the status 404 if it reports an absence, and otherwise 400.
 """
+COMPARED_MESSAGES = {
+    "NoSuchBucket": "The specified bucket does not exist",
+    "NoSuchKey": "The specified key does not exist.",
+}
+"""Programs look for these texts in an exception, so they are exactly those of S3."""
 
 log = structlog.get_logger("s3")
 
@@ -60,6 +65,8 @@ class S3Error(Exception):
         self.code = code
         self.message = message
         self.headers = headers
+        self.details: dict[str, str] = {}
+        """Further elements of the response."""
         self.status = 0
         """If set, this replaces the usual status of the code."""
 
@@ -102,5 +109,6 @@ def error_response(error: S3Error, path: str, request_id: str) -> Response:
     """Return the XML response for an error."""
     code = error.code
     status, message = status_and_message(error)
-    body = [("Code", code), ("Message", message), ("Resource", path), ("RequestId", request_id)]
+    body = [("Code", code), ("Message", COMPARED_MESSAGES.get(code, message)), *error.details.items()]
+    body += [("Resource", path), ("RequestId", request_id)]
     return documents.xml_response("Error", body, error.headers, status=status, namespace="")

@@ -182,7 +182,9 @@ def _requested_range(call: Call, stored: BlobObject) -> ByteRange | None:
     elif first:  # The range ends before it starts, so it is malformed.
         return None
     # The range starts after the object's last byte, or is "-0".
-    raise S3Error("InvalidRange", **{"Content-Range": f"bytes */{stored.size}"})
+    error = S3Error("InvalidRange", **{"Content-Range": f"bytes */{stored.size}"})
+    error.details = {"RangeRequested": match[0], "ActualObjectSize": str(stored.size)}
+    raise error
 
 
 def _is_multipart(stored: BlobObject) -> bool:

@@ -172,6 +172,18 @@ def test_ranges(world, s3, bucket):
     assert get("?partNumber=1", Range="bytes=2-3") == "InvalidRequest"
 
 
+def test_errors_have_the_fields_and_texts_that_programs_read(s3, bucket):
+    def error_of(**arguments):
+        with pytest.raises(s3.exceptions.ClientError) as caught:
+            s3.get_object(**{"Bucket": bucket, "Key": "k", **arguments})
+        return caught.value.response["Error"]
+
+    s3.put_object(Bucket=bucket, Key="k", Body=b"0123456789")
+    assert error_of(Range="bytes=60-").items() >= {"RangeRequested": "bytes=60-", "ActualObjectSize": "10"}.items()
+    assert error_of(Key="absent")["Message"] == "The specified key does not exist."
+    assert error_of(Bucket="absent")["Message"] == "The specified bucket does not exist"
+
+
 def test_an_empty_condition_or_version_is_not_taken_for_none(world, s3, bucket):
     location = {"Bucket": bucket, "Key": "k"}
     s3.put_object(**location, Body=b"data")
