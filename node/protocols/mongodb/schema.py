@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 
 from tenfold.node.engines.mongodb.indexes import ID_INDEX
 from tenfold.node.engines.mongodb.language import values
-from tenfold.node.engines.mongodb.language.errors import bad_value
+from tenfold.node.engines.mongodb.language.errors import bad_value, unsupported
 from tenfold.node.engines.mongodb.language.filters import compile_filter
 from tenfold.node.engines.mongodb.language.values import Document
 from tenfold.node.engines.mongodb.sorting import Pacer
@@ -66,7 +66,9 @@ async def list_collections(command: Command) -> Document:
 
 
 async def create(command: Command) -> Document:
-    """Create the collection that the command names."""
+    """Create the collection that the command names. The Java driver always sends `capped: false`."""
+    if command.flag("capped"):
+        raise unsupported("the option 'capped' of create")
     await command.router.run(command.namespace, MongoOp(kind=MongoOp.CREATE))
     return {}
 
@@ -113,7 +115,7 @@ SCHEMA_COMMANDS: Mapping[str, Handler] = {
     "listCollections": Handler(
         list_collections, ("filter", "nameOnly", "authorizedCollections", "cursor"), resource=None
     ),
-    "create": Handler(create),
+    "create": Handler(create, ("capped",)),
     "drop": Handler(drop),
     "listIndexes": Handler(list_indexes, ("cursor",)),
     "createIndexes": Handler(create_indexes, ("indexes",)),

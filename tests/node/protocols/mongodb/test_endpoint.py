@@ -357,6 +357,11 @@ def test_a_request_is_refused_by_name(world, things, command, named):
     assert named in send(world, "n1", command)["errmsg"]
 
 
+def test_a_collection_that_is_declared_not_capped_is_created(things):
+    things.database.command("create", things.name, capped=False)
+    assert things.name in things.database.list_collection_names()
+
+
 def test_a_null_read_concern_level_counts_as_absent(world, things):
     assert send(world, "n1", {"find": "things", "readConcern": {"level": None}})["ok"] == 1
 
