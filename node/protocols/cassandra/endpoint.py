@@ -178,9 +178,8 @@ class Connection(StreamConnection):
         """
         version, flags, stream, opcode, size = wire.HEADER.unpack(await self.reader.readexactly(wire.HEADER.size))
         is_statement = opcode in STATEMENT_OPCODES and self._phase is Phase.READY
-        if version != PROTOCOL_VERSION:  # Drivers look for these words, and then try a lower version.
-            message = f"Invalid or unsupported protocol version ({version}); supported versions are (4/v4)"
-            self._send_error(stream, protocol_error(message))
+        if version != PROTOCOL_VERSION:
+            self.writer.write(wire.version_error(stream, version))
             if size <= HANDSHAKE_BYTES_MAX:  # Closing with unread input resets the connection, and can lose the error.
                 await self._discard(size)
             return False

@@ -90,10 +90,14 @@ _DEFINITIONS: Mapping[str, Mapping[str, _TableDefinition]] = {
             key_length=2, columns=_IN_KEYSPACE + "type_name text; field_names list<text>; field_types list<text>"
         ),
         "functions": _TableDefinition(
-            key_length=3, columns=_IN_KEYSPACE + "function_name text; argument_types list<text>; return_type text"
+            key_length=3,
+            columns=_IN_KEYSPACE + "function_name text; argument_types list<text>; argument_names list<text>; "
+            "body text; called_on_null_input boolean; language text; return_type text",
         ),
         "aggregates": _TableDefinition(
-            key_length=3, columns=_IN_KEYSPACE + "aggregate_name text; argument_types list<text>; return_type text"
+            key_length=3,
+            columns=_IN_KEYSPACE + "aggregate_name text; argument_types list<text>; final_func text; initcond text; "
+            "return_type text; state_func text; state_type text",
         ),
         "views": _TableDefinition(key_length=2, columns=_IN_KEYSPACE + "view_name text; base_table_name text"),
     },

@@ -18,7 +18,9 @@ from tenfold.node.protocols.cassandra.errors import CassandraError, invalid_requ
 
 HEADER = struct.Struct(">BBhBI")
 """The version, the flags, the stream, the opcode and the length of the body."""
-RESPONSE_VERSION = 0x80 | PROTOCOL_VERSION  # The high bit marks a response.
+RESPONSE_BIT = 0x80
+RESPONSE_VERSION = RESPONSE_BIT | PROTOCOL_VERSION
+NEXT_PROTOCOL_VERSION = 5
 EVENT_STREAM = -1
 TYPE_CODES = {"list": 0x20, "map": 0x21, "set": 0x22, UDT: 0x30, "tuple": 0x31}
 DURATION_CLASS = "org.apache.cassandra.db.marshal.DurationType"
@@ -246,6 +248,18 @@ def _read_parameters(reader: BodyReader, flags: QueryFlag, request: Request) -> 
 def frame(stream: int, opcode: Opcode, body: bytes = b"") -> bytes:
     """Return a whole response: its header and `body`. `stream` is that of the request, or EVENT_STREAM."""
     return HEADER.pack(RESPONSE_VERSION, 0, stream, opcode, len(body)) + body
+
+
+def version_error(stream: int, version: int) -> bytes:
+    """Return the response to a request in another version of the protocol. Drivers then try a lower version.
+
+    Most drivers look for the words of the message. gocql also needs the response in the version that it offered, which
+    is 5. Other versions, such as those of DSE, are answered in ours.
+    """
+    message = f"Invalid or unsupported protocol version ({version}); supported versions are (4/v4)"
+    body = error_body(protocol_error(message))
+    response_version = RESPONSE_BIT | version if version == NEXT_PROTOCOL_VERSION else RESPONSE_VERSION
+    return HEADER.pack(response_version, 0, stream, Opcode.ERROR, len(body)) + body
 
 
 def short_bytes(data: bytes) -> bytes:

@@ -28,18 +28,21 @@ class Peer:
         self._socket.setblocking(False)
         self.close = self._socket.close
 
-    async def send(self, message):
+    async def send(self, message, version=4):
         body = io.BytesIO()
         message.send_body(body, 4)
-        frame = wire.HEADER.pack(4, 0, 1, message.opcode, body.tell()) + body.getvalue()
+        frame = wire.HEADER.pack(version, 0, 1, message.opcode, body.tell()) + body.getvalue()
         await asyncio.get_running_loop().sock_sendall(self._socket, frame)
 
     async def ask(self, message):
         """Return the response's opcode, or the code of its error."""
         await self.send(message)
-        *_, opcode, size = wire.HEADER.unpack(await self._read(wire.HEADER.size))
-        body = await self._read(size)
+        _, opcode, body = await self.receive()
         return ErrorCode(int.from_bytes(body[:4])) if opcode == Opcode.ERROR else Opcode(opcode)
+
+    async def receive(self):
+        version, _, _, opcode, size = wire.HEADER.unpack(await self._read(wire.HEADER.size))
+        return version, opcode, await self._read(size)
 
     async def _read(self, size):
         data = b""
@@ -65,6 +68,15 @@ async def two_peers(node, secret=""):
 
 def query(text):
     return protocol.QueryMessage(text, ConsistencyLevel.QUORUM)
+
+
+@pytest.mark.parametrize(("offered", "answered"), [(5, 0x85), (66, 0x84)])
+async def test_another_version_is_refused_in_a_frame_that_drivers_read(node, offered, answered):
+    async with two_peers(node) as (peer, _):
+        await peer.send(protocol.OptionsMessage(), offered)
+        version, opcode, body = await peer.receive()
+    assert (version, opcode) == (answered, Opcode.ERROR)
+    assert b"Invalid or unsupported protocol version" in body
 
 
 async def test_the_own_user_must_log_in_and_a_wrong_password_is_refused(node):

@@ -132,6 +132,17 @@ async def test_the_admin_of_a_table_drops_its_indexes_and_no_others(node):
     assert "does not exist" in (await node.refusal("DROP INDEX by_v")).message
 
 
+@pytest.mark.parametrize(
+    ("table", "columns"),
+    [
+        ("functions", "function_name, argument_types, argument_names, body, called_on_null_input, language"),
+        ("aggregates", "aggregate_name, argument_types, final_func, initcond, state_func, state_type"),
+    ],
+)
+async def test_the_empty_schema_tables_have_the_columns_that_gocql_selects(node, table, columns):
+    assert await node.run(f"SELECT keyspace_name, return_type, {columns} FROM system_schema.{table}") == []
+
+
 async def test_the_first_keyspace_waits_for_the_end_of_a_rolling_upgrade():
     node = Node(is_upgraded=lambda feature: False)
     assert "restart --rolling" in (await node.refusal(KEYSPACE)).message
