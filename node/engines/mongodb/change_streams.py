@@ -22,6 +22,7 @@ from tenfold.node.engines.mongodb.cursors import BATCH_BYTES, Cursor
 from tenfold.node.engines.mongodb.language import paths, values
 from tenfold.node.engines.mongodb.language.collations import SIMPLE, Collating
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value, refuse_other_fields
+from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.values import MISSING, Document, Value
 from tenfold.node.engines.mongodb.router import Source
 from tenfold.node.engines.mongodb.transactions import read_positions
@@ -55,7 +56,8 @@ class ChangeStream:
             if options.get(option, choices[0]) not in choices:
                 raise bad_value(f"'{option}' of $changeStream must be one of {', '.join(choices)}")
         if sum(option in options for option in START_OPTIONS) > 1:
-            raise bad_value(f"$changeStream takes only one of {', '.join(START_OPTIONS)}")
+            message = f"$changeStream takes only one of {', '.join(START_OPTIONS)}"
+            raise MongoError(LocationCode.CHANGE_STREAM_SEVERAL_STARTS, message)
         self._router = context.router
         self._name = name
         self._prefix = prefix
@@ -63,6 +65,7 @@ class ChangeStream:
         self._transform = pipeline.compile_for_events(context, stages)
         self._positions: dict[int, int] = {}
         self._phase = OPEN
+        self._future_start_ms = 0
 
     async def start(self) -> None:
         """Find the starting positions. Raises MongoError."""
@@ -74,6 +77,7 @@ class ChangeStream:
             case {"startAtOperationTime": Timestamp(time=seconds, inc=increment)}:
                 time_ms = seconds * 1000 + min(max(increment - 1, 0), 1000)
                 self._positions = await read_positions(self._router, shards, time_ms)
+                self._future_start_ms = time_ms if time_ms > time.time() * 1000 else 0
             case {"startAtOperationTime": _}:
                 raise MongoError(ErrorCode.TYPE_MISMATCH, "'startAtOperationTime' must be a timestamp")
             case _:
@@ -103,6 +107,8 @@ class ChangeStream:
             ends = await read_positions(self._router, self._positions)
             behind = [shard for shard, position in self._positions.items() if position != ends[shard]]
             async for change in self._next_changes(behind, memory):
+                if change.time_ms < self._future_start_ms:
+                    continue
                 if self._name and change.revision.kind == MongoRevision.DROP:
                     self._phase = DROPPED
                 yield await self._encode(change.time_ms, await self._describe(change))
@@ -189,6 +195,10 @@ def describe_update(before: Document, after: Document, assigned_paths: Sequence[
         changed_count = sum(map(operator.ne, old, new))
         return changed_count == 0 if len(old) < len(new) else changed_count <= 1 or pattern(path) not in selected
 
+    def is_padding(item: Value, path: paths.Path) -> bool:
+        """Return whether a new element is a null that only fills the gap before an assigned position."""
+        return item is None and pattern(path) in assigned and ".".join(path) not in assigned_paths
+
     def compare(old: Value, new: Value, path: paths.Path) -> None:
         if new is MISSING:
             description["removedFields"].append(".".join(path))
@@ -199,7 +209,11 @@ def describe_update(before: Document, after: Document, assigned_paths: Sequence[
                 compare(old.get(name, MISSING), new.get(name, MISSING), (*path, name))
         elif type(old) is type(new) is list and pattern(path) not in assigned and is_by_element(old, new, path):
             for position, item in enumerate(new):
-                compare(old[position] if position < len(old) else MISSING, item, (*path, str(position)))
+                element = (*path, str(position))
+                if position < len(old):
+                    compare(old[position], item, element)
+                elif not is_padding(item, element):
+                    compare(MISSING, item, element)
         else:
             description["updatedFields"][".".join(path)] = new
 

@@ -157,9 +157,9 @@ class TransactionView(Collection):
         self._require_unreserved(key)
         for entry, holder in list(self.entries(key, key + AFTER_ALL, backward=False)):
             if holder != record:
-                self._require_writable(holder)
                 if self.read_entry(index, entry, holder) is not None:
-                    return True
+                    return True  # As in MongoDB, a key in the snapshot is a duplicate, whatever has happened since.
+                self._require_writable(holder)
         return False
 
     def store(

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.node.engines.mongodb.cursors import is_change_stream
 from tenfold.node.engines.mongodb.language.collations import Collating
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError
 from tenfold.node.engines.mongodb.language.values import Document
@@ -83,10 +84,13 @@ def add_retry_label(command: Command, error: MongoError) -> None:
     `UnknownTransactionCommitResult`.
     """
     is_unavailable = error.code in UNAVAILABLE_CODES and command.name not in TRANSACTION_COMMANDS
+    cursor_id = command.document.get("getMore")
     if command.is_in_transaction and (is_unavailable or error.code in TRANSIENT_CODES):
         error.details["errorLabels"] = ["TransientTransactionError"]
-    elif command.name == "getMore" and is_unavailable:
+    elif is_unavailable and isinstance(cursor_id, int) and is_change_stream(cursor_id):
         error.details["errorLabels"] = ["ResumableChangeStreamError"]
+    elif error.code in (ErrorCode.CHANGE_STREAM_FATAL_ERROR, ErrorCode.CHANGE_STREAM_HISTORY_LOST):
+        error.details["errorLabels"] = ["NonResumableChangeStreamError"]
 
 
 async def commit_transaction(command: Command) -> Document:

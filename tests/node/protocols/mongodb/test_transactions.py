@@ -5,14 +5,18 @@ import datetime
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from bson import Timestamp
 from pymongo.errors import DuplicateKeyError, OperationFailure
+from pymongo.read_concern import ReadConcern
 
 from tenfold.node.engines.mongodb import changes, maintenance, sessions, staging
+from tenfold.node.engines.mongodb.cursors import Cursors
 from tenfold.node.engines.mongodb.language import values
+from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError
 from tenfold.node.engines.mongodb.router import Router
 from tenfold.node.protocols.mongodb import trace
 from tenfold.node.protocols.mongodb.command import Command
@@ -216,8 +220,9 @@ def test_history_that_was_trimmed_is_reported(pair, session, monkeypatch):
         monkeypatch.setattr(changes, "LOG_BYTES", -changes.TRIM_STEP_BYTES - 1)
         increment(pair * 3)
         assert_transient(lambda: numbers(pair, session), "SnapshotTooOld")
-        with pytest.raises(OperationFailure, match="ChangeStreamHistoryLost"):
+        with pytest.raises(OperationFailure, match="ChangeStreamHistoryLost") as raised:
             stream.next()
+        assert raised.value.has_error_label("NonResumableChangeStreamError")
 
 
 def test_new_features_are_refused_during_an_upgrade(world, things, session, monkeypatch):
@@ -280,3 +285,46 @@ def test_a_stream_starts_at_a_time_and_looks_up_the_current_document(pair, monke
     increment([first] * 3)
     event = first.watch(start_at_operation_time=Timestamp(4_000_000_001, 1), full_document="updateLookup").next()
     assert (event["updateDescription"]["updatedFields"], event["fullDocument"]["n"]) == ({"n": 2}, 3)
+
+
+def test_a_key_in_the_snapshot_is_a_duplicate_even_after_its_deletion(pair, session):
+    things, _ = pair
+    things.find_one(session=session)
+    things.delete_one({"_id": 1})
+    with pytest.raises(DuplicateKeyError):
+        things.insert_one({"_id": 1}, session=session)
+
+
+@pytest.mark.parametrize("level", ["linearizable", "available"])
+def test_a_transaction_may_have_a_read_concern_that_mongod_refuses(client, pair, level):
+    with client.start_session() as session, session.start_transaction(ReadConcern(level)):
+        assert numbers(pair[:1], session) == [0]
+        increment(pair)
+        assert numbers(pair, session) == [0, 0]
+
+
+def test_a_stream_that_starts_in_the_future_skips_earlier_events(things):
+    with things.watch(start_at_operation_time=Timestamp(2**32 - 1, 1), max_await_time_ms=1) as stream:
+        things.insert_one({})
+        assert stream.try_next() is None
+
+
+def test_the_nulls_before_an_assigned_element_are_not_reported(things):
+    things.insert_one({"list": [1]})
+    with things.watch() as stream:
+        things.update_one({}, {"$set": {"list.3": 2}})
+        assert stream.next()["updateDescription"]["updatedFields"] == {"list.3": 2}
+
+
+@pytest.mark.parametrize(("stages", "labels"), [([], None), ([{"$changeStream": {}}], ["ResumableChangeStreamError"])])
+def test_only_the_cursor_of_a_change_stream_is_resumable(client, things, monkeypatch, stages, labels):
+    async def fail(*_):
+        raise MongoError(ErrorCode.HOST_UNREACHABLE, "no leader")
+
+    things.insert_one({})
+    with client.start_session() as session:
+        send = partial(things.database.command, session=session, check=False)
+        cursor = send("aggregate", things.name, pipeline=stages, cursor={"batchSize": 0})["cursor"]
+        monkeypatch.setattr(Cursors, "advance_own", fail)
+        reply = send("getMore", cursor["id"], collection=things.name)
+    assert (reply["codeName"], reply.get("errorLabels")) == ("HostUnreachable", labels)
