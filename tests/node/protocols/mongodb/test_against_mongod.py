@@ -5,8 +5,6 @@ Documents are compared with their types and the order of their fields. MONGODB_S
 
 import os
 import shutil
-import socket
-import subprocess
 from contextlib import ExitStack
 from itertools import zip_longest
 
@@ -18,19 +16,13 @@ from pymongo.read_concern import ReadConcern
 from tests.node.protocols.mongodb import written
 from tests.node.protocols.mongodb.generated import PATHS, Generator
 from tests.node.protocols.mongodb.mongo_world import MongoWorld
+from tests.node.protocols.mongodb.mongod import CLIENT_OPTIONS, running_mongod
 from tests.node.protocols.mongodb.written import aggregate, find, index, insert, update
 
 pytestmark = pytest.mark.long
 
 SEEDS = range(int(os.environ.get("MONGODB_SEEDS", "2")))
 COMPARED_FIELDS = ("ok", "code", "n", "nModified", "upserted", "value", "values", "lastErrorObject", "numIndexesAfter")
-CLIENT_OPTIONS = {"datetime_conversion": "DATETIME_MS", "serverSelectionTimeoutMS": 120_000}
-
-
-def initiate_replica_set(port):
-    """Make mongod a replica set of one, because a standalone server has neither transactions nor change streams."""
-    with MongoClient("127.0.0.1", port, directConnection=True, **CLIENT_OPTIONS) as client:
-        client.admin.command("replSetInitiate", {"_id": "test", "members": [{"_id": 0, "host": f"127.0.0.1:{port}"}]})
 
 
 @pytest.fixture(scope="module")
@@ -38,17 +30,12 @@ def clients(tmp_path_factory):
     """Yield a client of Tenfold and one of mongod."""
     if shutil.which("mongod") is None:
         pytest.skip("mongod is not installed; conda-forge has it as `mongodb`")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    folder = tmp_path_factory.mktemp("mongod")
-    options = ["--dbpath", folder, "--port", str(port), "--nounixsocket", "--wiredTigerCacheSizeGB", "0.25"]
-    with subprocess.Popen(["mongod", *options, "--replSet", "test", "--logpath", folder / "log"]) as mongod:
-        try:
-            initiate_replica_set(port)
-            with MongoWorld() as world, MongoClient("127.0.0.1", port, **CLIENT_OPTIONS) as real:
-                yield world.connect(**CLIENT_OPTIONS), real
-        finally:
-            mongod.kill()
+    with (
+        running_mongod(tmp_path_factory.mktemp("mongod")) as port,
+        MongoWorld() as world,
+        MongoClient("127.0.0.1", port, **CLIENT_OPTIONS) as real,
+    ):
+        yield world.connect(**CLIENT_OPTIONS), real
 
 
 class Comparison:
