@@ -31,6 +31,15 @@ async def kill_leader(cluster):
     await cluster.kill(leaders[1])
 
 
+async def kill_each_node(cluster):
+    """Break every connection, whichever node has it: kill the nodes in turn, and restart all but the last."""
+    *others, last = cluster.nodes
+    for node in others:
+        await cluster.kill(node)
+        await cluster.up()
+    await cluster.kill(last)
+
+
 async def run_across_kill(cluster, command, kill=kill_leader, variables=None, timeout_s=TIMEOUT_S):
     """Run `command` with the cluster's variables, and await `kill(cluster)` when it is ready."""
     async with asyncio.timeout(timeout_s), started(command, cluster.env() | (variables or {})) as process:

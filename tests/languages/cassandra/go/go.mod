@@ -1,0 +1,12 @@
+module cassandra
+
+go 1.26.0
+
+require (
+	github.com/apache/cassandra-gocql-driver/v2 v2.1.2
+	quickstart v0.0.0
+)
+
+require gopkg.in/inf.v0 v0.9.1 // indirect
+
+replace quickstart => ../../quickstart

@@ -1,0 +1,10 @@
+module neo4j
+
+go 1.26.0
+
+require (
+	github.com/neo4j/neo4j-go-driver/v6 v6.0.0
+	quickstart v0.0.0
+)
+
+replace quickstart => ../../quickstart
