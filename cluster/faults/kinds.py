@@ -133,8 +133,8 @@ class Kind(StrEnum):
         title="Lost replies",
         summary="Execute requests, then drop the connection instead of replying.\n\n"
         "This finds retries that are not idempotent.",
-        meaning="The request took effect, but the connection closed before the reply. A client that retries applies "
-        "it twice, unless the request is idempotent.",
+        meaning="The request took effect, but the client got a closed connection or a timeout. A client that retries "
+        "applies it twice, unless the request is idempotent.",
         clause="its reply is lost",
         remedy="Make the write idempotent, with an idempotency key or a condition that recognises its first attempt.",
         fails_request=True,
