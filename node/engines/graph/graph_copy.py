@@ -27,7 +27,7 @@ from tenfold.node.engines.graph.entities import (
 from tenfold.node.engines.graph.entity_table import EntityTable, IdIndex
 from tenfold.node.engines.graph.errors import GraphError, Status
 from tenfold.node.engines.graph.values import encoding
-from tenfold.node.engines.graph.values.types import Entity, Node, Path, Relationship, Value, check_property
+from tenfold.node.engines.graph.values.types import Entity, Node, Path, Relationship, Value, to_property
 
 ENTITY_TYPES = {EntityKind.NODE: Node, EntityKind.RELATIONSHIP: Relationship}
 Adjacency = defaultdict[int, IdIndex[str]]
@@ -177,17 +177,16 @@ class GraphCopy:
         self.update_properties(relationship, properties)
         return relationship
 
-    def update_properties(self, entity: Entity, updates: Mapping[str, Value]) -> None:
-        """Set properties, and remove those whose value is null."""
+    def update_properties(self, entity: Entity, updates: Mapping[str, Value], *, counts_all: bool = False) -> None:
+        """Set properties, and remove those whose value is null. `counts_all` also counts the nulls of absent ones."""
         entity.require_present()
         properties = dict(entity.properties)
         count = 0
         for key, value in updates.items():
             if value is not None:
-                check_property(key, value)
-                properties[key] = value
+                properties[key] = to_property(key, value)
                 count += 1
-            elif properties.pop(key, None) is not None:
+            elif properties.pop(key, None) is not None or counts_all:
                 count += 1
         if count:
             self._before_write(entity, "properties-set", count)

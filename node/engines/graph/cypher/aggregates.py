@@ -98,7 +98,9 @@ class Distinct:
         return self._inner.result()
 
 
-def _deviation(measure: Callable[[list[float]], float], values: list[Value]) -> float:
+def _deviation(measure: Callable[[list[float]], float], values: list[Value]) -> float | None:
+    if not values:
+        return None
     numbers = [require(value, NUMBER, "a standard deviation") for value in values]
     if not all(map(math.isfinite, numbers)):
         return math.nan
@@ -120,7 +122,10 @@ def _percentile(pairs: list[Value], *, interpolates: bool) -> Value:
         return numbers[max(math.ceil(fraction * len(numbers)) - 1, 0)]
     position = fraction * (len(numbers) - 1)
     below, above = numbers[math.floor(position)], numbers[math.ceil(position)]
-    return float(below if below == above else below + (above - below) * (position % 1))
+    weight = position % 1
+    if weight == 0:
+        return below
+    return float(below if below == above else below * (1 - weight) + above * weight)
 
 
 PERCENTILES = {

@@ -94,10 +94,12 @@ class ExpressionParser(Cursor, ABC):
             return Operator("IS NOT NULL", (left,))
         symbol = self.advance().key
         if symbol in ("IS", "::"):
-            self.accept("NOT")
+            is_negated = self.accept("NOT")
             if symbol == "::" or self.accept_any("::", "TYPED", "NORMALIZED", "NFC", "NFD", "NFKC", "NFKD"):
                 raise unsupported("A type or normalization predicate")
-            raise self.unexpected("NULL")
+            if is_negated:
+                raise self.unexpected("NULL")
+            return syntax.HasLabels(left, self._labels())
         if symbol in ("STARTS", "ENDS"):
             self.expect("WITH")
             symbol += " WITH"
@@ -284,6 +286,8 @@ class ExpressionParser(Cursor, ABC):
             call = syntax.FunctionCall(name, (literal(True),))
         else:
             is_distinct = self.accept("DISTINCT")
+            if self.is_at("ALL") and self.peek(1).kind != "symbol" and self.peek(1).key not in PRECEDENCES:
+                self.advance()  # ALL is the default. Before a symbol or an operator, it is a function or a variable.
             call = syntax.FunctionCall(name, () if self.is_at(")") else self.separated(self.expression), is_distinct)
         self.expect(")")
         return call

@@ -58,6 +58,14 @@ def compile_condition(expression: Expression, scope: Scope, user: str = "WHERE")
     return compile_typed(expression, scope, (bool,), user)
 
 
+def _compile_list(expression: Expression, scope: Scope, user: str) -> Evaluate:
+    """Compile a list. As in Neo4j, another value that turns up at run time counts as a list of itself."""
+    evaluate = compile_expression(expression, scope)
+    if check_type(expression, scope, (list,), user):
+        return evaluate
+    return lambda row: value if (value := evaluate(row)) is None or type(value) is list else [value]
+
+
 def check_type(expression: Expression, scope: Scope, expected: Types, user: str) -> bool:
     """Return whether an expression is sure to have one of the types. Raises GraphError if it is sure not to."""
     actual = static_type(expression, scope)
@@ -123,6 +131,8 @@ def _parameter(expression: syntax.Parameter, scope: Scope) -> Evaluate:
 
 @_compile.register
 def _variable(expression: syntax.Variable, scope: Scope) -> Evaluate:
+    if expression.name not in scope.variables and expression.name.upper() in ("INF", "INFINITY", "NAN"):
+        return _constant(float(expression.name))
     scope.type_of(expression.name)
     return itemgetter(expression.name)
 
@@ -197,7 +207,7 @@ def _operator(expression: syntax.Operator, scope: Scope) -> Evaluate:
 
 def compile_in_list(expression: Expression, scope: Scope) -> Evaluate:
     """Compile the list after IN. It stays the same object while its inputs do, so it is built and hashed once."""
-    evaluate = compile_typed(expression, scope, (list,), "IN")
+    evaluate = _compile_list(expression, scope, "IN")
     if isinstance(expression, syntax.Variable | syntax.Parameter) or is_volatile(expression):
         return evaluate
     names = [*(syntax.mentioned_variables(expression) & scope.variables.keys()), *scope.computed.values()]
@@ -317,7 +327,7 @@ def compile_call(function: Function, call: syntax.FunctionCall, scope: Scope) ->
 
 def _iterate(variable: str, source: Expression, scope: Scope, finish: Callable[[Iterator[Row]], Value]) -> Evaluate:
     """Return an expression that applies `finish` to a row for each element of a list, and is null for null."""
-    elements = compile_typed(source, scope, (list,), f"`{variable} IN`")
+    elements = _compile_list(source, scope, f"`{variable} IN`")
 
     def evaluate(row: Row) -> Value:
         values = elements(row)
@@ -353,7 +363,7 @@ def _quantifier(expression: syntax.Quantifier, scope: Scope) -> Evaluate:
 @_compile.register
 def _reduce(expression: syntax.Reduce, scope: Scope) -> Evaluate:
     initial = compile_expression(expression.initial, scope)
-    source = compile_typed(expression.source, scope, (list,), "reduce()")
+    source = _compile_list(expression.source, scope, "reduce()")
     step = compile_expression(expression.step, scope.shadow({expression.accumulator: None, expression.variable: None}))
 
     def evaluate(row: Row) -> Value:

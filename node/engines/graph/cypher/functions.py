@@ -44,6 +44,10 @@ STRING = (str,)
 LIST = (list,)
 MOMENT = (Moment,)
 NUMERIC_TEXT = re.compile(r"[-+]?(?:(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d{1,9})?|NaN|Infinity)", re.ASCII)
+WHITESPACE = "\t\n\v\f\r\x1c\x1d\x1e\x1f \u1680\u2028\u2029\u205f\u3000" + "".join(
+    chr(code) for code in range(0x2000, 0x200B) if code != 0x2007
+)
+"""Java's, which unlike Python's has no non-breaking spaces."""
 ROUNDING_MODES = ("UP", "DOWN", "CEILING", "FLOOR", "HALF_UP", "HALF_DOWN", "HALF_EVEN")
 FLOAT_DIGITS_MAX = 400
 """No float is written with more digits before or after its decimal point."""
@@ -68,7 +72,7 @@ def is_volatile(tree: syntax.Tree) -> bool:
 
 def _labels(node: Node) -> list[str]:
     node.require_present()
-    return sorted(node.labels)
+    return list(node.labels)
 
 
 def _start_node(graph: GraphCopy, relationship: Relationship) -> Node:
@@ -105,17 +109,20 @@ def _to_boolean(value: str | int) -> bool | None:
 
 def _to_float(value: str | float) -> float | None:
     if isinstance(value, str):
-        return float(value.strip()) if NUMERIC_TEXT.fullmatch(value.strip()) else None
+        text = re.sub(r"(?<=[0-9.])[fFdD]$", "", value.strip())  # Java's parser allows the suffix of a literal.
+        return float(text) if NUMERIC_TEXT.fullmatch(text) else None
     return float(value)
 
 
 def _to_integer(value: str | float) -> int | None:
-    approximation = _to_float(value)
-    if approximation is None or math.isnan(approximation):
+    """Convert as Neo4j does: a float like Java's cast, which saturates, and a string only if it is just a number."""
+    if not isinstance(value, str):
+        return 0 if math.isnan(value) else int(max(limits.INTEGER_MIN, min(value, limits.INTEGER_MAX)))
+    if not NUMERIC_TEXT.fullmatch(value) or not (number := decimal.Decimal(value)).is_finite():
         return None
-    if math.isinf(approximation):
-        raise limits.integer_overflow()
-    return check_integer(int(decimal.Decimal(value)))
+    if not limits.INTEGER_MIN <= number <= limits.INTEGER_MAX:
+        raise GraphError(Status.TYPE_ERROR, "toInteger() got a number that does not fit in 64 bits")
+    return int(number)
 
 
 def _convert_or_null(conversion: Function, value: Value) -> Value:
@@ -148,6 +155,10 @@ def _substring(text: str, start: int, length: int = limits.INTEGER_MAX) -> str:
     if start < 0 or length < 0:
         raise argument_error("the start and the length of a substring cannot be negative")
     return text[start : start + length]
+
+
+def _trim(strip: Callable[[str, str], str]) -> Callable[..., str]:
+    return lambda text, characters=WHITESPACE: strip(text, characters)
 
 
 def _right(text: str, length: int) -> str:
@@ -250,10 +261,10 @@ FUNCTIONS: Mapping[str, Function] = {
     **dict.fromkeys(("tolower", "lower"), Function(str.lower, (STRING,), str)),
     **dict.fromkeys(("toupper", "upper"), Function(str.upper, (STRING,), str)),
     **dict.fromkeys(("char_length", "character_length"), Function(len, (STRING,), int)),
-    "trim": Function(str.strip, (STRING,), str),
-    "btrim": Function(str.strip, (STRING, STRING), str, optional_count=1),
-    "ltrim": Function(str.lstrip, (STRING, STRING), str, optional_count=1),
-    "rtrim": Function(str.rstrip, (STRING, STRING), str, optional_count=1),
+    "trim": Function(_trim(str.strip), (STRING,), str),
+    "btrim": Function(_trim(str.strip), (STRING, STRING), str, optional_count=1),
+    "ltrim": Function(_trim(str.lstrip), (STRING, STRING), str, optional_count=1),
+    "rtrim": Function(_trim(str.rstrip), (STRING, STRING), str, optional_count=1),
     "replace": Function(str.replace, (STRING, STRING, STRING), str),
     "substring": Function(_substring, (STRING, INTEGER, INTEGER), str, optional_count=1),
     "left": Function(lambda text, length: _substring(text, 0, length), (STRING, INTEGER), str),
@@ -263,7 +274,9 @@ FUNCTIONS: Mapping[str, Function] = {
     "sign": Function(lambda number: (number > 0) - (number < 0), (NUMBER,), int),
     "round": Function(_round, (NUMBER, INTEGER, STRING), float, optional_count=2),
     "isnan": Function(math.isnan, (NUMBER,), bool),
-    **{name: _real(getattr(math, name)) for name in ("ceil", "floor", "sqrt", "exp", "log", "log10")},
+    **{name: _real(getattr(math, name)) for name in ("sqrt", "exp", "log", "log10")},
+    "ceil": _real(lambda number: math.copysign(math.ceil(number), number)),
+    "floor": _real(lambda number: math.copysign(math.floor(number), number)),
     **{
         name: _real(getattr(math, name)) for name in ("sin", "cos", "tan", "asin", "acos", "atan", "degrees", "radians")
     },

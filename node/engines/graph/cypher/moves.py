@@ -13,7 +13,7 @@ from tenfold.node.engines.graph.cypher.scope import Evaluate, Row
 from tenfold.node.engines.graph.cypher.seeks import Seek
 from tenfold.node.engines.graph.cypher.syntax import Direction, Shortest
 from tenfold.node.engines.graph.cypher.traversal import ShortestPaths, Steps, Trail
-from tenfold.node.engines.graph.errors import GraphError
+from tenfold.node.engines.graph.errors import GraphError, Status
 from tenfold.node.engines.graph.values.types import Entity, Relationship
 
 Names = frozenset[str]
@@ -264,9 +264,19 @@ class ExpandShortest(Expand):
                     yield from rows
                 return
 
+    def _refuse_cycle(self, row: Row) -> None:
+        """Raise GraphError if a trail leads from the source back to it, because the search would miss that."""
+        start = row[self._source].id
+        is_directed = self._neighbours.direction is not Direction.BOTH
+        if start in traversal.reachable(self._steps(row), start, 1, self._most, is_directed=is_directed):
+            message = "the start and end nodes of a shortest path are the same; exclude that with WHERE, or use *0.."
+            raise GraphError(Status.EXECUTION_FAILED, message)
+
     def _trails_by_length(self, row: Row) -> Iterator[Iterator[Trail]]:
         """Yield the shortest trails and then, by iterative deepening, those of each greater length."""
         source, target = row[self._source], row[self._target]
+        if source is target and self._least > 0:
+            self._refuse_cycle(row)
         search: ShortestPaths = self._search(row)
         distance = search.distance(target.id)
         if distance is None or distance < self._least or not _passes(self._filters, row, None, source):

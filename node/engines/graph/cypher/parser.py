@@ -21,7 +21,13 @@ REFUSED_CLAUSES = {
 }
 ADMINISTRATION = ("ALTER", "DENY", "DROP", "GRANT", "RENAME", "REVOKE", "SHOW", "START", "STOP", "TERMINATE")
 LISTINGS = {"INDEX": "INDEXES", "INDEXES": "INDEXES", "CONSTRAINT": "CONSTRAINTS", "CONSTRAINTS": "CONSTRAINTS"}
+REFUSED_COLUMNS = frozenset(
+    ("id", "indexProvider", "lastRead", "readCount", "trackedSince", "options", "failureMessage", "createStatement")
+)
 PROCEDURE_RESULT = Projection("RESULT", has_star=True)
+LISTING_RESULT = Projection(
+    "RESULT", tuple(syntax.Item(syntax.Variable(name), name) for name in syntax.LISTING_COLUMNS)
+)
 
 
 def parse(text: str) -> syntax.Statement:
@@ -68,9 +74,14 @@ class Parser(ExpressionParser):
         call = syntax.CallProcedure(f"SHOW {LISTINGS[self.advance().key]}")
         if self.accept("YIELD"):
             selection = self._projection("YIELD")
+            default_result = PROCEDURE_RESULT
         else:
             selection = Projection("YIELD", has_star=True, condition=self.where())
-        result = self._projection("RETURN") if self.accept("RETURN") else PROCEDURE_RESULT
+            default_result = LISTING_RESULT
+        aliases = {item.name for item in selection.items if item.expression != syntax.Variable(item.name)}
+        if refused := REFUSED_COLUMNS & (syntax.mentioned_variables(selection) - aliases):
+            raise unsupported(f"The column {min(refused)} of {call.name}")
+        result = self._projection("RETURN") if self.accept("RETURN") else default_result
         return syntax.Query(((call, selection, result),))
 
     def query(self) -> syntax.Query:

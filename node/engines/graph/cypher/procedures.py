@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import NamedTuple
 
 from tenfold.node.engines.graph.cypher import schema
@@ -47,8 +46,8 @@ PROCEDURES = {
     "db.ping": Procedure(("success",), Function(lambda: [[True]])),
     # An index can be used as soon as it is declared, so there is nothing to wait for.
     "db.awaitIndexes": Procedure((), Function(lambda timeout_s=0: [[]], (INTEGER,), optional_count=1)),
-    "SHOW INDEXES": Procedure(schema.COLUMNS, _of_graph(partial(schema.list_rules, "index"))),
-    "SHOW CONSTRAINTS": Procedure(schema.COLUMNS, _of_graph(partial(schema.list_rules, "constraint"))),
+    "SHOW INDEXES": Procedure(schema.INDEX_COLUMNS, _of_graph(schema.list_indexes)),
+    "SHOW CONSTRAINTS": Procedure(schema.CONSTRAINT_COLUMNS, _of_graph(schema.list_constraints)),
 }
 
 

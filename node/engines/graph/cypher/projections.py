@@ -18,9 +18,9 @@ from tenfold.node.engines.graph.cypher.expressions import (
 from tenfold.node.engines.graph.cypher.functions import is_volatile
 from tenfold.node.engines.graph.cypher.scope import Evaluate, Row, Scope
 from tenfold.node.engines.graph.cypher.syntax import Expression, Item, Variable
-from tenfold.node.engines.graph.errors import syntax_error
+from tenfold.node.engines.graph.errors import GraphError, Status, syntax_error
 from tenfold.node.engines.graph.values.comparison import group_key, sort_key
-from tenfold.node.engines.graph.values.types import MAP_LIKE
+from tenfold.node.engines.graph.values.types import MAP_LIKE, NUMBER
 
 SORT_BATCH_ROWS = 10_000
 """ORDER BY with LIMIT drops the rows past the limit after each batch, which bounds its memory."""
@@ -201,5 +201,7 @@ def row_count(expression: Expression, keyword: str, scope: Scope) -> int:
         raise syntax_error(f"{keyword} cannot depend on a variable")
     count = compile_expression(expression, Scope(scope.context))({})
     if type(count) is not int or count < 0:
-        raise syntax_error(f"{keyword} must be an integer that is not negative")
+        status = Status.ARGUMENT_ERROR if type(count) in NUMBER else Status.TYPE_ERROR
+        message = f"{keyword} must be an integer that is not negative"
+        raise syntax_error(message) if isinstance(expression, syntax.Literal) else GraphError(status, message)
     return count

@@ -10,13 +10,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from tenfold.node.engines.graph.cypher.syntax import SchemaCommand
+from tenfold.node.engines.graph.cypher.syntax import LISTING_COLUMNS, SchemaCommand
 from tenfold.node.engines.graph.entities import RELATIONSHIP_RULE_PREFIX, SchemaRule
 from tenfold.node.engines.graph.errors import GraphError, Status
 from tenfold.node.engines.graph.graph_copy import GraphCopy
 from tenfold.node.engines.graph.values.types import Entity, Node, Relationship, Value, to_string
 
-COLUMNS = ("name", "type", "entityType", "labelsOrTypes", "properties")
+INDEX_COLUMNS = (*LISTING_COLUMNS, "state", "populationPercent", "owningConstraint")
+CONSTRAINT_COLUMNS = (*LISTING_COLUMNS, "ownedIndex", "propertyType")
 LISTED_TYPES = {
     "UNIQUE": "UNIQUENESS",
     "NOT_NULL": "NODE_PROPERTY_EXISTENCE",
@@ -60,7 +61,10 @@ def _create(graph: GraphCopy, command: SchemaCommand) -> None:
     rule = SchemaRule(name, command.kind, command.type, command.label, msgspec.json.encode(command.keys).decode())
     if rule.kind == "constraint":
         table = graph.table(_entity_type(rule))
-        _check(graph, rule, map(table.by_id.get, table.by_label.ids(rule.label)))
+        try:
+            _check(graph, rule, map(table.by_id.get, table.by_label.ids(rule.label)))
+        except GraphError as violation:
+            raise GraphError(Status.CONSTRAINT_CREATION_FAILED, violation.message) from None
     graph.set_rules([*graph.rules, rule], f"{PLURALS[rule.kind]}-added")
 
 
@@ -68,12 +72,21 @@ def _drop(graph: GraphCopy, command: SchemaCommand, rule: SchemaRule | None) -> 
     if rule is not None and rule.kind == command.kind:
         graph.set_rules(set(graph.rules) - {rule}, f"{PLURALS[rule.kind]}-removed")
     elif not command.is_conditional:
-        status = Status.INDEX_NOT_FOUND if command.kind == "index" else Status.CONSTRAINT_NOT_FOUND
+        status = Status.INDEX_DROP_FAILED if command.kind == "index" else Status.CONSTRAINT_DROP_FAILED
         raise GraphError(status, f"there is no {command.kind} {command.name or 'with this definition'}")
 
 
-def list_rules(kind: str, graph: GraphCopy) -> list[list[Value]]:
-    return [_describe(rule) for rule in graph.rules if rule.kind == kind]
+def list_indexes(graph: GraphCopy) -> list[list[Value]]:
+    """Return the declared indexes. Those that Neo4j creates for lookups and constraints are not listed."""
+    return [[*_describe(rule), "ONLINE", 100.0, None] for rule in graph.rules if rule.kind == "index"]
+
+
+def list_constraints(graph: GraphCopy) -> list[list[Value]]:
+    return [[*_describe(rule), _owned_index(rule), None] for rule in graph.rules if rule.kind == "constraint"]
+
+
+def _owned_index(constraint: SchemaRule) -> str | None:
+    return None if constraint.type.endswith("NOT_NULL") else constraint.name
 
 
 def _describe(rule: SchemaRule) -> list[Value]:

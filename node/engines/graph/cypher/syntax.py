@@ -7,6 +7,9 @@ from enum import Enum
 
 import msgspec
 
+LISTING_COLUMNS = ("name", "type", "entityType", "labelsOrTypes", "properties")
+"""What SHOW INDEXES and SHOW CONSTRAINTS return without YIELD. Programs may read these by position."""
+
 
 class Tree(msgspec.Struct, frozen=True):
     """Any part of a statement."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import groupby
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from tenfold.node.engines.graph.cypher.patterns import Pattern
 from tenfold.node.engines.graph.cypher.planner import Matcher
 from tenfold.node.engines.graph.cypher.scope import Evaluate, Row, Scope
 from tenfold.node.engines.graph.cypher.traversal import Neighbours
-from tenfold.node.engines.graph.errors import GraphError, Status, syntax_error
+from tenfold.node.engines.graph.errors import GraphError, Status, argument_error, syntax_error
 from tenfold.node.engines.graph.values.comparison import equals
 from tenfold.node.engines.graph.values.types import (
     ENTITY,
@@ -98,9 +99,7 @@ class Creator:
         def create(row: Row) -> Relationship:
             for name in (start, end):
                 if require(row[name], (Node,), self._keyword) is None:
-                    raise GraphError(
-                        Status.SEMANTIC_ERROR, f"a relationship cannot be created, because `{name}` is null"
-                    )
+                    raise argument_error(f"a relationship cannot be created, because `{name}` is null")
             return self._graph.create_relationship(row[start], row[end], type_name, properties(row))
 
         return self._add_step(element.name, Relationship, create)
@@ -174,11 +173,11 @@ def compile_merge(clause: syntax.Merge, scope: Scope) -> RowClause:
 
 def compile_set(clause: syntax.Set, scope: Scope) -> RowClause:
     steps = []
-    for assignment in clause.assignments:
-        types = (Node,) if isinstance(assignment, syntax.SetLabels) else ENTITY
-        steps.append(
-            (compile_typed(assignment.subject, scope, types, "SET or REMOVE"), _compile_assignment(assignment, scope))
-        )
+    for _, run in groupby(clause.assignments, _simultaneous_subject):
+        assignments = list(run)
+        types = (Node,) if isinstance(assignments[0], syntax.SetLabels) else ENTITY
+        subject = compile_typed(assignments[0].subject, scope, types, "SET or REMOVE")
+        steps.append((subject, _compile_assignments(assignments, scope)))
 
     def apply(row: Row) -> list[Row]:
         for subject, assign in steps:
@@ -189,21 +188,34 @@ def compile_set(clause: syntax.Set, scope: Scope) -> RowClause:
     return RowClause(apply, scope)
 
 
-def _compile_assignment(assignment: syntax.Assignment, scope: Scope) -> Callable[[Value, Row], None]:
+def _simultaneous_subject(assignment: syntax.Assignment) -> object:
+    """Return a key that adjacent items share if their values are computed first: `a.x = a.y, a.y = a.x` swaps."""
+    is_named_property = isinstance(assignment, syntax.SetProperty) and isinstance(assignment.key, syntax.Literal)
+    return assignment.subject if is_named_property else object()
+
+
+def _compile_assignments(assignments: list[syntax.Assignment], scope: Scope) -> Callable[[Value, Row], None]:
+    """Compile one item of SET, or several that set properties of one entity."""
     graph = scope.context.graph
-    if isinstance(assignment, syntax.SetLabels):
-        return lambda node, row: graph.update_labels(node, assignment.labels, is_removal=assignment.is_removal)
-    value = compile_expression(assignment.value, scope)
-    if isinstance(assignment, syntax.SetProperty):
-        key = compile_expression(assignment.key, scope)
-        return lambda entity, row: graph.update_properties(entity, {_as_key(key(row)): value(row)})
+    first = assignments[0]
+    if isinstance(first, syntax.SetLabels):
+        return lambda node, row: graph.update_labels(node, first.labels, is_removal=first.is_removal)
+    if isinstance(first, syntax.SetProperty):
+        entries = [
+            (compile_expression(assignment.key, scope), compile_expression(assignment.value, scope))
+            for assignment in assignments
+            if isinstance(assignment, syntax.SetProperty)
+        ]
+        return lambda entity, row: graph.update_properties(
+            entity, {_as_key(key(row)): value(row) for key, value in entries}
+        )
+    compute = compile_expression(first.value, scope)
 
     def set_all(entity: Value, row: Row) -> None:
-        source = value(row)
-        if not assignment.keeps_others:
-            graph.update_properties(entity, dict.fromkeys(entity.properties) | _as_map(source, "SET"))
-        elif source is not None:
-            graph.update_properties(entity, _as_map(source, "SET"))
+        source = compute(row)
+        if source is not None or not first.keeps_others:
+            removals = {} if first.keeps_others else dict.fromkeys(entity.properties)
+            graph.update_properties(entity, removals | _as_map(source, "SET"), counts_all=True)
 
     return set_all
 

@@ -52,11 +52,19 @@ def compare(test: Callable[[Value, Value], bool], left: Value, right: Value) -> 
     if left_type is list:
         for left_element, right_element in zip(left, right, strict=False):
             if not equals(left_element, right_element):
-                return compare(test, left_element, right_element)
+                has_nan = any(type(part) is float and math.isnan(part) for part in (left_element, right_element))
+                return None if has_nan else compare(test, left_element, right_element)
         return test(len(left), len(right))
+    if left_type is dict:
+        return compare(test, _map_as_list(left), _map_as_list(right))
     if left_type in ENTITY or (left_type is Moment and left.kind is right.kind):
         return test(sort_key(left), sort_key(right))
     return True if test(0, 0) and equals(left, right) else None
+
+
+def _map_as_list(value: dict[str, Value]) -> list[Value]:
+    keys = sorted(value)
+    return [len(keys), keys, *(value[key] for key in keys)]
 
 
 def group_key(value: Value) -> Hashable:

@@ -68,7 +68,7 @@ def _properties(entity: Node | Relationship) -> dict[str, object]:
 
 
 def _node(node: Node) -> ResultNode:
-    return ResultNode(node.id, [] if node.is_deleted else sorted(node.labels), _properties(node))
+    return ResultNode(node.id, [] if node.is_deleted else list(node.labels), _properties(node))
 
 
 def _relationship(edge: Relationship) -> ResultRelationship:

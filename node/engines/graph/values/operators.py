@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import math
 import operator
-import re
 from collections.abc import Callable, Mapping
 from fractions import Fraction
 from functools import partial
 
-from tenfold.node.engines.graph.errors import GraphError, Status, argument_error
+from tenfold.node.engines.graph.errors import GraphError, Status
 from tenfold.node.engines.graph.limits import check_integer
+from tenfold.node.engines.graph.values import java_regex
 from tenfold.node.engines.graph.values.comparison import compare, equals
 from tenfold.node.engines.graph.values.temporal import Duration, Moment, exact
 from tenfold.node.engines.graph.values.types import (
@@ -113,6 +113,12 @@ def _power(base: Value, exponent: Value) -> Value:
         return math.copysign(math.inf, base) if exponent % 2 == 1 else math.inf
 
 
+def _change_sign(value: Value) -> Value:
+    """Subtract a number from 0, as Neo4j does, so that the result is never -0.0."""
+    require(value, (*NUMBER, Duration), "the sign -")
+    return _subtract(0, value) if type(value) in NUMBER else _multiply(value, -1)
+
+
 def negate(value: Value) -> bool | None:
     return None if require(value, (bool,), "NOT") is None else not value
 
@@ -127,13 +133,6 @@ def _exclusive_or(left: Value, right: Value) -> bool | None:
 
 def _test_strings(test: Callable[[str, str], bool], left: Value, right: Value) -> bool | None:
     return test(left, right) if type(left) is str and type(right) is str else None
-
-
-def _matches(text: str, pattern: str) -> bool:
-    try:
-        return re.fullmatch(pattern, text) is not None
-    except (re.error, OverflowError, ValueError) as error:
-        raise argument_error(f"the regular expression is invalid: {error}") from None
 
 
 def get_property(subject: Value, key: str) -> Value:
@@ -176,7 +175,7 @@ PREDICATES: Mapping[str, Callable[..., bool | None]] = {
     "STARTS WITH": partial(_test_strings, str.startswith),
     "ENDS WITH": partial(_test_strings, str.endswith),
     "CONTAINS": partial(_test_strings, operator.contains),
-    "=~": partial(_test_strings, _matches),
+    "=~": partial(_test_strings, java_regex.matches),
 }
 OPERATORS: Mapping[str, Callable[..., Value]] = {
     **PREDICATES,
@@ -187,7 +186,7 @@ OPERATORS: Mapping[str, Callable[..., Value]] = {
     "/": divide,
     "%": _remainder,
     "^": _power,
-    "unary -": lambda value: _multiply(require(value, (*NUMBER, Duration), "the sign -"), -1),
+    "unary -": _change_sign,
     "unary +": lambda value: require(value, (*NUMBER, Duration), "the sign +"),
     "[]": _subscript,
     "[..]": _slice,

@@ -10,7 +10,7 @@ from fractions import Fraction
 
 import msgspec
 
-from tenfold.node.engines.graph.errors import GraphError, argument_error, unsupported
+from tenfold.node.engines.graph.errors import GraphError, Status, argument_error, unsupported
 from tenfold.node.engines.graph.limits import check_integer
 from tenfold.node.engines.graph.values.time_zones import find_zone
 
@@ -140,7 +140,7 @@ class Duration(msgspec.Struct, frozen=True, gc=False):
             parts[f"{unit}s"] = self.nanoseconds // UNIT_NS[unit]
             parts[f"{unit}sofsecond"] = fraction_ns // UNIT_NS[unit]
         if name.lower() not in parts:
-            raise argument_error(f"a duration has no component `{name}`")
+            raise GraphError(Status.TYPE_ERROR, f"a duration has no component `{name}`")
         return check_integer(parts[name.lower()])
 
     def __str__(self) -> str:
@@ -229,7 +229,7 @@ class Moment(msgspec.Struct, frozen=True, gc=False):
             parts["epochseconds"] = self.epoch_ns // SECOND_NS
             parts["epochmillis"] = self.epoch_ns // UNIT_NS["millisecond"]
         if key not in parts:
-            raise argument_error(f"a {self.kind.name.lower()} has no component `{name}`")
+            raise GraphError(Status.TYPE_ERROR, f"a {self.kind.name.lower()} has no component `{name}`")
         return parts[key]
 
     def __str__(self) -> str:

@@ -11,7 +11,7 @@ from collections import defaultdict
 from fractions import Fraction
 from itertools import pairwise
 
-from tenfold.node.engines.graph.errors import GraphError, argument_error, syntax_error
+from tenfold.node.engines.graph.errors import GraphError, Status, argument_error, syntax_error
 from tenfold.node.engines.graph.values.temporal import (
     DAY_NS,
     EPOCH,
@@ -105,7 +105,10 @@ def _parse_moment(kind: Kind, now_ns: int, text: str) -> Moment:
     digits = {**date.groupdict(), "hour": hour, "minute": minute, "second": second}
     digits["nanosecond"] = fraction and fraction.ljust(9, "0")
     components: Components = {key: int(value) for key, value in digits.items() if value}
-    moment = _from_components(kind, now_ns, components | {"timezone": offset or zone_name or "Z"})
+    try:
+        moment = _from_components(kind, now_ns, components | {"timezone": offset or zone_name or "Z"})
+    except GraphError as error:
+        raise syntax_error(error.message) if error.status is Status.ARGUMENT_ERROR else error from None
     if not (offset and zone_name and kind.has_date):
         return moment
     named = Moment.at_instant(kind, moment.epoch_ns, _parse_zone(zone_name))

@@ -8,7 +8,7 @@ from importlib.resources import files
 from io import BytesIO
 from zoneinfo import ZoneInfo
 
-from tenfold.node.engines.graph.errors import argument_error
+from tenfold.node.engines.graph.errors import syntax_error
 
 
 @cache
@@ -21,5 +21,5 @@ def load_zones() -> Mapping[str, bytes]:
 @cache
 def find_zone(name: str) -> ZoneInfo:
     if name not in load_zones():
-        raise argument_error(f"there is no time zone {name!r}")
+        raise syntax_error(f"there is no time zone {name!r}")
     return ZoneInfo.from_file(BytesIO(load_zones()[name]), name)

@@ -97,13 +97,14 @@ def properties_of(value: Entity | dict[str, Value]) -> dict[str, Value]:
     return value.properties
 
 
-def check_property(key: str, value: Value) -> None:
-    """Raise GraphError unless the value can be stored."""
+def to_property(key: str, value: Value) -> Value:
+    """Return a value as it is stored: integers in a list of floats become floats. Raises GraphError if it cannot be."""
     for element in value if type(value) is list else (value,):
         if type(element) not in STORABLE:
             allowed = "a boolean, a number, a string, a byte array, a temporal value, or a list of those"
             message = f"the property `{key}` cannot contain {TYPE_NAMES[type(element)]}; it must be {allowed}"
             raise GraphError(Status.TYPE_ERROR, message)
+    return list(map(float, value)) if type(value) is list and set(map(type, value)) == set(NUMBER) else value
 
 
 def to_string(value: Value) -> str:

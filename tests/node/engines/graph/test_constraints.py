@@ -21,7 +21,9 @@ def assert_violation(*queries):
     commit_each(*queries[:-1])
     with pytest.raises(GraphError, match="constraint u") as error:
         commit_each(*queries)
-    assert error.value.status is Status.CONSTRAINT_FAILED
+    assert error.value.status is (
+        Status.CONSTRAINT_CREATION_FAILED if "CONSTRAINT" in queries[-1] else Status.CONSTRAINT_FAILED
+    )
 
 
 @pytest.mark.parametrize(
@@ -79,7 +81,7 @@ def test_keys_and_constraints_on_relationships_hold():
         (UNIQUE, Status.EQUIVALENT_RULE_EXISTS, "An equivalent constraint already exists"),
         (UNIQUE.replace(" u ", " v "), Status.CONSTRAINT_EXISTS, "`u`"),
         (NOT_NULL, Status.CONSTRAINT_NAME_EXISTS, "`u`"),
-        ("DROP INDEX u", Status.INDEX_NOT_FOUND, "no index u"),
+        ("DROP INDEX u", Status.INDEX_DROP_FAILED, "no index u"),
         ("CREATE (:U {k: 1}), (:U {k: 1})", Status.CONSTRAINT_FAILED, "already exists with label `U`"),
     ],
 )

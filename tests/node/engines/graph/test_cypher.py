@@ -64,7 +64,7 @@ ANSWERS = {
     "UNWIND [[1], [1.0], [true]] AS l RETURN DISTINCT l": [[[1]], [[True]]],
     "RETURN toString(sqrt(-1)), toString(-1 / 0.0), toString(1e7)": [["NaN", "-Infinity", "1.0E7"]],
     "UNWIND [1.0] AS f RETURN range(0, f), round(1.25, f)": [[[0, 1], 1.3]],
-    "MATCH (a) WHERE exists((a)-[r]->(b {n: 3})) SET a += $nothing, a:A RETURN labels(a)": [[["A", "P"]]],
+    "MATCH (a) WHERE exists((a)-[r]->(b {n: 3})) SET a += $nothing, a:A RETURN labels(a)": [[["P", "A"]]],
     "MATCH (a)-->(b) WITH DISTINCT b AS a, a.n AS n WHERE a.n = 2 RETURN n": [[1]],
     "MATCH (a)-->(b) WITH b AS a, a.n AS n, count(*) AS c WHERE a.n + 0 = 2 RETURN n": [[1]],
     "MATCH (a:P) RETURN DISTINCT a.n AS a ORDER BY a.n DESC LIMIT 1": [[3]],
@@ -260,6 +260,25 @@ ANSWERS = {
     "UNWIND [1, null] AS x RETURN x + 1 > 1.5, x + 1 < 'a', x + 1 IS NULL = false, [x + 1] < [2, 0]":
         [[True, None, True, True], [None, None, False, None]],
     "MATCH (a {name: $a}) SET a.n = a.n + $one + CASE WHEN a.ok THEN 1 ELSE 0 END RETURN a.n": [[3]],
+    # Where Neo4j differs from Python, and from the obvious
+    r"RETURN 'c' =~ '[a-z&&[^b]]', 'x' =~ '[a-c[x-z]]', 'José' =~ '\\w+', 'É' =~ '(?i)é', '\r' =~ '.'":
+        [[True, True, False, False, False]],
+    r"RETURN 'é1' =~ '\\p{L}\\p{Digit}', '.' =~ '\\Q.\\E', 'aa' =~ '(?<n>a)\\k<n>', 'aB' =~ '^a(?i)b'":
+        [[True, True, True, True]],
+    r"RETURN '-' =~ '\\N{HYPHEN-MINUS}'": [[True]],
+    "MATCH (a {n: 1}) SET a.n = a.name, a.name = a.n RETURN a.n, a.name": [["A", 1]],
+    "CREATE (a {l: [1, 2.5]}) RETURN a.l": [[[1.0, 2.5]]],
+    "MATCH (a IS P) WHERE a IS P AND any(x IN a.name WHERE x = 'A') AND 1 IN a.n RETURN count(ALL a)": [[1]],
+    "RETURN {a: 1} < {a: 2}, [NaN] < [1], -Infinity < 0, ceil(-0.5), -(0.0), trim(' \\u00a0')":
+        [[True, None, True, -0.0, 0.0, "\xa0"]],
+    "RETURN toInteger(1e19), toInteger(' 1'), toFloat('1f')": [[2**63 - 1, None, 1.0]],
+    "UNWIND [1, 2, 3] AS x RETURN percentileCont(x, 0.5), stDev(null)": [[2, None]],
+    # Neo4j rejects these, but 0.4.0 answered them correctly
+    "MATCH p = shortestPath((a:P)-[*]-(b:P)) RETURN count(p)": [[6]],
+    "WITH 1 AS x RETURN COLLECT { WITH 2 AS x WITH x RETURN x } AS l, x": [[[2], 1]],
+    "WITH 1 AS x CALL (x) { WITH 2 AS x RETURN x AS y } RETURN x, y": [[1, 2]],
+    "MATCH (a) CALL { WITH a WHERE a.n = 1 RETURN a.n AS n } RETURN n": [[1]],
+    "RETURN 'aa' =~ '(?P<n>a)(?P=n)', 'aa' =~ 'a{,2}', '{a}' =~ '{a}', '[' =~ '[x[]'": [[True, True, True, True]],
     # The order of writes
     "MATCH (a:P) CREATE (:T) MERGE (t:T) RETURN count(*)": [[9]],
     "MATCH (a)-->(b {name: $c}) SET a.z = b.n DETACH DELETE b RETURN a.z": [[3]],
@@ -284,6 +303,9 @@ REFUSALS = {
     "CREATE FULLTEXT INDEX f FOR (n:P) ON EACH [n.name]": "FULLTEXT",
     "SHOW DATABASES YIELD name": "with YIELD",
     "RETURN trim(BOTH 'x' FROM $a)": "with FROM",
+    "SHOW INDEXES YIELD name, readCount": "column readCount",
+    "RETURN 'a' =~ '(?U)a'": "flag",
+    r"RETURN 'a' =~ '\\p{IsLatin}'": "IsLatin",
     "SHOW USERS": "SHOW USERS",
     "RETURN date('9999-12-31') + duration('P1D')": "year outside",
 }
@@ -297,9 +319,9 @@ ERRORS = {
     "CREATE CONSTRAINT FOR (n:D) REQUIRE n.a IS RELATIONSHIP KEY": Status.SYNTAX_ERROR,
     "CREATE TEXT INDEX FOR (n:D) ON (n.a, n.b)": Status.SYNTAX_ERROR,
     "RETURN EXISTS { CREATE () }": Status.SYNTAX_ERROR,
-    "RETURN date('2023-02-29')": Status.ARGUMENT_ERROR,
+    "RETURN date('2023-02-29')": Status.SYNTAX_ERROR,
     "RETURN date({year: 2023, hour: 1})": Status.ARGUMENT_ERROR,
-    "RETURN datetime({timezone: '../zones'})": Status.ARGUMENT_ERROR,
+    "RETURN datetime({timezone: '../zones'})": Status.SYNTAX_ERROR,
     "RETURN range(0, 9223372036854775807)": Status.LIMIT_EXCEEDED,
     "RETURN reduce(l = [], x IN range(1, 100) | [l])": Status.LIMIT_EXCEEDED,
     "MATCH (a)-->() WHERE 1 / (a.n - 1) = 1 RETURN a": Status.ARITHMETIC_ERROR,
@@ -313,13 +335,19 @@ ERRORS = {
     "MATCH (a {name: $a}) DELETE a": Status.CONSTRAINT_FAILED,
     "MATCH (a RETURN a": Status.SYNTAX_ERROR,
     "MATCH (a) RETURN b": Status.SYNTAX_ERROR,
-    "RETURN 'a' =~ '('": Status.ARGUMENT_ERROR,
+    "RETURN 'a' =~ '('": Status.SEMANTIC_ERROR,
     "MATCH (a:P) WITH a DETACH DELETE a RETURN a.name": Status.ENTITY_NOT_FOUND,
     "MATCH (a)-->(b) RETURN a {.name, friends: collect(b.name)}": Status.SYNTAX_ERROR,
     "RETURN 9223372036854775807 + 1 > 0": Status.ARITHMETIC_ERROR,
     "MATCH (a:P) WHERE a.n * 9223372036854775807 > 0 RETURN a.name": Status.ARITHMETIC_ERROR,
     "CREATE ({v: -9223372036854775807 - 2})": Status.ARITHMETIC_ERROR,
-    "RETURN toInteger(1e19)": Status.ARITHMETIC_ERROR,
+    "RETURN toInteger('9223372036854775808')": Status.TYPE_ERROR,
+    "CREATE (a)-[:R]->()-[:R]->(a) WITH a MATCH p = shortestPath((a)-[*]-(a)) RETURN p": Status.EXECUTION_FAILED,
+    r"RETURN 'a' =~ '\\x{110000}'": Status.SEMANTIC_ERROR,
+    "OPTIONAL MATCH (a:Z) CREATE (a)-[:R]->()": Status.ARGUMENT_ERROR,
+    "RETURN 1 LIMIT -$one": Status.ARGUMENT_ERROR,
+    "RETURN date().hour": Status.TYPE_ERROR,
+    "DROP CONSTRAINT absent": Status.CONSTRAINT_DROP_FAILED,
     "UNWIND [1] AS x RETURN percentileDisc(x, 1.5)": Status.ARGUMENT_ERROR,
     "MATCH (a:P) RETURN percentileDisc(a.name, 0.5)": Status.TYPE_ERROR,
     "RETURN '5' - 1": Status.TYPE_ERROR,
@@ -418,6 +446,19 @@ def test_statistics_count_each_change(copy):
     query = "MATCH (a {name: 'A'}), (c {name: 'C'}) SET a.n = 'x', a:Q DETACH DELETE c CREATE (:T {v: 1}) RETURN 1"
     expected = {"labels-added": 2, "nodes-created": 1, "nodes-deleted": 1, "properties-set": 2}
     assert execute(copy, query, {}).counters == expected | {"relationships-deleted": 1}
+
+
+def test_the_nulls_of_an_assigned_map_count_as_set_properties(copy):
+    copy.begin({})
+    assert execute(copy, "MATCH (a {n: 3}) SET a += {absent: null}", {}).counters == {"properties-set": 1}
+
+
+def test_further_columns_of_a_listing_are_returned_only_by_yield(run):
+    run("CREATE CONSTRAINT c FOR (p:P) REQUIRE p.n IS UNIQUE")
+    run("CREATE INDEX i FOR (p:P) ON (p.name)")
+    assert run("SHOW CONSTRAINTS YIELD ownedIndex") == [["c"]]
+    assert run("SHOW INDEXES YIELD name, state, owningConstraint") == [["i", "ONLINE", None]]
+    assert run("SHOW INDEXES WHERE state = 'ONLINE'") == [["i", "RANGE", "NODE", ["P"], ["name"]]]
 
 
 def test_changes_contain_strings_and_names_as_the_client_wrote_them(copy):
