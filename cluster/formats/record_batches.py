@@ -303,10 +303,15 @@ def _compress(body: bytes, codec: int) -> bytes:
         return body
     import cramjam
 
+    def compress_lz4(data: bytes) -> cramjam.Buffer:
+        compressor = cramjam.lz4.Compressor(block_linked=False)  # Kafka's Java code cannot read linked blocks.
+        compressor.compress(data)
+        return compressor.finish()
+
     compressors: dict[int, Callable[[bytes], cramjam.Buffer]] = {
         GZIP: cramjam.gzip.compress,
         SNAPPY: cramjam.snappy.compress_raw,
-        LZ4: cramjam.lz4.compress,
+        LZ4: compress_lz4,
         ZSTD: cramjam.zstd.compress,
     }
     return bytes(compressors[codec](body))

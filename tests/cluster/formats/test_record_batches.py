@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from tenfold.cluster.formats.record_batches import (
     HEADER,
+    LZ4,
     XERIAL,
     compact_batch,
     is_valid_batch,
@@ -50,6 +51,12 @@ def check_search_by_time(batch):
     for time_ms in 0, newest_ms, newest_ms + 1:
         first = next(((record.offset, record.time_ms) for record in records if record.time_ms >= time_ms), None)
         assert offset_at(batch, time_ms) == first
+
+
+def test_compaction_writes_lz4_blocks_that_java_clients_can_read():
+    batch = compact_batch(pack([(5, b"key", bytes(100_000), ())] * 3, codec=LZ4), lambda record: record.offset)
+    frame_flags = batch[HEADER.size + 4]  # after the magic number
+    assert frame_flags & 0x20, "the blocks are independent"
 
 
 def test_snappy_in_the_block_framing_of_java_clients_is_decoded():
