@@ -252,12 +252,17 @@ class ConsumerGroup:
         self._rebalancing_s = 0.0
         if self._leader_id not in self.members:
             self._leader_id = next(iter(self.members))
-        preferences = self.members[self._leader_id].protocols
-        self.protocol = next(
-            name for name in preferences if all(name in member.protocols for member in self.members.values())
-        )
+        self.protocol = self._elect_protocol()
         for member in self.members.values():
             self._reply(member, self._join_result(member.id))
+
+    def _elect_protocol(self) -> str:
+        """Return the protocol that most members prefer among those that all support. The leader breaks a tie."""
+        members = self.members.values()
+        preferences = self.members[self._leader_id].protocols
+        candidates = [name for name in preferences if all(name in member.protocols for member in members)]
+        votes = [next(name for name in member.protocols if name in candidates) for member in members]
+        return max(candidates, key=votes.count)
 
     def _join_result(self, member_id: str) -> JoinResult:
         """Return the current generation as this member sees it."""

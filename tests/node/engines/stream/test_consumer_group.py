@@ -99,6 +99,13 @@ async def test_a_new_member_starts_a_rebalance_and_each_member_gets_an_assignmen
     assert {member.generation for member in members} == {first.generation + 1}
 
 
+async def test_the_members_vote_for_an_assignor():
+    world = World()
+    leader = world.join(protocols=("range", "sticky"))
+    await world.rebalance(leader, *(world.join(protocols=("other", "sticky", "range")) for _ in range(2)))
+    assert world.group.protocol == "sticky"
+
+
 async def test_a_silent_member_loses_its_partitions_and_is_fenced():
     world = World()
     frozen, awake = await world.rebalance(world.join(), world.join())
