@@ -230,6 +230,12 @@ def with_append_time(batch: bytes, time_ms: int) -> bytes:
     return _encode_batch(header, batch[HEADER.size :])
 
 
+def with_max_time(batch: bytes) -> bytes:
+    """Return a batch whose header has the highest timestamp of its records. Raises ValueError if it is malformed."""
+    header = read_header(batch)._replace(max_time_ms=max(record.time_ms for record in unpack(batch)))
+    return _encode_batch(header, batch[HEADER.size :])
+
+
 def compact_batch(batch: bytes, keep: Callable[[Record], bool]) -> bytes:
     """Return a batch with only the records that `keep` accepts, at their original offsets, or b"" if none is left.
 
@@ -335,8 +341,6 @@ def is_valid_batch(data: bytes | None, *, control: bool = False) -> bool:
     invalid. It must be a control batch (a transaction marker) if `control` is true, and must not be one otherwise. The
     records themselves are not decoded.
     """
-    import crc32c
-
     if data is None or len(data) < HEADER.size:
         return False
     header = read_header(data)
@@ -346,8 +350,15 @@ def is_valid_batch(data: bytes | None, *, control: bool = False) -> bool:
         and header.record_count > 0
         and header.last_offset_delta == header.record_count - 1
         and bool(header.attributes & CONTROL) == control
-        and header.crc == crc32c.crc32c(data[CRC_START:])
+        and has_valid_checksum(data)
     )
+
+
+def has_valid_checksum(batch: bytes) -> bool:
+    """Return whether a batch matches its checksum. Raises ValueError if it is shorter than a header."""
+    import crc32c
+
+    return read_header(batch).crc == crc32c.crc32c(batch[CRC_START:])
 
 
 def split(data: bytes) -> Iterator[bytes]:

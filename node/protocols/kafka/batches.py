@@ -8,13 +8,17 @@ from kio.schema.errors import ErrorCode
 from kio.schema.produce.v8.request import ProduceRequest
 
 from tenfold.cluster.formats.record_batches import (
+    HEADER,
+    LENGTH_END,
     LOG_APPEND_TIME,
     TRANSACTIONAL,
     ZSTD,
-    Record,
+    BatchHeader,
+    has_valid_checksum,
     is_valid_batch,
     read_header,
     unpack,
+    with_max_time,
 )
 from tenfold.node.protocols.kafka import configs
 from tenfold.node.protocols.kafka.errors import KafkaError
@@ -29,8 +33,8 @@ RECORDS_MAX = 500_000
 def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings) -> None:
     """Raise KafkaError if Kafka would refuse this batch of a Produce request.
 
-    `settings` are those of the batch's topic. The records are unpacked only if the topic is compacted or limits
-    timestamps.
+    `settings` are those of the batch's topic. The records are unpacked only if the topic is compacted or has its own
+    limits for timestamps, or if the header lacks the highest timestamp.
     """
     overrides = configs.stored_configs(settings)
     bytes_max = int(configs.value_of(overrides, configs.MAX_MESSAGE_BYTES))
@@ -39,19 +43,34 @@ def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings)
             ErrorCode.message_too_large, f"the batch has {len(batch)} bytes; max.message.bytes={bytes_max}"
         )
     if not is_valid_batch(batch):
-        raise KafkaError(ErrorCode.corrupt_message, "records must be one batch of format 2 with a valid checksum")
+        # Clients retry CORRUPT_MESSAGE, which helps only if the batch was damaged on its way.
+        is_one_batch = len(batch) >= HEADER.size and read_header(batch).length == len(batch) - LENGTH_END
+        is_damaged = is_one_batch and not has_valid_checksum(batch)
+        code = ErrorCode.corrupt_message if is_damaged else ErrorCode.invalid_record
+        raise KafkaError(code, "records must be one batch of format 2 with a valid checksum")
     _check_header(batch, request)
+    header = read_header(batch)
+    times_ms = [header.max_time_ms]
     limits_timestamps = configs.TIMESTAMP_BEFORE_MAX in overrides or configs.TIMESTAMP_AFTER_MAX in overrides
-    if not (settings.compacted or limits_timestamps):
-        return
-    try:
-        records = unpack(batch)
-    except ValueError as error:
-        raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
-    if settings.compacted and any(record.key is None for record in records):
-        raise KafkaError(ErrorCode.invalid_record, "a compacted topic cannot accept a record without a key")
+    if settings.compacted or limits_timestamps or _lacks_max_time(header):
+        try:
+            records = unpack(batch)
+        except ValueError as error:
+            raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
+        if settings.compacted and any(record.key is None for record in records):
+            raise KafkaError(ErrorCode.invalid_record, "a compacted topic cannot accept a record without a key")
+        times_ms = [record.time_ms for record in records]
     if not configs.uses_append_time(settings):
-        _check_timestamps(records, overrides)
+        _check_timestamps(times_ms, overrides)
+
+
+def repair_max_time(batch: bytes) -> bytes:
+    """Fill in the highest timestamp of a checked batch if its producer has left it out. Searches by time rely on it."""
+    return with_max_time(batch) if _lacks_max_time(read_header(batch)) else batch
+
+
+def _lacks_max_time(header: BatchHeader) -> bool:
+    return header.max_time_ms < header.base_time_ms
 
 
 def _check_header(batch: bytes, request: ProduceRequest) -> None:
@@ -60,6 +79,8 @@ def _check_header(batch: bytes, request: ProduceRequest) -> None:
     if header.record_count > RECORDS_MAX:
         problem = f"the batch has {header.record_count} records, at most {RECORDS_MAX}"
         raise KafkaError(ErrorCode.message_too_large, problem)
+    if header.base_offset:
+        raise KafkaError(ErrorCode.invalid_record, f"the base offset of a batch must be 0, not {header.base_offset}")
     if header.codec > ZSTD:  # zstd has the highest number of all codecs
         raise KafkaError(ErrorCode.corrupt_message, f"compression {header.codec} is unknown")
     if header.codec == ZSTD and request.__version__ < FIRST_VERSION_WITH_ZSTD:
@@ -77,7 +98,7 @@ def _check_header(batch: bytes, request: ProduceRequest) -> None:
         raise KafkaError(ErrorCode.invalid_record, "a transactional batch needs a producer id")
 
 
-def _check_timestamps(records: list[Record], overrides: dict[str, str]) -> None:
+def _check_timestamps(times_ms: list[int], overrides: dict[str, str]) -> None:
     """Reject records whose timestamps are further from the current time than the topic allows.
 
     `overrides` are the configs that have been set for the topic. A record without a timestamp is accepted.
@@ -85,7 +106,7 @@ def _check_timestamps(records: list[Record], overrides: dict[str, str]) -> None:
     now_ms = time.time_ns() // 1_000_000
     earliest_ms = now_ms - int(configs.value_of(overrides, configs.TIMESTAMP_BEFORE_MAX))
     latest_ms = now_ms + int(configs.value_of(overrides, configs.TIMESTAMP_AFTER_MAX))
-    for record in records:
-        if record.time_ms != NO_TIMESTAMP and not earliest_ms <= record.time_ms <= latest_ms:
-            limit = configs.TIMESTAMP_BEFORE_MAX if record.time_ms < earliest_ms else configs.TIMESTAMP_AFTER_MAX
-            raise KafkaError(ErrorCode.invalid_timestamp, f"the timestamp {record.time_ms} violates {limit}")
+    for time_ms in times_ms:
+        if time_ms != NO_TIMESTAMP and not earliest_ms <= time_ms <= latest_ms:
+            limit = configs.TIMESTAMP_BEFORE_MAX if time_ms < earliest_ms else configs.TIMESTAMP_AFTER_MAX
+            raise KafkaError(ErrorCode.invalid_timestamp, f"the timestamp {time_ms} violates {limit}")

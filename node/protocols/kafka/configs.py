@@ -150,7 +150,7 @@ TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
         ),
         TIMESTAMP_TYPE: _choice(["CreateTime", "LogAppendTime"], "Whether the producer or the broker sets timestamps."),
         TIMESTAMP_BEFORE_MAX: _integer("How far in the past a record's timestamp may be.", default=LONG_MAX, low=0),
-        TIMESTAMP_AFTER_MAX: _integer("How far in the future a record's timestamp may be.", default=LONG_MAX, low=0),
+        TIMESTAMP_AFTER_MAX: _integer("How far in the future a record's timestamp may be.", default=3_600_000, low=0),
         MIN_IN_SYNC: _integer(
             "At most a majority, which holds every acknowledged record.", default=1, low=1, high=INT_MAX
         ),

@@ -195,7 +195,7 @@ def _build_offset_result(
     """Report one partition's offset and timestamp, or its error."""
     index = row.partition_index
     if isinstance(result, KafkaError):
-        return ListOffsetsPartitionResponse(partition_index=index, error_code=result.code, timestamp=row.timestamp)
+        return ListOffsetsPartitionResponse(partition_index=index, error_code=result.code, timestamp=i64(-1))
     return ListOffsetsPartitionResponse(
         partition_index=index, error_code=ErrorCode.none, timestamp=i64(result.timestamp), offset=i64(result.offset)
     )
@@ -239,5 +239,5 @@ def _build_deletion_result(row: DeleteRecordsPartition, result: int | KafkaError
     """Report one partition's new start offset, which Kafka calls the low watermark, or its error."""
     index = row.partition_index
     if isinstance(result, KafkaError):
-        return DeleteRecordsPartitionResult(partition_index=index, low_watermark=i64(0), error_code=result.code)
+        return DeleteRecordsPartitionResult(partition_index=index, low_watermark=i64(-1), error_code=result.code)
     return DeleteRecordsPartitionResult(partition_index=index, low_watermark=i64(result), error_code=ErrorCode.none)

@@ -23,7 +23,7 @@ from tenfold.node.engines.stream.error_codes import NOT_LEADER_OR_FOLLOWER, SEQU
 from tenfold.node.engines.stream.proposals import propose_locally
 from tenfold.node.faults.ticket import choose_fault, current_ticket
 from tenfold.node.protocols.kafka.api import Caller
-from tenfold.node.protocols.kafka.batches import check_batch
+from tenfold.node.protocols.kafka.batches import check_batch, repair_max_time
 from tenfold.node.protocols.kafka.broker import Broker
 from tenfold.node.protocols.kafka.configs import uses_append_time
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
@@ -96,6 +96,8 @@ class ProduceHandler:
         check_batch(batch, request, partition.row.settings)
         if uses_append_time(partition.row.settings):
             batch = with_append_time(batch, self._broker.node.faults.clock.wall_ms())
+        else:
+            batch = repair_max_time(batch)
         return replica, batch
 
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 from types import SimpleNamespace
 
 from tenfold.chaos.workloads.stream.kafka.protocol import decode_response, encode_request, error_codes
-from tenfold.cluster.formats.record_batches import pack
+from tenfold.cluster.formats.record_batches import HEADER, _encode_batch, pack, read_header
 from tenfold.node.engines.stream.group_coordinator import GroupCoordinator
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.broker import Broker
@@ -41,6 +41,8 @@ class Kafka:
         """Send a request, by default in the newest version that names topics."""
         version = self.apis[key].newest if version is None else version
         frame = await self.server.respond(encode_request(key, version, fields), self.caller)
+        if frame is None:
+            raise ConnectionError("the broker has closed the connection")
         return decode_response(key, version, frame)
 
     async def error(self, key, version=None, /, **fields):
@@ -124,6 +126,11 @@ def offsets(offset, topic="in", **row):
 
 def batch(*times, key=b"k", value=b"v", **options):
     return pack([(time_ms, key, value, ()) for time_ms in times], **options)
+
+
+def with_header(data, **changes):
+    """Return a batch with other fields in its header, and a valid checksum."""
+    return _encode_batch(read_header(data)._replace(**changes), data[HEADER.size :])
 
 
 @asynccontextmanager

@@ -11,7 +11,7 @@ from tenfold.cluster.formats.record_batches import HEADER, is_valid_batch, unpac
 from tenfold.node.protocols.kafka.configs import TOPIC_CONFIGS, Operation
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.proto.gen.stream_pb2 import StreamQuery
-from tests.node.protocols.kafka.kafka_world import SECOND, Kafka, batch, kafka_world, pairs
+from tests.node.protocols.kafka.kafka_world import SECOND, Kafka, batch, kafka_world, pairs, with_header
 
 pytestmark = pytest.mark.virtual_time
 
@@ -183,6 +183,24 @@ async def test_a_batch_is_checked_against_its_topic(kafka):
         await kafka.error(ApiKey.DELETE_RECORDS, topics=[{"name": "t", "partitions": [{"offset": 1}]}])
         == ErrorCode.policy_violation
     )
+
+
+async def test_a_record_may_be_at_most_an_hour_ahead_by_default(kafka):
+    now_ms = int(time.time()) * 1000
+    assert await kafka.produce("in", batch(1, now_ms + 7_200_000)) == ErrorCode.invalid_timestamp
+    assert not await kafka.produce("in", batch(1, now_ms + 1_800_000))
+
+
+async def test_only_a_damaged_batch_gets_the_error_that_clients_retry(kafka):
+    assert await kafka.produce("in", batch(1)[:-2] + b"x\0") == ErrorCode.corrupt_message
+    for records in b"", batch(), batch(1)[:-1], batch(1) * 2, with_header(batch(1), base_offset=7):
+        assert await kafka.produce("in", records) == ErrorCode.invalid_record
+
+
+async def test_a_batch_without_its_highest_timestamp_is_found_by_time(kafka):
+    assert not await kafka.produce("in", with_header(batch(1000, 5000), max_time_ms=-1))
+    assert await kafka.list_offset("in", 3000) == (1, 5000)
+    assert await kafka.produce("in", with_header(batch(1000, 2**50), max_time_ms=-1)) == ErrorCode.invalid_timestamp
 
 
 async def test_a_failed_produce_without_acks_closes_the_connection(kafka):

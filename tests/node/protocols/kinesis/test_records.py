@@ -131,6 +131,7 @@ async def test_a_position_that_is_foreign_expired_or_of_a_deleted_stream_is_refu
 async def test_records_of_kafka_are_readable_whatever_their_keys_headers_times_and_compression():
     async with kinesis_world() as (kinesis, kafka):
         records = [(-1, None, b"no key", [("trace", b"1")]), (2**62, b"\xff", None, ()), (1500, "ü".encode(), b"", ())]
+        assert not await kafka.alter("in", "message.timestamp.after.max.ms", str(2**63 - 1))
         codecs = (GZIP, SNAPPY, LZ4, ZSTD)
         for codec in codecs:
             assert not await kafka.produce("in", pack(records, codec=codec))
