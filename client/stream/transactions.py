@@ -43,7 +43,7 @@ class TransactionMethods(Topics):
             marker = _op_for_decision(StreamOp.MARK, ended)
             marker.offset = int(commits)  # a MARK operation carries the outcome in this field
             marker.data = batch
-            marker.MergeFrom(part)  # adds the group's name, or the topic and partition
+            marker.MergeFrom(part)  # adds the group's name, or the topic, the partition and `always_marked`
             group = part.name  # empty if the part is a partition
             shard = router.shard_of(group.encode()) if group else self.shard_of(part.topic, part.partition)
             writes.append(self.run(shard, marker))

@@ -13,6 +13,8 @@ FEATURE_CLOSED_PARTITIONS = "closed partitions"
 """Feature flag: the node refuses records for a partition that resharding has closed."""
 FEATURE_APPEND_TIME = "log append time"
 """Feature flag: the node's Kafka endpoint honours `message.timestamp.type=LogAppendTime`."""
+FEATURE_TRANSACTION_CHECKS = "checks of Kafka transactions"
+"""Feature flag: the node applies `records_outcome`, `always_marked` and the `number` of an append to a stream."""
 FEATURE_EARLY_EXPIRY = "early expiry of leases"
 """Feature flag: the node applies the field `expired` of a request that ends a lock's lease."""
 FEATURE_GRAPHS = "graphs"
@@ -74,4 +76,5 @@ FEATURES = (
     FEATURE_MONGODB_TRANSACTIONS,
     FEATURE_SETTINGS_VERSIONS,
     FEATURE_EARLY_EXPIRY,
+    FEATURE_TRANSACTION_CHECKS,
 )

@@ -32,7 +32,9 @@ class StreamOp(_message.Message):
     class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[StreamOp._Kind.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         APPEND: StreamOp._Kind.ValueType  # 0
-        """Append the record batch in `data` to a partition."""
+        """Append the record batch in `data` to a partition. With `number`, fail with CONCURRENT_TRANSACTIONS if the
+        partition already has the producer's marker of that decision or of a later one.
+        """
         OFFSET: StreamOp._Kind.ValueType  # 1
         """Commit `offset` for the group `name`, with `data` as its metadata. -1 deletes the offset."""
         TOPIC: StreamOp._Kind.ValueType  # 2
@@ -82,7 +84,9 @@ class StreamOp(_message.Message):
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     APPEND: StreamOp.Kind.ValueType  # 0
-    """Append the record batch in `data` to a partition."""
+    """Append the record batch in `data` to a partition. With `number`, fail with CONCURRENT_TRANSACTIONS if the
+    partition already has the producer's marker of that decision or of a later one.
+    """
     OFFSET: StreamOp.Kind.ValueType  # 1
     """Commit `offset` for the group `name`, with `data` as its metadata. -1 deletes the offset."""
     TOPIC: StreamOp.Kind.ValueType  # 2
@@ -142,6 +146,8 @@ class StreamOp(_message.Message):
     AGGREGATE_FIELD_NUMBER: _builtins.int
     EXPECTED_FIELD_NUMBER: _builtins.int
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
+    RECORDS_OUTCOME_FIELD_NUMBER: _builtins.int
+    ALWAYS_MARKED_FIELD_NUMBER: _builtins.int
     kind: Global___StreamOp.Kind.ValueType
     topic: _builtins.str
     partition: _builtins.int
@@ -163,6 +169,12 @@ class StreamOp(_message.Message):
     """OFFSET: the leader epoch that a Kafka client committed, or -1. If it is present, a negative `offset` is stored
     instead of deleting the row.
     """
+    records_outcome: _builtins.bool
+    """Older releases ignore the next two fields and APPEND's `number`, so they are set only once every node knows them.
+    PRODUCER and DECIDE: maintain the transaction's `last_outcome`. DECIDE fails if it contradicts that.
+    """
+    always_marked: _builtins.bool
+    """JOIN and MARK: the partition gets the control batch even if the transaction has no records there."""
     def __init__(
         self,
         *,
@@ -178,10 +190,12 @@ class StreamOp(_message.Message):
         aggregate: _builtins.bytes = ...,
         expected: _builtins.int | None = ...,
         leader_epoch: _builtins.int | None = ...,
+        records_outcome: _builtins.bool = ...,
+        always_marked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "expected", b"expected", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "data", b"data", "epoch", b"epoch", "expected", b"expected", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015
@@ -359,6 +373,7 @@ class StreamTransaction(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ASKED_FIELD_NUMBER: _builtins.int
     BEGUN_FIELD_NUMBER: _builtins.int
+    LAST_OUTCOME_FIELD_NUMBER: _builtins.int
     producer: _builtins.int
     epoch: _builtins.int
     decided: _builtins.int
@@ -374,6 +389,8 @@ class StreamTransaction(_message.Message):
     """the producer bumped its own epoch to the current one"""
     begun: _builtins.bool
     """the producer began it; otherwise `parts` are leftovers of an earlier transaction"""
+    last_outcome: _builtins.int
+    """How the last transaction of this epoch ended: 0 unknown, 1 abort, 2 commit, 3 there has been none."""
     @_builtins.property
     def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamOp]:
         """the participants, each with `topic` and `partition`, or with a group's `name`"""
@@ -391,10 +408,11 @@ class StreamTransaction(_message.Message):
         name: _builtins.str = ...,
         asked: _builtins.bool = ...,
         begun: _builtins.bool = ...,
+        last_outcome: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked", b"asked", "begun", b"begun", "decided", b"decided", "epoch", b"epoch", "name", b"name", "number", b"number", "parts", b"parts", "producer", b"producer", "since_ms", b"since_ms", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["asked", b"asked", "begun", b"begun", "decided", b"decided", "epoch", b"epoch", "last_outcome", b"last_outcome", "name", b"name", "number", b"number", "parts", b"parts", "producer", b"producer", "since_ms", b"since_ms", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,7 +25,7 @@ from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.stream import error_codes, keys
 from tenfold.node.engines.stream.keys import INT64, trailing_int
 from tenfold.node.engines.stream.partition_log import ABORTED_ROW, BATCH_KEY, NO_OFFSET, PartitionLog, StoredBatch
-from tenfold.node.engines.stream.transactions import record_marker
+from tenfold.node.engines.stream.transactions import last_marker, record_marker
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult, StreamPartition, StreamSettings
 
@@ -124,7 +124,7 @@ class Partition(PartitionLog):
 
         A duplicate gets the base offset of its original. A batch that is out of sequence or from a fenced producer gets
         an error. So does one whose `op.expected` is not the offset of its aggregate's last event, and the result's
-        `offset` is then the actual one.
+        `offset` is then the actual one. With `op.number`, a batch fails if its transaction's marker has overtaken it.
         """
         batch = op.data
         aggregate = op.aggregate
@@ -135,6 +135,8 @@ class Partition(PartitionLog):
             producer_state = view.get(self._key(keys.PRODUCER_STATE, header.producer_id)) or b""
             if (result := _check_sequence(header, producer_state)) is not None:
                 return result
+            if op.number and self.last_decision_number(header.producer_id, view) >= op.number:
+                return StreamOpResult(error=error_codes.CONCURRENT_TRANSACTIONS)
         if self.is_closed(op.partition):
             return StreamOpResult(error=error_codes.PARTITION_CLOSED)
         if aggregate:
@@ -149,6 +151,11 @@ class Partition(PartitionLog):
         base_offset = self.end
         self._store_batch(batch, header, aggregate, stamp, view)
         return StreamOpResult(offset=base_offset)
+
+    def last_decision_number(self, producer_id: int, view: ReadView) -> int:
+        """Return the decision number of a producer's latest marker in this partition, or 0 if it has none."""
+        marker = last_marker(self._key(keys.PARTITION_MARKER, producer_id), view)
+        return 0 if marker is None else marker.decision_number
 
     def is_closed(self, number: int) -> bool:
         """Return whether resharding has closed this partition, which has this number in its topic."""
@@ -200,8 +207,8 @@ class Partition(PartitionLog):
     def apply_marker(self, op: StreamOp, stamp: Stamp, view: View) -> None:
         """End a producer's transaction. If the marker has a later epoch, the producer's further batches are fenced.
 
-        A marker that was already applied has no effect. The control batch in `op.data` is appended only if the producer
-        has an open transaction here. An abort is also indexed, so that readers can skip its records.
+        A marker that was already applied has no effect. The control batch in `op.data` is appended if the producer has
+        an open transaction here, or with `op.always_marked`. An abort is indexed, so that readers can skip its records.
         """
         if not record_marker(self._key(keys.PARTITION_MARKER, op.producer), op, view):
             return
@@ -214,6 +221,8 @@ class Partition(PartitionLog):
             view.put(state_key, _RECENT_BATCH.pack(op.epoch, NO_SEQUENCE, NO_SEQUENCE, NO_OFFSET))
         first_offset = self.open_transactions.pop(op.producer, None)
         if first_offset is None:
+            if op.always_marked and not self.is_closed(op.partition):
+                self._store_batch(op.data, read_header(op.data), b"", stamp, view)
             return
         view.delete(self._key(keys.OPEN_TRANSACTION, op.producer))
         marker_offset = self.end

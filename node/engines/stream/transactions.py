@@ -28,6 +28,9 @@ from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult, StreamTransac
 UNDECIDED = 0
 ABORT = 1
 COMMIT = 2
+# The other values of `StreamTransaction.last_outcome`.
+UNKNOWN_OUTCOME = 0
+NO_TRANSACTION = 3
 
 EPOCH_MAX = 30_000
 """A producer that reaches this epoch gets a new id, because an epoch has only 15 bits."""
@@ -71,6 +74,7 @@ def init_producer(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult:
     if op.name:
         transaction.name = op.name
         transaction.timeout_ms = op.offset  # this operation carries the timeout in `offset`
+        transaction.last_outcome = NO_TRANSACTION if op.records_outcome else UNKNOWN_OUTCOME
         view.put(_producer_key(transaction.producer), op.name.encode())
         return _save(op.name, transaction, view)
     return StreamOpResult(transaction=transaction)
@@ -106,15 +110,16 @@ def add_participant(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult:
         transaction.begun = True
         transaction.since_ms = stamp.time_ms
     group = op.data.decode(errors="replace")  # empty if the participant is a partition
-    _add_participant_once(transaction, StreamOp(topic=op.topic, partition=op.partition, name=group))
+    participant = StreamOp(topic=op.topic, partition=op.partition, name=group, always_marked=op.always_marked)
+    _add_participant_once(transaction, participant)
     return _save(op.name, transaction, view)
 
 
 def decide_transaction(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult:
     """Record the decision to commit or abort. This is the commit point. Repeating the same decision has no effect.
 
-    The result is an error if the producer is fenced or the opposite was decided. A transaction without participants
-    stays undecided.
+    The result is an error if the producer is fenced or the opposite was decided. Between two transactions, only a retry
+    of the last decision succeeds. If that is unknown, any decision succeeds without an effect.
     """
     transaction = get_transaction(op.name, view)
     if _is_fenced(op, transaction):
@@ -122,8 +127,12 @@ def decide_transaction(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult
     decision = COMMIT if op.offset else ABORT  # this operation's `offset` is 1 for a commit and 0 for an abort
     if transaction.decided not in (UNDECIDED, decision):
         return StreamOpResult(error=error_codes.INVALID_TXN_STATE)
-    if transaction.parts:
+    if op.records_outcome and transaction.last_outcome != UNKNOWN_OUTCOME and not transaction.begun:
+        if transaction.last_outcome != decision:
+            return StreamOpResult(error=error_codes.INVALID_TXN_STATE)
+    elif transaction.parts:
         _decide(transaction, decision)
+        transaction.last_outcome = decision if op.records_outcome else UNKNOWN_OUTCOME
     return _save(op.name, transaction, view)
 
 
@@ -199,7 +208,8 @@ def _is_fenced(op: StreamOp, transaction: StreamTransaction) -> bool:
 
 
 def _add_participant_once(transaction: StreamTransaction, participant: StreamOp) -> None:
-    if participant not in transaction.parts:
+    names = (participant.topic, participant.partition, participant.name)
+    if all((part.topic, part.partition, part.name) != names for part in transaction.parts):
         transaction.parts.append(participant)
 
 

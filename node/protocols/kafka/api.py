@@ -42,6 +42,8 @@ class Caller:
     """The credential with which the client has logged in. None for the cluster's owner, who may do everything."""
     lookup_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while a request looks up topic ids, partitions or faults, so that later requests cannot overtake it."""
+    has_unverified_batch: bool = False
+    """A transaction's batch could not be verified, so the connection is closing and must not store later ones."""
 
     def may(self, right: Right, name: str) -> bool:
         """Return whether the client has a right on a topic or a group."""

@@ -56,8 +56,3 @@ def code_of(error: KafkaError | None) -> ErrorCode:
 def message_of(error: KafkaError | None) -> str | None:
     """Return the `error_message` field for an error, or for success."""
     return None if error is None else error.message
-
-
-def error_from_code(code: int) -> KafkaError | None:
-    """Return the error for a Kafka error code in the result of a stream operation, or None for 0, which is success."""
-    return KafkaError(code) if code else None

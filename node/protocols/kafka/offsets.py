@@ -43,7 +43,6 @@ from kio.schema.types import TopicName
 from kio.static.primitive import i32, i64
 from kio.static.protocol import Entity
 
-from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.stream.consumer_group import CONSUMER_PROTOCOL_TYPE, MemberIdentity
@@ -55,7 +54,8 @@ from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.errors import KafkaError, code_of
 from tenfold.node.protocols.kafka.groups import member_identity
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE, row_as_response
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
+from tenfold.node.protocols.kafka.transactions import Producer, check_participant, read_transaction
+from tenfold.proto.gen.stream_pb2 import StreamOp
 
 METADATA_MAX = 4096
 """The longest metadata of an offset. Like Kafka's `offset.metadata.max.bytes`, it counts characters."""
@@ -100,7 +100,9 @@ class OffsetHandlers:
     async def txn_offset_commit(self, request: TxnOffsetCommitRequest, caller: Caller) -> OffsetCommitResponse:
         """Store offsets that are pending until the transaction ends. The response has the layout of OffsetCommit's."""
         errors = await self._validate_offsets(request)
-        await self._check_transaction(request)
+        producer = Producer(request.transactional_id, request.producer_id, request.producer_epoch)
+        transaction = await read_transaction(self._broker, request.transactional_id)
+        check_participant(transaction, producer, request.group_id, request)
         group = self._coordinator.group(request.group_id)
         group.check_transactional_commit(member_identity(request), getattr(request, "generation_id", NO_EPOCH))
         await self._write_offsets(request, errors, request.producer_id, request.producer_epoch)
@@ -119,28 +121,6 @@ class OffsetHandlers:
             else:
                 errors.append(None)
         return errors
-
-    async def _check_transaction(self, request: TxnOffsetCommitRequest) -> None:
-        """Refuse offsets unless AddOffsetsToTxn has added the group to the producer's open transaction (KIP-890).
-
-        The offsets pass unchecked if the transaction's shard has a leader of an older release, which lacks the query.
-        """
-        name = request.transactional_id
-        query = StreamQuery(kind=StreamQuery.TRANSACTION, name=name)
-        try:
-            transaction = (await self._broker.stream.ask(self._broker.shard_of(name.encode()), query)).transaction
-        except TenfoldError as error:
-            if error.code is Code.INVALID_ARGUMENT and request.producer_id > 0:
-                return  # During a rolling upgrade, the shard's leader may not know this query yet.
-            raise
-        # An unknown transactional id gives a transaction without a name.
-        if not transaction.name or transaction.producer != request.producer_id:
-            raise KafkaError(ErrorCode.invalid_producer_id_mapping)
-        if transaction.epoch != request.producer_epoch:
-            raise KafkaError(ErrorCode.invalid_producer_epoch)
-        includes_group = any(participant.name == request.group_id for participant in transaction.parts)
-        if transaction.decided or not includes_group:  # A decided transaction is already committing or aborting.
-            raise KafkaError(ErrorCode.invalid_txn_state)
 
     async def _write_offsets(
         self, request: CommitRequest, errors: Sequence[KafkaError | None], producer_id: int = 0, epoch: int = 0

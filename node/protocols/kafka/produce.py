@@ -17,17 +17,26 @@ from kio.schema.produce.v8.request import PartitionProduceData, ProduceRequest
 from kio.schema.produce.v8.response import PartitionProduceResponse, ProduceResponse, TopicProduceResponse
 from kio.static.primitive import TZAware, i64
 
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.formats.record_batches import LOG_APPEND_TIME, partition_name, read_header, with_append_time
-from tenfold.node.engines.stream.error_codes import NOT_LEADER_OR_FOLLOWER, SEQUENCE_GAP
+from tenfold.cluster.formats.record_batches import (
+    LOG_APPEND_TIME,
+    TRANSACTIONAL,
+    partition_name,
+    read_header,
+    with_append_time,
+)
+from tenfold.node.engines.features import FEATURE_TRANSACTION_CHECKS
+from tenfold.node.engines.stream.error_codes import CONCURRENT_TRANSACTIONS, NOT_LEADER_OR_FOLLOWER, SEQUENCE_GAP
 from tenfold.node.engines.stream.proposals import propose_locally
 from tenfold.node.faults.ticket import choose_fault, current_ticket
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.batches import check_batch, repair_max_time
-from tenfold.node.protocols.kafka.broker import Broker
+from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.configs import uses_append_time
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.protocols.kafka.transactions import Producer, check_participant, read_transaction
 from tenfold.node.replication.replica import Replica
 from tenfold.node.services.stream import stream_machine_of
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamOpResult, StreamQuery
@@ -36,11 +45,21 @@ CLIENT_REQUEST_TIMEOUT_MS = 90_000
 """Every client has given up on a request after this long."""
 
 
+class Append(NamedTuple):
+    """An accepted batch. `unverified` is its producer, if it is the first batch of a transaction in its partition."""
+
+    replica: Replica
+    op: StreamOp
+    log_start_offset: int
+    unverified: Producer | None = None
+
+
 class Appended(NamedTuple):
     """Where a batch was stored, and its timestamp if the broker has set that."""
 
     base_offset: int
     append_time: datetime | None
+    log_start_offset: int
 
 
 class ProduceHandler:
@@ -56,23 +75,28 @@ class ProduceHandler:
         """
         batches = [(topic.name, data) for topic in request.topic_data for data in topic.partition_data]
         results: dict[int, Appended | KafkaError] = {}  # by position in `batches`
-        commands: dict[Replica, StreamCommand] = {}
-        positions: dict[Replica, list[int]] = {}  # the position in `batches` of each operation of a command
+        accepted: dict[int, Append] = {}
         for position, (topic, data) in enumerate(batches):
             try:
-                replica, batch = self._accept(topic, data, request)
+                accepted[position] = self._accept(topic, data, request)
             except KafkaError as error:
                 results[position] = error
-                continue
-            command = commands.setdefault(replica, StreamCommand())
-            command.ops.add(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
-            positions.setdefault(replica, []).append(position)
+        if request.transactional_id:
+            async with caller.lookup_lock:  # The connection's later batches must not overtake these meanwhile.
+                results |= await self._verify_transaction(request, accepted, caller)
+        commands: dict[Replica, StreamCommand] = {}
+        positions: dict[Replica, list[int]] = {}  # the position in `batches` of each operation of a command
+        for position, append in accepted.items():
+            if position not in results:
+                commands.setdefault(append.replica, StreamCommand()).ops.append(append.op)
+                positions.setdefault(append.replica, []).append(position)
         timeout_s = request.timeout.total_seconds()
-        lost = await _lose_if_hit(commands, caller, timeout_s) if current_ticket() is not None else None
+        may_lose = current_ticket() is not None and not request.transactional_id  # A transaction needs `acks=all`.
+        lost = await _lose_if_hit(commands, caller, timeout_s) if may_lose else None
         results_by_replica = lost or await propose_locally(commands, timeout_s)
         for replica, op_results in results_by_replica.items():
-            for position, op, op_result in zip(positions[replica], commands[replica].ops, op_results, strict=True):
-                results[position] = _outcome(op, op_result, replica)
+            for position, op_result in zip(positions[replica], op_results, strict=True):
+                results[position] = _outcome(accepted[position], op_result)
         expects_response = request.acks != 0
         if expects_response:
             return build_produce_response(request, (results[position] for position in range(len(batches))))
@@ -80,13 +104,14 @@ class ProduceHandler:
             raise Disconnect  # The client then refreshes its metadata, instead of losing every further batch.
         return None
 
-    def _accept(self, topic: str, data: PartitionProduceData, request: ProduceRequest) -> tuple[Replica, bytes]:
-        """Return a partition's local leader and the batch to store, or raise KafkaError if it is refused here."""
+    def _accept(self, topic: str, data: PartitionProduceData, request: ProduceRequest) -> Append:
+        """Return how to store a partition's batch, or raise KafkaError if it is refused here."""
         name = partition_name(topic, data.index)
         replica = self._broker.local_leader(name)
         if replica is None:
             raise KafkaError(ErrorCode.not_leader_or_follower)
-        partition = stream_machine_of(replica).partition(name, replica.state.view("stream"))
+        view = replica.state.view("stream")
+        partition = stream_machine_of(replica).partition(name, view)
         # A negative index could name another topic's partition: "a" with -1 and "a-" with 1 are both "a--1".
         if partition is None or data.index < 0:
             raise KafkaError(ErrorCode.unknown_topic_or_partition)
@@ -98,7 +123,46 @@ class ProduceHandler:
             batch = with_append_time(batch, self._broker.node.faults.clock.wall_ms())
         else:
             batch = repair_max_time(batch)
-        return replica, batch
+        op = StreamOp(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
+        append = Append(replica, op, partition.row.start)
+        header = read_header(batch)
+        is_in_transaction = header.producer_id in partition.open_transactions
+        if not request.transactional_id or not header.attributes & TRANSACTIONAL:
+            if is_in_transaction:
+                raise KafkaError(ErrorCode.invalid_txn_state, "the producer's batches must be part of its transaction")
+            return append
+        if self._broker.node.peers.all_support(FEATURE_TRANSACTION_CHECKS):
+            # The transaction may end between its verification and the append, which must then fail.
+            op.number = partition.last_decision_number(header.producer_id, view) + 1
+        if is_in_transaction:
+            return append
+        return append._replace(unverified=Producer(request.transactional_id, header.producer_id, header.producer_epoch))
+
+    async def _verify_transaction(
+        self, request: ProduceRequest, appends: Mapping[int, Append], caller: Caller
+    ) -> dict[int, KafkaError]:
+        """Ask the coordinator about the batches that open a transaction in their partition, and return their errors.
+
+        Raises Disconnect if it does not answer, and also for the requests behind this one. A partition accepts any
+        sequence number from a new producer, so their batches would otherwise be stored before the retry of these.
+        """
+        if caller.has_unverified_batch:
+            raise Disconnect
+        unverified = {position: (row.op, row.unverified) for position, row in appends.items() if row.unverified}
+        if not unverified:
+            return {}
+        try:
+            transaction = await read_transaction(self._broker, request.transactional_id or "")
+        except TenfoldError:
+            caller.has_unverified_batch = True
+            raise Disconnect from None
+        errors = {}
+        for position, (op, producer) in unverified.items():
+            try:
+                check_participant(transaction, producer, TopicPartition(op.topic, op.partition), request)
+            except KafkaError as error:
+                errors[position] = error
+        return errors
 
 
 async def _lose_if_hit(
@@ -133,15 +197,18 @@ def _append_time(op: StreamOp, offset: int, replica: Replica) -> datetime | None
     return datetime.fromtimestamp(read_header(stored if is_stamped else op.data).max_time_ms / 1000, UTC)
 
 
-def _outcome(op: StreamOp, result: StreamOpResult, replica: Replica) -> Appended | KafkaError:
-    """Return the base offset of a batch that was appended through `replica`, or the error to report.
+def _outcome(append: Append, result: StreamOpResult) -> Appended | KafkaError:
+    """Return the base offset of a batch that was proposed, or the error to report.
 
     Shortly after a leader change, a gap in the sequence numbers may be a batch that is still on its way from the old
     leader, so the client must retry both. OUT_OF_ORDER_SEQUENCE_NUMBER would make some clients resend all their
     unacknowledged batches as new ones, which duplicates those that were already stored.
     """
+    replica = append.replica
     if not result.error:
-        return Appended(result.offset, _append_time(op, result.offset, replica))
+        return Appended(result.offset, _append_time(append.op, result.offset, replica), append.log_start_offset)
+    if result.error == CONCURRENT_TRANSACTIONS:  # Kafka reports it like this too, because every producer retries that.
+        return KafkaError(ErrorCode.not_enough_replicas, "the transaction has ended meanwhile")
     if result.error != SEQUENCE_GAP:
         return KafkaError(result.error)
     # The shard's clock records in `since_ms` when this replica began to lead.
@@ -163,12 +230,17 @@ def _build_partition_response(data: PartitionProduceData, result: Appended | Kaf
     """Report the base offset of one partition's batch, or its error."""
     if isinstance(result, KafkaError):
         return PartitionProduceResponse(
-            index=data.index, error_code=result.code, base_offset=i64(0), record_errors=(), error_message=result.message
+            index=data.index,
+            error_code=result.code,
+            base_offset=i64(-1),
+            record_errors=(),
+            error_message=result.message,
         )
     return PartitionProduceResponse(
         index=data.index,
         error_code=ErrorCode.none,
         base_offset=i64(result.base_offset),
         log_append_time=cast(TZAware | None, result.append_time),
+        log_start_offset=i64(result.log_start_offset),
         record_errors=(),
     )

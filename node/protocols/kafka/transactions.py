@@ -11,8 +11,11 @@ adds a partition or a group to the transaction, and DECIDE commits or aborts it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import repeat
+from types import MappingProxyType
+from typing import NamedTuple
 
 from kio.schema.add_offsets_to_txn.v2.request import AddOffsetsToTxnRequest
 from kio.schema.add_offsets_to_txn.v2.response import AddOffsetsToTxnResponse
@@ -29,22 +32,77 @@ from kio.schema.init_producer_id.v4.request import InitProducerIdRequest
 from kio.schema.init_producer_id.v4.response import InitProducerIdResponse
 from kio.schema.types import ProducerId
 from kio.static.primitive import i16
+from kio.static.protocol import Payload
 
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.engines.features import FEATURE_TRANSACTION_CHECKS
 from tenfold.node.engines.holdings import note_holding
 from tenfold.node.engines.stream.holdings import expire_transaction
 from tenfold.node.engines.stream.proposals import propose_locally
 from tenfold.node.faults.ticket import choose_fault
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
-from tenfold.node.protocols.kafka.errors import KafkaError, code_of, error_from_code
-from tenfold.node.protocols.kafka.messages import NO_THROTTLE
-from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamOpResult
+from tenfold.node.protocols.kafka.errors import KafkaError, code_of
+from tenfold.node.protocols.kafka.messages import NO_THROTTLE, ApiKey
+from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamOpResult, StreamQuery, StreamTransaction
 
 TIMEOUT_MS_MAX = 900_000
 """Kafka's default `transaction.max.timeout.ms`."""
 NO_PRODUCER_ID = -1
 NO_PRODUCER_EPOCH = -1
+FIRST_VERSIONS_WITH_PRODUCER_FENCED = MappingProxyType(
+    {ApiKey.INIT_PRODUCER_ID: 4, ApiKey.ADD_PARTITIONS_TO_TXN: 2, ApiKey.ADD_OFFSETS_TO_TXN: 2, ApiKey.END_TXN: 2}
+)
+"""Before these versions, the coordinator reports a fenced producer with INVALID_PRODUCER_EPOCH (KIP-588)."""
+FIRST_VERSIONS_WITH_ABORTABLE = MappingProxyType({ApiKey.PRODUCE: 11, ApiKey.TXN_OFFSET_COMMIT: 4})
+"""Before these versions, a write outside the transaction gets INVALID_TXN_STATE (KIP-890)."""
+
+
+class Producer(NamedTuple):
+    """How a request names a transactional producer."""
+
+    transactional_id: str
+    id: int
+    epoch: int
+
+
+async def read_transaction(broker: Broker, transactional_id: str) -> StreamTransaction | None:
+    """Return the state of a transactional id, or None if its shard has a leader whose release lacks the query."""
+    query = StreamQuery(kind=StreamQuery.TRANSACTION, name=transactional_id)
+    try:
+        return (await broker.stream.ask(broker.shard_of(transactional_id.encode()), query)).transaction
+    except TenfoldError as error:
+        if error.code is Code.INVALID_ARGUMENT:
+            return None
+        raise
+
+
+def check_participant(
+    transaction: StreamTransaction | None, producer: Producer, participant: TopicPartition | str, request: Payload
+) -> None:
+    """Refuse a write to a partition or a group that the producer has not added to its open transaction (KIP-890).
+
+    No marker would end such a write. It passes unchecked if `transaction`, the result of `read_transaction`, is None.
+    """
+    if producer.id <= 0 or (transaction is not None and transaction.producer != producer.id):
+        raise KafkaError(ErrorCode.invalid_producer_id_mapping)
+    if transaction is None:
+        return
+    if transaction.epoch != producer.epoch:
+        raise KafkaError(ErrorCode.invalid_producer_epoch)
+    participants = [part.name or TopicPartition(part.topic, part.partition) for part in transaction.parts]
+    # Without `begun`, the participants only have leftovers. A decided transaction is already committing or aborting.
+    if transaction.decided or not transaction.begun or participant not in participants:
+        is_abortable = request.__version__ >= FIRST_VERSIONS_WITH_ABORTABLE[ApiKey(request.__api_key__)]
+        code = ErrorCode.transaction_abortable if is_abortable else ErrorCode.invalid_txn_state
+        raise KafkaError(code, "the partition or group was not added to the transaction")
+
+
+def fenced_code(request: Payload) -> ErrorCode:
+    """Return the error by which the coordinator tells the sender of this request that it has been fenced."""
+    is_known = request.__version__ >= FIRST_VERSIONS_WITH_PRODUCER_FENCED[ApiKey(request.__api_key__)]
+    return ErrorCode.producer_fenced if is_known else ErrorCode.invalid_producer_epoch
 
 
 class TransactionHandlers:
@@ -74,6 +132,7 @@ class TransactionHandlers:
         shard = self._broker.shard_of((transactional_id or self._broker.node_name).encode())
         # PRODUCER allocates the id. It takes its shard in `partition`, and the transaction timeout in `offset`.
         op = StreamOp(kind=StreamOp.PRODUCER, name=transactional_id or "", partition=shard, offset=timeout_ms)
+        op.records_outcome = self._has_checks()
         if has_producer_id:
             op.producer = producer_id
             op.epoch = epoch
@@ -82,16 +141,18 @@ class TransactionHandlers:
         else:
             (result,) = await self._stream.run(shard, op)
         if result.error:
-            raise KafkaError(result.error)
-        await self._stream.finish_transaction(
-            result.transaction
-        )  # writes the markers of the earlier transaction, if any
+            raise KafkaError(fenced_code(request))
+        await self._stream.finish_transaction(result.transaction)  # writes the markers of an earlier transaction
         return InitProducerIdResponse(
             throttle_time=NO_THROTTLE,
             error_code=ErrorCode.none,
             producer_id=ProducerId(result.transaction.producer),
             producer_epoch=i16(result.transaction.epoch),
         )
+
+    def _has_checks(self) -> bool:
+        """Return whether every replica would apply `records_outcome` and `always_marked`."""
+        return self._broker.node.peers.all_support(FEATURE_TRANSACTION_CHECKS)
 
     async def _take_over_transactional_id(self, op: StreamOp) -> StreamOpResult:
         """Apply a PRODUCER operation that fences all earlier producers of its id, on this node's replica only.
@@ -122,48 +183,56 @@ class TransactionHandlers:
             return build_add_partitions_to_txn_response(
                 request, (skipped if exists else unknown for exists in existing)
             )
-        results = await self._run_in_transaction(
-            request.v3_and_below_transactional_id,
-            request.v3_and_below_producer_id,
-            request.v3_and_below_producer_epoch,
-            *(StreamOp(kind=StreamOp.JOIN, topic=topic, partition=partition) for topic, partition in partitions),
+        producer = Producer(
+            request.v3_and_below_transactional_id, request.v3_and_below_producer_id, request.v3_and_below_producer_epoch
         )
-        return build_add_partitions_to_txn_response(request, (error_from_code(result.error) for result in results))
+        ops = [
+            StreamOp(kind=StreamOp.JOIN, topic=topic, partition=partition, always_marked=self._has_checks())
+            for topic, partition in partitions
+        ]
+        await self._run_in_transaction(request, producer, *ops)
+        return build_add_partitions_to_txn_response(request, repeat(None))
 
     async def add_offsets_to_txn(self, request: AddOffsetsToTxnRequest, caller: Caller) -> AddOffsetsToTxnResponse:
         """Add a consumer group to a transaction, which may then commit offsets for it."""
         op = StreamOp(kind=StreamOp.JOIN, data=request.group_id.encode())  # JOIN takes a group in `data`
-        (result,) = await self._run_in_transaction(
-            request.transactional_id, request.producer_id, request.producer_epoch, op
-        )
-        return AddOffsetsToTxnResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode(result.error))
+        producer = Producer(request.transactional_id, request.producer_id, request.producer_epoch)
+        await self._run_in_transaction(request, producer, op)
+        return AddOffsetsToTxnResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode.none)
 
     async def end_txn(self, request: EndTxnRequest, caller: Caller) -> EndTxnResponse:
         """Commit or abort a transaction, and write its markers. A retry continues where the last attempt stopped."""
+        producer = Producer(request.transactional_id, request.producer_id, request.producer_epoch)
         if await choose_fault(Kind.EXPIRE):
-            await expire_transaction(
-                self._stream, request.transactional_id, request.producer_id, request.producer_epoch
-            )
+            await expire_transaction(self._stream, *producer)
         op = StreamOp(kind=StreamOp.DECIDE, offset=int(request.committed))  # 1 commits, 0 aborts
-        (result,) = await self._run_in_transaction(
-            request.transactional_id, request.producer_id, request.producer_epoch, op
-        )
-        if not result.error:
-            await self._stream.finish_transaction(result.transaction)  # writes the markers
-        return EndTxnResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode(result.error))
+        op.records_outcome = self._has_checks()
+        (result,) = await self._run_in_transaction(request, producer, op)
+        await self._stream.finish_transaction(result.transaction)  # writes the markers
+        return EndTxnResponse(throttle_time=NO_THROTTLE, error_code=ErrorCode.none)
 
     async def _run_in_transaction(
-        self, transactional_id: str, producer_id: int, epoch: int, *ops: StreamOp
-    ) -> list[StreamOpResult]:
-        """Fill in the producer's fields of the operations, and apply them to its transaction in one log entry."""
+        self, request: Payload, producer: Producer, *ops: StreamOp
+    ) -> Sequence[StreamOpResult]:
+        """Fill in the producer's fields of the operations, and apply them to its transaction in one log entry.
+
+        They fail or succeed together, and a failure raises KafkaError.
+        """
+        if producer.id <= 0:  # The state of an unknown transactional id has the producer id 0.
+            raise KafkaError(ErrorCode.invalid_producer_id_mapping)
         for op in ops:
-            op.name = transactional_id
-            op.producer = producer_id
-            op.epoch = epoch
-        results = await self._stream.run(self._broker.shard_of(transactional_id.encode()), *ops)
-        if any(op.kind == StreamOp.JOIN and not result.error for op, result in zip(ops, results, strict=True)):
-            expire = partial(expire_transaction, self._stream, transactional_id, producer_id, epoch)
-            note_holding(f"a transaction of {transactional_id}", expire)
+            op.name, op.producer, op.epoch = producer
+        results = await self._stream.run(self._broker.shard_of(producer.transactional_id.encode()), *ops)
+        error = max((result.error for result in results), default=ErrorCode.none)
+        if error == ErrorCode.invalid_producer_epoch:
+            transaction = await read_transaction(self._broker, producer.transactional_id)
+            is_stranger = transaction is not None and transaction.producer != producer.id
+            raise KafkaError(ErrorCode.invalid_producer_id_mapping if is_stranger else fenced_code(request))
+        if error:
+            raise KafkaError(error)
+        if any(op.kind == StreamOp.JOIN for op in ops):
+            expire = partial(expire_transaction, self._stream, *producer)
+            note_holding(f"a transaction of {producer.transactional_id}", expire)
         return results
 
 
@@ -182,12 +251,11 @@ def build_add_partitions_to_txn_response(
 
 
 def init_producer_id_error(request: InitProducerIdRequest, error: KafkaError) -> InitProducerIdResponse:
-    """Build the response that reports `error`. It repeats the request's id and epoch, if its version has them."""
     return InitProducerIdResponse(
         throttle_time=NO_THROTTLE,
         error_code=error.code,
-        producer_id=getattr(request, "producer_id", ProducerId(NO_PRODUCER_ID)),
-        producer_epoch=getattr(request, "producer_epoch", i16(0)),
+        producer_id=ProducerId(NO_PRODUCER_ID),
+        producer_epoch=i16(NO_PRODUCER_EPOCH),
     )
 
 

@@ -119,6 +119,8 @@ class BrokerClient:
         work = endpoint.server.respond(encode_request(key, version, fields), caller)
         task = self._cluster.loop.start(endpoint.host.process, work, f"request of {client}")
         frame = await _wait_for_frame(task)
+        if frame is None and key == ApiKey.PRODUCE:  # The node could not reach the transaction's coordinator.
+            raise RequestFailed
         assert frame is not None, f"request {key} closed its connection"
         response = decode_response(key, version, frame)
         errors = set(error_codes(response)) - {ErrorCode.none}

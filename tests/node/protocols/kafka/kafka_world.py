@@ -111,6 +111,17 @@ class Kafka:
         assert not await self.error(ApiKey.ADD_OFFSETS_TO_TXN, **producer, group_id=group)
         return producer
 
+    async def add_partition(self, producer, version=None):
+        """Add the partition of the topic `in` to the producer's transaction."""
+        fields = {f"v3_and_below_{name}": value for name, value in producer.items()}
+        topics = [{"name": "in", "partitions": [0]}]
+        return await self.error(ApiKey.ADD_PARTITIONS_TO_TXN, version, **fields, v3_and_below_topics=topics)
+
+    async def produce_as(self, producer, sequence=0, version=None, transactional=True):
+        numbers = (producer["producer_id"], producer["producer_epoch"], sequence)
+        records = batch(1000, producer=numbers, transactional=transactional)
+        return await self.produce("in", records, version=version, transactional_id=producer["transactional_id"])
+
 
 def first_error(response):
     return next(filter(None, error_codes(response)), 0)

@@ -203,6 +203,14 @@ async def test_a_batch_without_its_highest_timestamp_is_found_by_time(kafka):
     assert await kafka.produce("in", with_header(batch(1000, 2**50), max_time_ms=-1)) == ErrorCode.invalid_timestamp
 
 
+async def test_produce_reports_the_start_offset_and_no_base_offset_for_an_error(kafka):
+    await kafka.produce("in", batch(1, 1))
+    await kafka.call(ApiKey.DELETE_RECORDS, topics=[{"name": "in", "partitions": [{"offset": 1}]}])
+    data = [{"name": "in", "partition_data": [{"index": index, "records": batch(1)} for index in (0, 1)]}]
+    (topic,) = (await kafka.call(ApiKey.PRODUCE, acks=-1, timeout=SECOND, topic_data=data)).responses
+    assert [(row.base_offset, row.log_start_offset) for row in topic.partition_responses] == [(2, 1), (-1, -1)]
+
+
 async def test_a_failed_produce_without_acks_closes_the_connection(kafka):
     for topic, response in ("in", b""), ("missing", None):
         data = [{"name": topic, "partition_data": [{"records": batch(1)}]}]
@@ -226,7 +234,9 @@ async def test_offsets_by_timestamp_ignore_deleted_records(kafka, batches):
 
 
 async def test_a_timestamp_search_with_read_committed_skips_open_transactions(kafka):
-    await kafka.produce("in", batch(1000, producer=(7, 0, 0), transactional=True), transactional_id="a")
+    producer = await kafka.begin("a")
+    assert not await kafka.add_partition(producer)
+    assert not await kafka.produce_as(producer)
     assert [await kafka.list_offset("in", 0, isolation_level=level) for level in (0, 1)] == [(0, 1000), (-1, -1)]
 
 

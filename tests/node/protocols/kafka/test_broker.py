@@ -99,6 +99,7 @@ async def test_a_paused_leader_does_not_report_its_successors_offsets_as_out_of_
 async def test_a_sequence_gap_shortly_after_a_leader_change_is_retriable():
     """After OUT_OF_ORDER_SEQUENCE_NUMBER, clients resend stored batches as new ones."""
     request = replace(sample_request(load_request_schema(ApiKey.PRODUCE, 8)), timeout=timedelta(seconds=9))
+    request = replace(request, transactional_id=None)
     topic = request.topic_data[0]
     async with ClusterWorld(nodes=1, shards=1) as world, world.client() as client:
         await client.stream.create("7", partitions=8)
@@ -114,10 +115,10 @@ async def test_a_sequence_gap_shortly_after_a_leader_change_is_retriable():
             return result.error_code, result.base_offset
 
         assert await produce(0) == (0, 0)
-        assert await produce(2) == (ErrorCode.not_leader_or_follower, 0)
+        assert await produce(2) == (ErrorCode.not_leader_or_follower, -1)
         assert [await produce(sequence) for sequence in (1, 2)] == [(0, 1), (0, 2)]
         await world.advance_time(CLIENT_REQUEST_TIMEOUT_MS / 1000)
-        assert await produce(4) == (ErrorCode.out_of_order_sequence_number, 0), "the client has given up on batch 3"
+        assert await produce(4) == (ErrorCode.out_of_order_sequence_number, -1), "the client has given up on batch 3"
 
 
 async def test_a_failed_fetch_reports_no_high_watermark():

@@ -97,7 +97,7 @@ async def test_pending_offsets_of_a_dead_producer_expire(arrives_late):
             assert await sweep_once(kafka.broker.node, client, {})
             row = await kafka.committed(require_stable=True)
             assert (row.error_code, row.committed_offset) == (error, -1)
-        assert await kafka.error(ApiKey.END_TXN, **producer, committed=True) == ErrorCode.invalid_producer_epoch
+        assert await kafka.error(ApiKey.END_TXN, **producer, committed=True) == ErrorCode.producer_fenced
 
 
 async def test_the_native_consumer_waits_for_a_kafka_transaction_of_its_group():
