@@ -281,7 +281,7 @@ def _group_admin_apis(coordinator: GroupCoordinator) -> ApiTable:
             newest=5,
             handler=admin.list_groups,
             error_response=group_admin.list_groups_error,
-            retriable_code=NOT_COORDINATOR,
+            retriable_code=NO_COORDINATOR,
         ),
         ApiKey.DELETE_GROUPS: Api(
             oldest=0,

@@ -24,6 +24,9 @@ A Kafka broker enforces a quota not with an error but by holding the connection,
 OPERATION_NAMES = {int(key): key.name.title().replace("_", "") for key in ApiKey}
 """The name of each API by its key, as the protocol's documentation spells it, such as "ListOffsets"."""
 
+WITHOUT_RETRIABLE_ERROR = (ApiKey.METADATA, ApiKey.DESCRIBE_CLUSTER, ApiKey.DESCRIBE_CONFIGS)
+"""Kafka answers these from the broker's memory, so they fail only with their connection. So does an injected error."""
+
 NAMING_FIELDS = (
     "name",
     "topic",

@@ -71,7 +71,7 @@ class FetchHandler:
             results, size_bytes, replicas = await self._read_partitions(request)
             remaining_s = deadline - loop.time()
             if size_bytes >= request.min_bytes or remaining_s <= 0 or not replicas or self._broker.node.stopping:
-                return _build_fetch_response(request, iter(results), ErrorCode.none)
+                return _build_fetch_response(request, iter(results))
             changes = [replica.changed() for replica in replicas]  # each resolves when its replica next changes
             await asyncio.wait(changes, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
             for change in changes:
@@ -163,16 +163,18 @@ def _partition_error(row: FetchPartition, code: ErrorCode) -> PartitionData:
     )
 
 
-def _build_fetch_response(request: FetchRequest, results: Iterator[PartitionData], code: ErrorCode) -> FetchResponse:
-    """Group the result of each partition by topic, in the order of the request. `code` is the top-level error."""
+def _build_fetch_response(request: FetchRequest, results: Iterator[PartitionData]) -> FetchResponse:
+    """Group the result of each partition by topic, in the order of the request."""
     topics = [
         FetchableTopicResponse(topic=topic.topic, partitions=tuple([next(results) for _ in topic.partitions]))
         for topic in request.topics
     ]
-    return FetchResponse(throttle_time=NO_THROTTLE, error_code=code, session_id=NO_SESSION, responses=tuple(topics))
+    return FetchResponse(
+        throttle_time=NO_THROTTLE, error_code=ErrorCode.none, session_id=NO_SESSION, responses=tuple(topics)
+    )
 
 
 def fetch_error(request: FetchRequest, error: KafkaError) -> FetchResponse:
-    """Report an error for the request and for each of its partitions."""
+    """Report an error for each partition. At the top level, the Java client would take it for one of its session."""
     results = (_partition_error(row, error.code) for topic in request.topics for row in topic.partitions)
-    return _build_fetch_response(request, results, error.code)
+    return _build_fetch_response(request, results)

@@ -26,13 +26,14 @@ from kio.static.primitive import i32
 from kio.static.protocol import Entity
 
 from tenfold.cluster.access.grants import Right
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.record_batches import TOPIC_NAME, partition_name
 from tenfold.node.engines.stream.assignors import TopicLayout
 from tenfold.node.protocols.kafka import broker_configs
 from tenfold.node.protocols.kafka.acls import CLUSTER_OPERATIONS, TOPIC_OPERATIONS, authorized_operations
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.broker import NO_BROKER, Broker, broker_id
-from tenfold.node.protocols.kafka.errors import KafkaError
+from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE, convert
 from tenfold.node.protocols.kafka.topic_ids import names_by_id
 from tenfold.node.protocols.kafka.topics import find_colliding_topic
@@ -69,7 +70,12 @@ class MetadataHandler:
 
         A missing topic is created if the request, `auto.create.topics.enable` and the client's rights all allow that.
         """
-        catalog = await self._broker.topics.read()
+        try:
+            catalog = await self._broker.topics.read()
+        except TenfoldError:
+            if not request.topics:  # The response has no place for the error, and would say that there are no topics.
+                raise Disconnect from None
+            raise
         readable = {name: layout for name, layout in catalog.items() if caller.may(Right.READ, name)}
         names, unknown_id_errors = _requested_topics(request, readable)
         forbidden = [name for name in names if not caller.may(Right.READ, name)]

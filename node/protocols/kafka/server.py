@@ -38,7 +38,7 @@ from tenfold.node.faults.pipeline import Failure, Pipeline
 from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.faults.ticket import Dropped, Ticket
 from tenfold.node.protocols.endpoints.stream_server import StreamConnection, StreamServer
-from tenfold.node.protocols.kafka import access, faults, sasl, trace
+from tenfold.node.protocols.kafka import access, faults, sasl, trace, transactions
 from tenfold.node.protocols.kafka.api import Api, Caller, Effect
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import (
@@ -200,10 +200,14 @@ class KafkaServer(StreamServer["Connection"], Pipeline[KafkaCall, Entity | None]
             "member of a group": bool(getattr(call.request, "member_id", "")),
         }
 
-    def injected_error(self, call: KafkaCall, rule: Rule) -> KafkaError:
+    def injected_error(self, call: KafkaCall, rule: Rule) -> KafkaError | Disconnect:
         """Return the rule's error. By default that is NOT_ENOUGH_REPLICAS with `acks=all`, or the API's own."""
+        if rule.behaviour.status == ErrorCode.producer_fenced:
+            return KafkaError(transactions.fenced_code(call.request), INJECTED)
         if rule.behaviour.code:
             return KafkaError(rule.behaviour.status, INJECTED)
+        if call.key in faults.WITHOUT_RETRIABLE_ERROR:
+            return Disconnect()
         awaits_replicas = getattr(call.request, "acks", None) == ALL_REPLICAS
         return KafkaError(ErrorCode.not_enough_replicas if awaits_replicas else call.api.retriable_code, INJECTED)
 

@@ -251,9 +251,13 @@ def build_add_partitions_to_txn_response(
 
 
 def init_producer_id_error(request: InitProducerIdRequest, error: KafkaError) -> InitProducerIdResponse:
+    """Report an error. A producer without a transactional id has no coordinator, so it must not look for another."""
+    code = error.code
+    if code is ErrorCode.coordinator_not_available and request.transactional_id is None:
+        code = ErrorCode.coordinator_load_in_progress
     return InitProducerIdResponse(
         throttle_time=NO_THROTTLE,
-        error_code=error.code,
+        error_code=code,
         producer_id=ProducerId(NO_PRODUCER_ID),
         producer_epoch=i16(NO_PRODUCER_EPOCH),
     )

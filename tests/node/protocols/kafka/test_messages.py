@@ -74,5 +74,7 @@ def test_an_error_is_reported_for_every_row_in_every_version():
             codes = error_codes(response)
             if key == ApiKey.METADATA and version >= 13:
                 assert codes.pop(0) == 0, "an error for the whole response is reserved for bootstrapping again"
+            if key == ApiKey.FETCH and version >= 7:
+                assert codes.pop(0) == 0, "the Java client takes an error for the whole response as one of its session"
             assert set(codes) == {ERROR}, response
             assert len(codes) >= row_count(key, version), response
