@@ -1,0 +1,31 @@
+"""Kafka's Java client, Kafka Streams and franz-go have exact results, although a node dies while they produce."""
+
+import pytest
+
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tests.compatibility.across_kill import run_across_kill
+from tests.languages.programs import go, java
+
+WARNINGS_ONLY = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
+
+
+@pytest.fixture(params=[1, 4], ids=["one shard", "four shards"])
+async def cluster(request):
+    """With one shard, the node that dies leads every partition, group and transaction."""
+    async with LocalCluster(nodes=3, shards=request.param, protocols=["kafka"]) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    "program", ["ProducerAndConsumers classic", "ProducerAndConsumers consumer", "Transactions", "AdminQuickStart"]
+)
+async def test_the_java_client(cluster, program):
+    await run_across_kill(cluster, java("kafka", *program.split(), options=WARNINGS_ONLY))
+
+
+async def test_kafka_streams(cluster, tmp_path):
+    await run_across_kill(cluster, java("kafka", "StreamsCount", tmp_path, options=WARNINGS_ONLY), timeout_s=300)
+
+
+async def test_franz_go(cluster):
+    await run_across_kill(cluster, go("kafka", "franz"))
