@@ -27,6 +27,7 @@ from tenfold.chaos.in_process.pytest_plugin.messages import (
 from tenfold.chaos.pytest_explore.recording import Recording, has_lasted
 from tenfold.chaos.report.markup import shorten
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.node.faults.hook import INJECTED
 
 COUNTING_WRITES = ("DEL", "UNLINK", "HDEL", "HSET", "SADD", "SREM", "ZADD", "ZREM", "XACK", "XDEL")
 """Redis commands that are safe to repeat, but then report that they have changed nothing."""
@@ -94,6 +95,10 @@ class Disturbance:
         origin = self.origin
         if error.after_request < origin.number or self.fault.action.kind in HOLDS:
             return False
+        if (
+            self.hit.status is Status.ERROR and INJECTED in error.text
+        ):  # Concurrent calls of its line do not matter then.
+            return True
         if self.has_failed and error.step == origin.step:  # A client may read a reply at another line than it sends.
             return True
         if not origin.callers or error.site != origin.callers[0]:

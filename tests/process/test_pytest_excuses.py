@@ -110,7 +110,7 @@ def test_half_done_work_is_a_finding_if_strict(tmp_path):
 
 
 def test_a_suite_in_which_every_error_reached_the_test_is_not_ok(tmp_path):
-    report, tests = explore(tmp_path, "-k", "injected_error and not bug")
+    report, tests = explore(tmp_path, "-k", "injected_error and not bug and not concurrent")
     assert (report["verdict"], report["coverage"]["tried"]) == ("unknown", 1)
     for reason in (report["reason"], tests["injected_error"]["reason"]):
         assert "no plan was judged" in reason and "add --tenfold-strict" in reason

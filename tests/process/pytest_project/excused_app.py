@@ -3,6 +3,7 @@
 import contextlib
 import os
 import threading
+from functools import partial
 from http import HTTPStatus
 
 import psycopg
@@ -32,6 +33,17 @@ def pay_or(success, failure):
 
 def pay_quietly():
     pay_or(None, lambda _: None)
+
+
+def read_thrice_at_once(*ignored):
+    """One line sends three requests, and reads the first reply last."""
+    connections = [plain.connection_pool.make_connection() for _ in range(3)]
+    steps = [partial(connection.send_command, "LLEN", "jobs") for connection in connections]
+    results = []
+    for step in [*steps, *(connection.read_response for connection in reversed(connections))]:
+        with contextlib.suppress(*ignored):
+            results.append(step())
+    return results
 
 
 def post():

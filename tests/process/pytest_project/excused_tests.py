@@ -30,6 +30,16 @@ def test_injected_error_as_context_bug():
     app.claim_in_handler()
 
 
+@errors
+def test_injected_error_among_concurrent_calls():
+    assert app.read_thrice_at_once().count(0) == 3
+
+
+@errors
+def test_injected_error_among_concurrent_calls_bug():
+    assert app.read_thrice_at_once(redis.RedisError).count(0) == 3
+
+
 def test_thread_ended():
     thread = threading.Thread(target=lambda: (app.pay(), done.append(1)))
     done = []
