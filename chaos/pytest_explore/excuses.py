@@ -166,8 +166,8 @@ def thread_ended(case: Disturbance) -> str:
 def process_ended(case: Disturbance) -> str:
     """The injected error ended a forked process, which had nobody to report it to."""
     error = case.run.ending.child_error
-    is_injected = case.origin.is_from_child and case.has_failed and not case.is_retry_answered
-    if not error or not is_injected or case.clean.ending.child_error:
+    has_given_up = case.has_failed and not case.is_retry_answered and not case.clean.ending.child_error
+    if not error or not case.origin.is_from_child or not (has_given_up or INJECTED in error):
         return ""
     return f"the disturbed request of a child process failed, and {_quote(error)} ended such a process"
 

@@ -46,6 +46,19 @@ def read_thrice_at_once(*ignored):
     return results
 
 
+def take_and_pay():
+    plain.get("job")
+    pay()
+
+
+def take_quietly_and_pay():
+    try:
+        plain.get("job")
+    except redis.RedisError:
+        return
+    pay()
+
+
 def post():
     return pay_or(HTTPStatus.OK, lambda _: HTTPStatus.SERVICE_UNAVAILABLE)
 

@@ -73,6 +73,18 @@ def test_process_ended_bug():
     assert app.plain.get("paid") == b"5"
 
 
+@errors
+def test_process_ended_before_an_equal_request():
+    in_child(app.take_and_pay)
+    assert (app.plain.get("job"), app.plain.get("paid")) == (None, b"5")
+
+
+@errors
+def test_process_ended_before_an_equal_request_bug():
+    in_child(app.take_quietly_and_pay)
+    assert (app.plain.get("job"), app.plain.get("paid")) == (None, b"5")
+
+
 def test_call_raised():
     app.claim_once()
 
