@@ -235,7 +235,7 @@ def _special_reply(case: _Case) -> Diagnosis | None:
         return Diagnosis(Cause.ASSUMED_ORDER, hit, [case.fault_step], remedy=remedy)
     is_cut = action.kind == Kind.CUT_REPLY and not hit.message.is_write and not _acknowledges_anyway(case)
     is_partial = (action.kind in (Kind.PARTIAL, Kind.SHORT_PAGE) and action.mode != "repeat") or is_cut
-    if is_partial and (case.damage or not evidence.has_extra_request(hit, case.trace, case.clean)):
+    if is_partial and (case.damage or not evidence.was_followed_up(case.fault, case.trace, case.clean)):
         return Diagnosis(Cause.IGNORED_PARTIAL_RESULT, hit, [case.fault_step], remedy=remedy)
     return None
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from tenfold.chaos.explore import vocabulary
 from tenfold.chaos.gating.plan import HOLDS, PlannedFault, Shape
 from tenfold.chaos.gating.trace import EVENTS_MAX, IncidentKind, Request, Status, Trace, mask_ids
+from tenfold.cluster.faults.kinds import Kind
 
 WORD = re.compile(r"[A-Za-z]{2,}")
 ABSENT_VALUES = frozenset(("NULL", "null", "None", "nil"))
@@ -288,7 +289,13 @@ def _words_of(requests: Iterable[Request]) -> set[str]:
     return {word for request in requests for word in WORD.findall(mask_ids(request.message.summary))}
 
 
-def has_extra_request(request: Request, trace: Trace, clean: CleanTraces) -> bool:
-    """Return whether requests like this one were sent more often than in a clean run, as after a retry."""
-    shape = request.point.shape
-    return trace.count_of(shape) > clean.latest.count_of(shape)
+def was_followed_up(fault: PlannedFault, trace: Trace, clean: CleanTraces) -> bool:
+    """Return whether a request with an incomplete reply was repeated or continued."""
+    hit = trace.hits[fault]
+    if trace.count_of(hit.point.shape) > clean.latest.count_of(hit.point.shape):
+        return True
+    # A run that has failed early has fewer requests than a clean one, in spite of its retry.
+    following = next((later.message for later in trace.requests_after(hit) if later.actor == hit.actor), None)
+    if following is None or fault.action.kind != Kind.CUT_REPLY:
+        return False
+    return (following.operation, following.resources) == (hit.message.operation, hit.message.resources)

@@ -165,7 +165,7 @@ class Finding:
             return UNKNOWN_CRASH_REMEDY
         if fault.action.hides_success and request.message.is_write:
             return UNKNOWN_OUTCOME_REMEDY
-        is_repeated = evidence.has_extra_request(request, self.evidence.run.trace, self.clean)
+        is_repeated = evidence.was_followed_up(fault, self.evidence.run.trace, self.clean)
         if fault.action.kind in INCOMPLETE_REPLIES and is_repeated and not request.message.is_write:
             return UNKNOWN_REPEAT_REMEDY
         is_single_answer = fault.action in request.offered and not fault.fails_retries

@@ -70,11 +70,13 @@ def test_the_bug_of_a_naive_program_is_planned_found_and_explained(name):
     assert replace(finding.plan[0], fails_retries=False) in planned
 
 
-def test_a_program_that_repeats_a_cut_download_is_not_said_to_ignore_it():
+@pytest.mark.parametrize("has_failed_early", [False, True])
+def test_a_program_that_repeats_a_cut_download_is_not_said_to_ignore_it(has_failed_early):
     knowledge, runs = replayed("broken_download", "correct")
     run = next(run for run in runs if any(fault.action.kind == "cut-reply" for fault in run.trace.hits))
     failed = replace(run, violation=replayed("broken_download", "naive")[1][-1].violation)
-    finding = Finding(assess(failed, knowledge, Criteria(has_check=True)), knowledge.clean)
+    clean = CleanTraces([run.trace]) if has_failed_early else knowledge.clean  # It then has as many requests.
+    finding = Finding(assess(failed, knowledge, Criteria(has_check=True)), clean)
     assert (finding.cause.key, "was repeated" in finding.remedy) == ("unknown", True)
 
 
