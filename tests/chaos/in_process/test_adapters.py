@@ -1,9 +1,11 @@
 """Where the adapters lead a client. These tests open no connection."""
 
 import socket
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
+import uvloop
 from botocore.loaders import Loader
 
 from tenfold.chaos.in_process.pytest_plugin.adapters import botocore, fixed_addresses, libpq
@@ -50,6 +52,27 @@ def test_only_the_standard_ports_of_this_host_are_redirected():
     for family, address in ((socket.AF_INET6, ("::1", 6379, 0, 0)), (socket.AF_UNIX, "/tmp/.s.PGSQL.5432")):
         with pytest.raises(ConnectionRefusedError):
             fixed_addresses._redirect(family, address, served)
+
+
+def test_uvloop_is_led_away_from_the_hosts_own_servers():
+    class RecordingLoop(uvloop.Loop):
+        async def create_connection(self, _, host, port):
+            return host, port
+
+        async def create_unix_connection(self, _, path):
+            return path
+
+    fixed_addresses.PATCHES["uvloop"](SimpleNamespace(Loop=RecordingLoop), context(redis=20000))
+    with closing(RecordingLoop()) as loop:
+        for host, port in (("localhost", 6379), ("127.0.0.1", "6379"), ("::1", 6379), ("127.1", 6379)):
+            assert loop.run_until_complete(loop.create_connection(None, host, port)) == ("127.0.0.1", 20000)
+        assert loop.run_until_complete(loop.create_connection(None, "localhost", 6380)) == ("localhost", 6380)
+        for refused in (
+            loop.create_connection(None, "localhost", 5432),
+            loop.create_unix_connection(None, "/tmp/.s.PGSQL.5432"),
+        ):
+            with pytest.raises(ConnectionRefusedError):
+                loop.run_until_complete(refused)
 
 
 def test_sessions_share_a_model_only_if_they_search_the_same_folders(tmp_path):

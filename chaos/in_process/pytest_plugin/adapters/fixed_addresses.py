@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import socket
 from collections.abc import Callable
 from functools import wraps
@@ -42,9 +43,31 @@ def _patch_class(socket_class: Any, context: Context) -> None:
         setattr(socket_class, name, redirecting(getattr(socket_class, name)))
 
 
+def _patch_uvloop(module: Any, context: Context) -> None:
+    """uvloop connects in C, without a Python socket."""
+    connect, connect_unix = module.Loop.create_connection, module.Loop.create_unix_connection
+
+    async def create_connection(
+        loop: Any, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
+    ) -> Any:
+        if str(port) in map(str, context.cluster.standard_ports.values()):
+            for *_, resolved in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+                if (address := _redirect(socket.AF_INET, resolved, context)) != resolved:
+                    host, port = address
+                    break
+        return await connect(loop, protocol_factory, host, port, **options)
+
+    async def create_unix_connection(loop: Any, protocol_factory: Any, path: Any = None, **options: Any) -> Any:
+        _redirect(socket.AF_UNIX, path and os.fsdecode(path), context)
+        return await connect_unix(loop, protocol_factory, path, **options)
+
+    module.Loop.create_connection, module.Loop.create_unix_connection = create_connection, create_unix_connection
+
+
 PATCHES: Patches = MappingProxyType(
     {
         "socket": lambda module, context: _patch_class(module.socket, context),
         "gevent._socket3": lambda module, context: _patch_class(module.socket, context),
+        "uvloop": _patch_uvloop,
     }
 )
