@@ -63,7 +63,8 @@ class ItemRun:
                 ignore_leaks()
                 replaced["pytest_exception_interact"] = lambda **_: None
                 patch.setattr(item, "user_properties", [])
-                patch.setattr(item, "repr_failure", lambda failure: self._stacks.format_failure(failure.value))
+                for name in ("repr_failure", "_repr_failure_py"):  # The second one is for fixtures.
+                    patch.setattr(item, name, lambda failure, **_: self._stacks.format_failure(failure.value))
                 patch.setattr(threading, "excepthook", self.observer.note_lost_thread)
             hooks_for = item.session.gethookproxy
             patch.setattr(item.session, "gethookproxy", lambda path: _Hooks(hooks_for(path), **replaced))
