@@ -194,7 +194,7 @@ class DispatchingConnection(Connection):
         counter = self.hook.counters[ticket.request.operation]
         with ticket, suppress(Dropped):
             try:
-                if rejection := await ticket.before(partial(trace.detail, args, self.queued or ())):
+                if rejection := await ticket.before(partial(trace.detail, args, self.queued or (), self.context.db)):
                     counter.record(0.0, errors=1)  # It did not run, so it took no time.
                     raise self._reject_command(name, rejection)
                 reply = await effects.run_under_faults(self, ticket, args, self._run_alone)
@@ -354,7 +354,9 @@ class DispatchingConnection(Connection):
         for position, ticket in enumerate(tickets[: len(replies)]):
             if ticket.is_traced:
                 args = commands[position]
-                ticket.report(partial(trace.summarize, args, replies[position]), trace.detail(args))
+                ticket.report(
+                    partial(trace.summarize, args, replies[position]), trace.detail(args, (), self.context.db)
+                )
         # `_dispatch` has already recorded the first command for the metrics.
         self.uncounted += [OPERATION_NAMES[args[0].upper()] for args in commands[1 : len(replies)]]
         if len(replies) > 1:

@@ -27,7 +27,7 @@ MAY_HAVE_CREDENTIAL = (b"AUTH", b"HELLO", b"CONFIG")
 """These reach the trace as parts of a transaction."""
 
 
-def detail(args: list[bytes], queued: Sequence[list[bytes]] = ()) -> Details:
+def detail(args: list[bytes], queued: Sequence[list[bytes]] = (), database: int = 0) -> Details:
     """Describe a command. For EXEC, `queued` holds the commands of its transaction."""
     name = args[0].upper()
     commands = queued or [args]
@@ -38,7 +38,7 @@ def detail(args: list[bytes], queued: Sequence[list[bytes]] = ()) -> Details:
         summary=f"EXEC ({summary})" if queued else summary,
         shape=shape,
         keys=[key.decode(errors="replace") for command in commands for key in keys_of(command[0].upper(), command)],
-        arguments=commands,
+        arguments=(database, commands),
         may_block=can_block and (not name.startswith(b"XREAD") or "BLOCK" in shape),
         is_housekeeping=True if name == b"SCRIPT" else None,
     )

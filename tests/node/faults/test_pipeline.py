@@ -75,6 +75,11 @@ async def test_a_failed_request_is_freed_without_the_garbage_collector(step, pat
     assert is_freed
 
 
+def test_a_redis_command_in_another_database_is_no_retry():
+    first, retry, other = (redis_trace.detail([b"DEL", b"a"], (), database).arguments for database in (1, 1, 2))
+    assert first == retry != other
+
+
 @pytest.mark.parametrize("command", [b"auth hunter", b"HELLO 3 AUTH app hunter", b"CONFIG SET requirepass hunter"])
 def test_a_redis_transaction_shows_no_password(command):
     details = redis_trace.detail([b"EXEC"], [command.split(), [b"GET", b"a"]])
