@@ -228,6 +228,9 @@ def test_spy(monkeypatch):
     app.cache.set("arranged", 1)
     app.rename("a")
 
+def test_pool():
+    app.count_in_pool()
+
 def test_child():
     child = multiprocessing.get_context("fork").Process(target=app.log, args=["a"])
     child.start()
@@ -243,6 +246,7 @@ def test_a_request_gets_the_line_of_its_sender_and_never_that_of_a_bystander(pro
     assert {name: list(test["sites"]) for name, test in tests.items()} == {
         "uvloop": ["INCRBY (redis) at " + line_of('incr("votes")')],
         "spy": ["SET (redis) at " + line_of('set("name"')],
+        "pool": ["INCRBY (redis) at " + line_of("pool.submit")],
         "child": ["RPUSH (redis) at an unknown line"],
     }
 

@@ -38,7 +38,7 @@ DRIVERS = {
 }
 """The client packages of each protocol."""
 ORMS = ("django", "sqlalchemy", "sqlmodel")
-TRANSPORTS = ("aiohttp", "anyio", "gevent", "grpc", "httpcore", "httpx", "requests", "urllib3")
+TRANSPORTS = ("aiohttp", "anyio", "gevent", "grpc", "httpcore", "httpx", "requests", "responses", "urllib3")
 CLIENT_PACKAGES = frozenset({*(name for names in DRIVERS.values() for name in names), *ORMS, *TRANSPORTS})
 """Packages that send requests for their callers, and so are never a call site."""
 RUNNER_MODULES = ("_pytest.", "pluggy.", "pytest_asyncio.", "anyio.pytest_plugin", "execnet.", "xdist.")
@@ -101,6 +101,7 @@ class Stacks:
         self._test_file = str(item.path)
         self._files: dict[str, tuple[Source, str]] = {}
         self._senders: dict[int, Origin | None] = {}  # of the last write to each local port
+        self._submitters: dict[int, list[Frame]] = {}  # of the function that each thread of a pool is running
 
     def classify(self, frame: FrameType) -> tuple[Source, str]:
         """Return what a frame's code belongs to, and its path for reports. A traced run calls this for every call."""
@@ -123,12 +124,35 @@ class Stacks:
             patch.setattr(socket.socket, name, self._recording(getattr(socket.socket, name)))
         if uvloop := sys.modules.get("uvloop"):
             patch.setattr(uvloop.Loop, "run_forever", _run_uvloop)
+        if pools := sys.modules.get("concurrent.futures.thread"):
+            patch.setattr(pools.ThreadPoolExecutor, "submit", self._remembering(pools.ThreadPoolExecutor.submit))
+
+    def _remembering(self, submit: Callable[..., Any]) -> Callable[..., Any]:
+        """A pool's thread that runs only a client's method sends on behalf of the line that has submitted it."""
+
+        def submit_with_caller(pool: object, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+            frames = self._sending_frames(sys._getframe(1))
+
+            def run() -> Any:
+                self._submitters[threading.get_ident()] = frames
+                try:
+                    return function(*arguments, **keywords)
+                finally:
+                    del self._submitters[threading.get_ident()]
+
+            return submit(pool, run)
+
+        return submit_with_caller
+
+    def _sending_frames(self, innermost: FrameType) -> list[Frame]:
+        frames = self._frames(traceback.walk_stack(innermost))
+        return frames if own_frames(frames) else frames + self._submitters.get(threading.get_ident(), [])
 
     def _recording(self, send: Callable[..., Any]) -> Callable[..., Any]:
         def record_and_send(connection: socket.socket, *arguments: Any, **keywords: Any) -> Any:
             if connection.family in (socket.AF_INET, socket.AF_INET6):
                 with suppress(OSError):
-                    frames = self._frames(traceback.walk_stack(sys._getframe(1)))
+                    frames = self._sending_frames(sys._getframe(1))
                     self._senders[connection.getsockname()[1]] = _origin(frames, threading.get_ident())
             return send(connection, *arguments, **keywords)
 

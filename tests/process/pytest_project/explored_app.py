@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+from concurrent.futures import ThreadPoolExecutor
 from http import HTTPStatus
 
 import boto3
@@ -35,6 +36,12 @@ def rename(name):
 
 def count():
     cache.incr("visits")
+
+
+def count_in_pool():
+    with ThreadPoolExecutor() as pool:
+        future = pool.submit(cache.incr, "pooled")
+    return future.result()
 
 
 def log(entry):
