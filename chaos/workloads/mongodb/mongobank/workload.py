@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from tenfold.chaos.checkers.bank import ACCOUNTS, AccountState, check_bank
@@ -26,6 +27,8 @@ Result = TypeVar("Result")
 
 COLLECTIONS_MAX = 3
 STALL_S = 0.3
+ABANDONED_S_MAX = 10.0
+"""Twice the time after which the server aborts an idle transaction that blocks a write."""
 RETRY_PAUSE_S_MAX = 0.5
 RATE_SHARE = 0.1
 """The share of the requested rate that this workload uses. It is low because a transfer has about seven commands."""
@@ -111,6 +114,15 @@ class MongoBank(Bank):
     async def run_maintenance(self) -> None:
         """Do nothing: the server ends abandoned transactions by itself."""
 
+    async def outwait_transactions(self, deadline_s: float) -> None:
+        """Write each account outside a transaction, which waits until the server has ended any that holds it."""
+        import pymongo
+
+        # If one never ends, the transfers that follow show that.
+        with suppress(pymongo.errors.PyMongoError), pymongo.timeout(deadline_s):
+            for account, collection in self._collections.items():
+                await collection.update_one({"_id": account}, {"$inc": {"touched": 1}})
+
     async def read_ledgers(self) -> Mapping[str, Sequence[str]]:
         ledger = self._database.ledger
         return {"ledger": await self._transact(lambda session: ledger.distinct("_id", session=session), OPEN_TIMEOUT_S)}
@@ -123,6 +135,11 @@ class MongoBankWorkload(BankWorkload):
         self._bank = MongoBank(context)
         light_context = context._replace(rate_per_s=min(context.rate_per_s * RATE_SHARE, RATE_PER_S_MAX))
         super().__init__(light_context, lambda client: self._bank)
+
+    async def read_back(self) -> None:
+        """A transaction that a fault has abandoned may block others for 5 s, which would look like a deadlock."""
+        await self._bank.outwait_transactions(ABANDONED_S_MAX)
+        await super().read_back()
 
     async def close(self) -> None:
         await self._bank.client.close()
