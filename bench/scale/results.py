@@ -95,6 +95,12 @@ def name_first_limit(real: Sequence[Measurement], simulated: Sequence[Measuremen
     for size in simulated:
         if size.shards < size.nodes:
             return f"at {size.nodes} simulated nodes, {_describe_lack_of_shards(size)}"
+        first = simulated[0]
+        loss = size.busiest.messages * size.nodes / (first.busiest.messages * first.nodes)
+        if loss >= LOSS_MIN:
+            return f"at {size.nodes} simulated nodes, the busiest node handles {loss:.2f} times its ideal messages."
+    if len(real) < 2 and len(simulated) < 2:
+        return "none can be named, because that needs two sizes of real nodes or two of simulated ones."
     largest = max((*real, *simulated), key=lambda size: size.nodes)
     return (
         f"none was met by the writes. Every node sends heartbeats to every other: {largest.idle.frames:.0f} frames a "

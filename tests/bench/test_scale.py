@@ -32,6 +32,12 @@ def test_the_first_limit_is_the_largest_loss_at_the_smallest_size_that_falls_sho
     assert name_first_limit([sized(3), sized(6), larger], []).startswith(limit)
 
 
+def test_simulated_sizes_are_compared_by_their_messages_and_a_single_size_shows_nothing():
+    assert name_first_limit([], [sized(3), sized(12, skew=1.1)]).startswith("none was met")
+    assert name_first_limit([], [sized(3), sized(12, skew=1.5)]).startswith("at 12 simulated nodes, the busiest")
+    assert name_first_limit([sized(3)], [sized(12)]).startswith("none can be named")
+
+
 def test_throughput_is_projected_from_the_busiest_node_and_only_for_real_nodes():
     real, simulated = [sized(3, idle=0.1), sized(12, skew=2, idle=0.5)], [sized(25)]
     document = to_document(real, simulated)
