@@ -12,6 +12,7 @@ from enum import Enum, auto
 from typing import TypeVar
 
 from tenfold.bench.replication.cases import BASE_REPLICAS, READS, Case, Followers, Setup, Work
+from tenfold.cluster.formats.counts import format_count
 
 GRID_CALLERS = (1, 64)
 GRID_BATCH = 100
@@ -139,11 +140,11 @@ class Plan:
 
 
 def format_replicas(replicas: int) -> str:
-    return "1 replica" if replicas == 1 else f"{replicas} replicas"
+    return format_count(replicas, "replica")
 
 
 def format_callers(callers: int) -> str:
-    return "1 caller" if callers == 1 else f"{callers} callers"
+    return format_count(callers, "caller")
 
 
 def format_size(size_bytes: int) -> str:
