@@ -95,10 +95,8 @@ class Disturbance:
         origin = self.origin
         if error.after_request < origin.number or self.fault.action.kind in HOLDS:
             return False
-        if (
-            self.hit.status is Status.ERROR and INJECTED in error.text
-        ):  # Concurrent calls of its line do not matter then.
-            return True
+        if self.hit.status is Status.ERROR and INJECTED in error.text:
+            return True  # The mark tells it from the errors of concurrent calls of the same line.
         if self.has_failed and error.step == origin.step:  # A client may read a reply at another line than it sends.
             return True
         if not origin.callers or error.site != origin.callers[0]:
