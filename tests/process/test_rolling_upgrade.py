@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
+from functools import partial
 from importlib.util import find_spec
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from tenfold import LocalCluster
 from tenfold.chaos.checkers.result import Verdict
 from tenfold.chaos.experiment import Options, run_on
+from tenfold.chaos.workloads.lock import holders
 from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
 from tests.process.hosts.cluster import running_hosts
@@ -22,6 +24,9 @@ pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
+LOCK_TTL_MS = (2000, 4000)
+"""Five workloads and a starting node saturate two cores, so that any request can take 400 ms. The usual leases give a
+renewal as little as 170 ms, and one that runs out on a busy machine makes the verdict `unknown`."""
 
 
 @pytest.fixture
@@ -61,7 +66,8 @@ def old_cluster(checkout, tmp_path):
         pytest.param("3f8aeb26", "kv lock queue stream blob items bank", id="0.2.0-native"),
     ],
 )
-def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit, workloads, tmp_path):
+def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit, workloads, tmp_path, monkeypatch):
+    monkeypatch.setattr(holders, "Options", partial(holders.Options, ttl_ms=LOCK_TTL_MS))
     cluster = LocalCluster.at(old_cluster)
     options = Options(nodes=3, shards=3, seed=1, rounds=1, faults=("rolling",), workloads=tuple(workloads.split()))
 
