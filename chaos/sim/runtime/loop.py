@@ -127,6 +127,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self._draw = random.Random(f"{seed}/order").random
         self._permute = permute
         self._runnable: list[SimHandle] = []
+        self._batch: list[SimHandle] = []  # the callbacks of the current pass
         self._timers: list[tuple[float, int, SimHandle]] = []  # a heap of (due time, sequence number, handle)
         self._timer_sequence = 0
         self._paused_processes = 0
@@ -215,13 +216,19 @@ class SimLoop(asyncio.BaseEventLoop):
             process.held_callbacks = []
 
     def kill(self, process: Process) -> None:
-        """Mark the process as dead and cancel all its tasks. A paused process is resumed, so that they can end.
+        """Mark the process as dead and cancel its tasks and timers. A paused process is resumed, so that they can end.
 
         Unlike after a real kill, the tasks still run their `finally` blocks. The caller must first cut the process off
         from its disk and the network, so that this cleanup has no effect.
         """
         assert not process.dead
         process.dead = True
+        timers = (timer for _, _, timer in self._timers)
+        for handle in (*timers, *process.held_callbacks, *self._runnable, *self._batch):
+            # Deliveries from the network have the process's own context, and its timers have a copy.
+            is_own = handle._context is not process.context and handle._context.get(PROCESS) is process
+            if is_own and hasattr(handle, "_when"):
+                handle.cancel()
         self.resume(process)
         for task in list(process.tasks):
             task.cancel()
@@ -263,7 +270,7 @@ class SimLoop(asyncio.BaseEventLoop):
         timers = self._timers
         draw = self._draw if self._permute else None
         while True:
-            batch = self._runnable
+            batch = self._batch = self._runnable
             self._runnable = []
             # Take every timer that is due. If nothing is runnable, take the earliest one and jump to its time.
             while timers and (timers[0][0] <= self.now or not batch):

@@ -71,3 +71,26 @@ def test_timers_follow_the_clock_of_their_process_which_may_pause_and_end():
         [*(index / 20 for index in range(1, 22)), *(3.0 + index / 20 for index in range(21))], abs=0.06
     )
     assert last == -1
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_only_the_timers_of_a_killed_process_end_with_it(is_paused):
+    loop, beats = SimLoop(1), []
+    killed, survivor = (Process(name, HostClock(loop)) for name in ("killed", "survivor"))
+
+    def beat(process):
+        beats.append(process.host)
+        loop.call_later(1, beat, process)
+
+    async def work():
+        for process in (killed, survivor):
+            loop.deliver(process, beat, process)
+        if is_paused:
+            loop.schedule_at(0.5, loop.pause, killed)
+        loop.schedule_at(1.5 if is_paused else 0.5, loop.kill, killed)
+        end = loop.create_future()
+        loop.schedule_at(3.5, end.set_result, None)
+        await end
+
+    run(loop, work())
+    assert (beats.count("killed"), beats.count("survivor")) == (1, 4)
