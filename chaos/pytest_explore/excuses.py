@@ -156,13 +156,13 @@ def injected_error(case: Disturbance) -> str:
 
 
 def thread_ended(case: Disturbance) -> str:
-    """The injected error ended a thread or a greenlet, which had nobody to report it to."""
+    """The injected error ended a thread or a greenlet, which has no caller to report it to."""
     error = next((error for error in case.injected_errors if error.has_ended_thread), None)
     return f"{_quote(error.text)}, which the disturbed call raised, ended a thread" if error else ""
 
 
 def process_ended(case: Disturbance) -> str:
-    """The injected error ended a forked process, which had nobody to report it to."""
+    """The injected error ended a forked process, which has no caller to report it to."""
     error = case.run.ending.child_error
     has_given_up = case.has_failed and not case.is_retry_answered and not case.clean.ending.child_error
     if not error or not case.origin.is_from_child or not (has_given_up or INJECTED in error):

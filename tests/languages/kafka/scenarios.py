@@ -280,7 +280,7 @@ def incremental_group(s):
 
     joining = {"rebalance_timeout": TIMEOUT, "subscribed_topic_names": (topic,), "topic_partitions": ()}
     s.step("missing group").call(ApiKey.CONSUMER_GROUP_DESCRIBE, group_ids=(group,))
-    for label, wrong in {
+    for label, invalid_fields in {
         "no member id": {"member_id": ""},
         "no subscription": {"subscribed_topic_names": None},
         "no timeout": {"rebalance_timeout": timedelta(milliseconds=-1)},
@@ -288,7 +288,7 @@ def incremental_group(s):
         "invalid pattern": {"subscribed_topic_regex": "("},
     }.items():
         s.step(label)
-        beat("a", 0, **joining | wrong)
+        beat("a", 0, **joining | invalid_fields)
     s.step("heartbeat in a missing group")
     beat("a", 1)
     first = assigned("a", beat("a", 0, **joining))

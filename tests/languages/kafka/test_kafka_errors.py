@@ -81,7 +81,7 @@ def paused(broker):
         broker.process.send_signal(signal.SIGCONT)
 
 
-def place(session, topic, *replicas):
+def create_assigned_topic(session, topic, *replicas):
     """Create a topic whose partitions have these brokers, and need all of them in sync."""
     rows = [{"partition_index": index, "broker_ids": brokers} for index, brokers in enumerate(replicas)]
     configs = [{"name": "min.insync.replicas", "value": "2"}]
@@ -197,10 +197,10 @@ def test_kafka_returns_the_errors_that_tenfold_injects(tmp_path):
         patient = Session(to_first, "provoke", is_real=True)
         s, other = Observer(to_first, observed), Observer(to_second, observed)
         s.call(ApiKey.FIND_COORDINATOR, coordinator_keys=("group",))
-        place(patient, "__consumer_offsets", (1, 2))
-        place(patient, "__transaction_state", (1, 2))
+        create_assigned_topic(patient, "__consumer_offsets", (1, 2))
+        create_assigned_topic(patient, "__transaction_state", (1, 2))
         for topic, replicas in {"local": (1,), "remote": (2,), "both": (1, 2)}.items():
-            place(patient, topic, replicas)
+            create_assigned_topic(patient, topic, replicas)
         for topic in "local", "remote", "missing":
             use_partition(s, topic)
         s.produce("local", batch(1000, value=bytes(1 << 20)))

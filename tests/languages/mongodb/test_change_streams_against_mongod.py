@@ -231,8 +231,8 @@ def dropped_database(database):
 
 @scenario
 def database_and_cluster(database):
-    own = [{"$match": {"ns.db": database.name}}]
-    streams = database.watch(), database.client.watch(own)
+    only_this_database = [{"$match": {"ns.db": database.name}}]
+    streams = database.watch(), database.client.watch(only_this_database)
     write_each_kind(database)
     database.c.drop()
     database.client.elsewhere.c.insert_one({})

@@ -56,7 +56,7 @@ def outdated(change, write):
 
 
 def failing(command):
-    """Return a script in which a transaction goes on after a command that may have aborted it."""
+    """Return a script in which a transaction continues after a command that may have aborted it."""
     return [start(bump()), within(command), within(READ), within(COMMIT)]
 
 

@@ -24,12 +24,12 @@ db.tx_log.preallocate=false
 
 
 @contextmanager
-def running_neo4j(home):
-    """Yield a driver of a new server that keeps its files in `home`."""
+def running_neo4j(directory):
+    """Yield a driver of a new server that keeps its files in `directory`."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    (home / "neo4j.conf").write_text(SETTINGS.format(port=port))
-    arguments = f"--home-dir={home}", f"--config-dir={home}", "--console-mode"
+    (directory / "neo4j.conf").write_text(SETTINGS.format(port=port))
+    arguments = f"--home-dir={directory}", f"--config-dir={directory}", "--console-mode"
     command = java("neo4j", "org.neo4j.server.CommunityEntryPoint", *arguments, project="server", options=["-Xmx768m"])
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as server:
         try:

@@ -103,8 +103,8 @@ def test_breadth_first_searches_agree_with_listing_every_path(rng, arrow):
         "none(n IN nodes(p) WHERE n.v = 0)",
     ):
         listed = f"MATCH p = {pattern} WITH * WHERE a <> b AND {test} WITH a, b, min(length(p)) AS k, collect(p) AS ps"
-        one = f"MATCH p = shortestPath({pattern}) WHERE a <> b AND {test} RETURN a, b, length(p)"
-        assert_agree(copy, [f"{listed} RETURN a, b, k", one])
+        shortest = f"MATCH p = shortestPath({pattern}) WHERE a <> b AND {test} RETURN a, b, length(p)"
+        assert_agree(copy, [f"{listed} RETURN a, b, k", shortest])
         every = f"MATCH p = allShortestPaths({pattern}) WHERE a <> b AND {test} RETURN p"
         assert_agree(copy, [f"{listed} UNWIND ps AS p WITH p WHERE length(p) = k RETURN p", every])
 
