@@ -14,7 +14,7 @@ import typer
 from tenfold.bench import overhead, redis_writes, report_size, tls, wal
 from tenfold.bench.peers.redis import describe_missing
 from tenfold.bench.report import DEFAULT_OUT, Document, OutOption, RoundsOption, SecondsOption, publish
-from tenfold.chaos.report.page import HTML_REPORT
+from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail
 

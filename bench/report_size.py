@@ -14,12 +14,12 @@ import tempfile
 import time
 from pathlib import Path
 
-from tenfold.chaos.checkers.result import build_result
-from tenfold.chaos.experiment import RATE_PER_S
-from tenfold.chaos.history import NEMESIS, Event, History, Operation, make_header
-from tenfold.chaos.report.cluster_timeline import ClusterTimeline, Leadership
-from tenfold.chaos.report.experiment_page import write_experiment_report
-from tenfold.chaos.report.page import HTML_REPORT
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, Leadership
+from tenfold.chaos.base.report.page import HTML_REPORT
+from tenfold.chaos.selftest.checkers.result import build_result
+from tenfold.chaos.selftest.experiment import RATE_PER_S
+from tenfold.chaos.selftest.history import NEMESIS, Event, History, Operation, make_header
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.cluster.telemetry.events import LEADER_ELECTED, Category, create_event
 
 NODES = ("n1", "n2", "n3", "n4", "n5")

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 import typer
 
 from tenfold.bench.report import DEFAULT_OUT, publish
-from tenfold.chaos.sim.cli import Minutes, check_minutes, parse_seeds
-from tenfold.chaos.sim.knobs import CLIENTS
+from tenfold.chaos.selftest.sim.cli import Minutes, check_minutes, parse_seeds
+from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
 
 if TYPE_CHECKING:
-    from tenfold.chaos.sim.run import SeedResult
+    from tenfold.chaos.selftest.sim.run import SeedResult
 
 app = typer.Typer()
 alias_app = typer.Typer()
@@ -69,7 +69,7 @@ def measure(seeds: Sequence[int], minutes: float, log: Callable[[str], None]) ->
 def _run_timed(seed: int, duration_s: float) -> TimedRun:
     """Simulate one seed for `duration_s` of virtual time, and measure the CPU time that this takes."""
     # Imported late so that `tenfold sim --help` does not load the simulator.
-    from tenfold.chaos.sim.run import Options, run_seed
+    from tenfold.chaos.selftest.sim.run import Options, run_seed
 
     started = time.process_time()
     options = Options(seed, duration_s=duration_s, nodes=NODES, shards=SHARDS, clients=CLIENTS, rate_per_s=RATE_PER_S)

@@ -20,10 +20,11 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from tenfold.chaos import user_test_command
-from tenfold.chaos.explore import command_line as explore
-from tenfold.chaos.run_directory import create_run_directory
-from tenfold.chaos.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
+from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.programs import chaos_test_command
+from tenfold.chaos.programs.explore import command_line as explore
+from tenfold.chaos.selftest.duration import parse_duration
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
 from tenfold.client.cli.cluster.lifecycle import Zones, parse_zones
 from tenfold.client.cli.command import Group, command, was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
@@ -31,14 +32,13 @@ from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.overview import CHOOSING_FAULTS
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
-from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.ring.zones import ZONES_MIN
 
 if TYPE_CHECKING:
-    from tenfold.chaos.checkers.result import CheckResult
-    from tenfold.chaos.experiment import Options
+    from tenfold.chaos.selftest.checkers.result import CheckResult
+    from tenfold.chaos.selftest.experiment import Options
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -53,8 +53,6 @@ YOUR_PROGRAM = "Test your program"
 TENFOLD_ITSELF = "Test Tenfold itself"
 """The headings of `tenfold chaos --help`."""
 DEFAULT_REPLICAS = 3
-DURATION_S_MIN = 1.0
-DURATION_S_MAX = 86_400.0
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
 
@@ -69,7 +67,7 @@ class PresetGroup(Group):
         return super().parse_args(context, arguments)
 
     def advise(self, word: str) -> str:
-        from tenfold.chaos.user_test.experiment_file import SUFFIXES
+        from tenfold.chaos.programs.runtime.experiment_file import SUFFIXES
 
         if not word.lower().endswith(SUFFIXES):
             return ""
@@ -97,8 +95,8 @@ RUN_HELP = (
     "recover, and 4 if the experiment itself crashed."
 )
 command(app, "explore", rich_help_panel=YOUR_PROGRAM, interrupted=explore.INTERRUPTED_MESSAGE)(explore.chaos_explore)
-command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=user_test_command.INTERRUPTED_MESSAGE)(
-    user_test_command.chaos_test
+command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=chaos_test_command.INTERRUPTED_MESSAGE)(
+    chaos_test_command.chaos_test
 )
 app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
 app.add_typer(
@@ -140,14 +138,6 @@ RunningCluster = Annotated[
         "one.",
     ),
 ]
-
-
-def parse_duration(duration: str, field: str = "duration") -> float:
-    """Convert a duration such as `90s` to seconds. Raises InvalidArgument for the option `field`."""
-    seconds = to_seconds(field, duration)
-    if not DURATION_S_MIN <= seconds <= DURATION_S_MAX:
-        raise invalid(field, f"{duration} is not between {DURATION_S_MIN:g}s and {DURATION_S_MAX:g}s")
-    return seconds
 
 
 def parse_names(field: str, text: str, choices: Iterable[str]) -> tuple[str, ...]:
@@ -214,7 +204,7 @@ async def run(
     `name` is the preset's name, after which the directory of the results is named. If it is empty, the names of the
     workloads are used. `load` is the value of --workload; the parameter keeps the option's old name, --load.
     """
-    from tenfold.chaos import experiment
+    from tenfold.chaos.selftest import experiment
     from tenfold.cluster.local.cluster_file import check_settings
 
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
@@ -268,7 +258,8 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     """
     import msgspec
 
-    from tenfold.chaos import experiment, running_cluster
+    from tenfold.chaos.base import running_cluster
+    from tenfold.chaos.selftest import experiment
     from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 
     for size_option in ("nodes", "replicas", "shards", "zones"):
@@ -414,8 +405,8 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
     """Print the verdict and return its exit code. Unless it is ok, also print its main reason as an error."""
     import msgspec
 
-    from tenfold.chaos.checkers.verdict import EXIT_CODES
-    from tenfold.chaos.report import summary
+    from tenfold.chaos.selftest.report import summary
+    from tenfold.chaos.selftest.verdict import EXIT_CODES
 
     document = msgspec.to_builtins(findings.result)
     if findings.faults_not_run:
@@ -437,8 +428,8 @@ def check(
 
     The verdict and the exit codes are the same as for `tenfold chaos run`.
     """
-    from tenfold.chaos.checkers.verdict import check_history
-    from tenfold.chaos.history import HistoryError, read_history
+    from tenfold.chaos.selftest.history import HistoryError, read_history
+    from tenfold.chaos.selftest.verdict import check_history
 
     if history.is_dir():
         fail(Exit.USAGE, f"{history}: is a directory; pass the history file, such as {history / 'history.jsonl'}")
@@ -459,8 +450,8 @@ async def kill(
     Every shard keeps a majority of its replicas, and all nodes are running at the end. The exit code is 2 if no node
     could be killed, and 3 if the cluster did not recover.
     """
-    from tenfold.chaos import experiment
-    from tenfold.chaos.faults.steps import RecoveryError
+    from tenfold.chaos.base.convergence import RecoveryError
+    from tenfold.chaos.selftest import experiment
 
     seed = seed if seed is not None else experiment.draw_seed()
     duration_s = parse_duration(duration)

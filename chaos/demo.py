@@ -11,17 +11,18 @@ import textwrap
 from pathlib import Path
 from statistics import median
 
-from tenfold.chaos import experiment as chaos_run
-from tenfold.chaos.checkers.availability import find_outages
-from tenfold.chaos.checkers.result import CheckResult
-from tenfold.chaos.history import History, read_history
-from tenfold.chaos.report.plots import NO_PLOT
-from tenfold.chaos.run_directory import create_run_directory
-from tenfold.chaos.user_test.options import Options, build_experiment
-from tenfold.chaos.user_test.outcome import Outcome, Verdict
-from tenfold.chaos.user_test.reports import HTML_REPORT, Report
-from tenfold.chaos.user_test.runner import run_experiment, temporary_cluster
-from tenfold.chaos.workloads.lock.checker import check_invariants
+from tenfold.chaos.base.report.plots import NO_PLOT
+from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
+from tenfold.chaos.programs.chaos_test.reports import HTML_REPORT, Report
+from tenfold.chaos.programs.chaos_test.runner import run_experiment
+from tenfold.chaos.programs.runtime.clusters import temporary_cluster
+from tenfold.chaos.programs.runtime.options import Options, build_experiment
+from tenfold.chaos.selftest import experiment as chaos_run
+from tenfold.chaos.selftest.checkers.availability import find_outages
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import History, read_history
+from tenfold.chaos.selftest.workloads.lock.checker import check_invariants
 from tenfold.client.cli.output import Exit, note
 from tenfold.examples.command import EXPERIMENT, find_examples
 from tenfold.node.engines.postgres import programs

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from tenfold.chaos.run_directory import create_run_directory
+from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, fail
 from tenfold.cluster.installation import install_command

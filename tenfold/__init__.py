@@ -227,7 +227,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     if first_word not in groups:
         from tenfold.chaos import demo_command
         from tenfold.chaos.learn import command as learn
-        from tenfold.chaos.pytest_explore import command as pytest_command
+        from tenfold.chaos.programs.pytest_explore import command as pytest_command
         from tenfold.client.cli.cluster import (
             dashboard,
             diagnostics,

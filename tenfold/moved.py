@@ -38,7 +38,16 @@ MOVED_MODULES = {
     "tenfold.client.watch": "tenfold.client.kv.watch",
     "tenfold.cluster.records": "tenfold.cluster.formats.record_batches",
     "tenfold.node.storage.floor": "tenfold.bench.wal",
+    # Released in 0.5.0, and imported by users' own workloads.
+    "tenfold.chaos.checkers.verdict": "tenfold.chaos.selftest.verdict",
+    "tenfold.chaos.faults.convergence": "tenfold.chaos.base.convergence",
 }
+
+MOVED_TREES = {
+    f"tenfold.chaos.{name}": f"tenfold.chaos.selftest.{name}"
+    for name in ("checkers", "experiment", "faults", "history", "sim", "workloads")
+}
+"""Modules that have moved together with everything below them, except what `MOVED_MODULES` lists."""
 
 RENAMED_MEMBERS = {
     "tenfold.client.examples.where": {"connected": "connect"},
@@ -82,15 +91,26 @@ def alias_spec(old_name: str, real_name: str) -> ModuleSpec | None:
     return ModuleSpec(old_name, loader, origin=real.origin, is_package=is_package)  # type: ignore[arg-type]
 
 
+def current_name(old_name: str) -> str | None:
+    """Return the name that a moved module has today, or None if it has not moved."""
+    if old_name in MOVED_MODULES:
+        return MOVED_MODULES[old_name]
+    for old_root, new_root in MOVED_TREES.items():
+        if old_name == old_root or old_name.startswith(f"{old_root}."):
+            return new_root + old_name.removeprefix(old_root)
+    return None
+
+
 class MovedModuleFinder:
-    """Resolves the names in `MOVED_MODULES`.
+    """Resolves the names in `MOVED_MODULES` and `MOVED_TREES`.
 
     It must precede the standard finders, which would load the files of a moved package a second time.
     """
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return alias_spec(name, MOVED_MODULES[name]) if name in MOVED_MODULES else None
+        real_name = current_name(name)
+        return None if real_name is None else alias_spec(name, real_name)
 
 
 def install() -> None:

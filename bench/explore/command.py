@@ -79,9 +79,9 @@ async def _explore(
     program: Program, out: Path, budget: str, *, is_naive: bool, has_check: bool, is_thorough: bool
 ) -> Trial:
     """The report replaces the last one in a folder of `out`."""
-    from tenfold.chaos.explore.session import ExploreOptions, build_explored_experiment, explore
-    from tenfold.chaos.user_test.experiment import ExploreRules
-    from tenfold.chaos.user_test.options import Options
+    from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore
+    from tenfold.chaos.programs.runtime.experiment import ExploreRules
+    from tenfold.chaos.programs.runtime.options import Options
 
     name = program.name
     directory = out / f"{name}-{'naive' if is_naive else 'correct'}-{'check' if has_check else 'no-check'}"

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
 
-from tenfold.chaos.checkers import register_model as model
-from tenfold.chaos.checkers.linearizability import STEPS_MAX, Interval, Verdict, find_linearization
-from tenfold.chaos.checkers.register_model import KeyFinding
-from tenfold.chaos.checkers.result import Witness
-from tenfold.chaos.history import Operation
+from tenfold.chaos.selftest.checkers import register_model as model
+from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, Verdict, find_linearization
+from tenfold.chaos.selftest.checkers.register_model import KeyFinding
+from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.history import Operation
 
 
 def _precedes(first: Operation, second: Operation) -> bool:

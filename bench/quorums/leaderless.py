@@ -15,9 +15,9 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from tenfold.bench.quorums.settings import TIMEOUT_S, Quorums
-from tenfold.chaos.sim.host import Host
-from tenfold.chaos.sim.runtime.loop import Process
-from tenfold.chaos.sim.runtime.network import Connection, Network
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.loop import Process
+from tenfold.chaos.selftest.sim.runtime.network import Connection, Network
 
 SUSPECT_AFTER_S = 0.15
 """A sloppy quorum passes over a node that has not answered for this long, until the node answers again."""

@@ -11,11 +11,11 @@ from tenfold.bench.quorums.scenarios import RATE_PER_S, SCENARIOS, Scenario
 from tenfold.bench.quorums.settings import CLIENTS, JITTER_S, LATENCY_S, SPARE_NODES, SYNC_S, TIMEOUT_S
 from tenfold.bench.replication.tables import Table
 from tenfold.bench.report import Document
-from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.checkers.register_model import KeyFinding, timeline
-from tenfold.chaos.report.markup import Content, Html, badge, element, section, table
-from tenfold.chaos.report.page import Heading, Page
-from tenfold.chaos.report.witnesses import draw_witness
+from tenfold.chaos.base.report.markup import Content, Html, badge, element, section, table
+from tenfold.chaos.base.report.page import Heading, Page
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.register_model import KeyFinding, timeline
+from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.client.cli.output import render_table
 
 LABEL = "Simulated: all times are virtual, and no service of Tenfold uses leaderless quorums."

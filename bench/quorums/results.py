@@ -11,9 +11,9 @@ from tenfold.bench.quorums.scenarios import MINORITY_CLIENTS, SCENARIOS, Experim
 from tenfold.bench.quorums.settings import Quorums, Settings
 from tenfold.bench.quorums.staleness import Staleness, measure_staleness
 from tenfold.bench.quorums.stores import LeaderlessStore, RaftStore
-from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.checkers.result import Witness
-from tenfold.chaos.history import Operation
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.history import Operation
 
 RAFT = "Raft"
 

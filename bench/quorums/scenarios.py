@@ -16,8 +16,8 @@ from typing import Any, NamedTuple, TypeVar
 from tenfold.bench.quorums.leaderless import Versioned
 from tenfold.bench.quorums.settings import CLIENTS, TIMEOUT_S, Settings
 from tenfold.bench.quorums.stores import Store
-from tenfold.chaos.history import Operation, Recorder, make_header, parse_history
-from tenfold.chaos.sim.runtime.loop import run
+from tenfold.chaos.selftest.history import Operation, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.sim.runtime.loop import run
 from tenfold.cluster.errors import TenfoldError
 
 T = TypeVar("T")

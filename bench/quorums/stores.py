@@ -11,12 +11,12 @@ from collections.abc import Iterable
 
 from tenfold.bench.quorums.leaderless import ABSENT, Caller, LeaderlessNode, Request, Versioned
 from tenfold.bench.quorums.settings import CLIENTS, JITTER_S, LATENCY_S, SPARE_NODES, SYNC_S, TIMEOUT_S, Quorums
-from tenfold.chaos.sim.cluster import SimCluster, Termination
-from tenfold.chaos.sim.host import Host
-from tenfold.chaos.sim.runtime.clock import HostClock
-from tenfold.chaos.sim.runtime.loop import Process, SimLoop
-from tenfold.chaos.sim.runtime.network import Network
-from tenfold.chaos.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.clock import HostClock
+from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
+from tenfold.chaos.selftest.sim.runtime.network import Network
+from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.cluster.limits import DEFAULT
 
 DATA_SHARD = 1

@@ -27,7 +27,7 @@ from tenfold.bench.replication.results import Results
 from tenfold.bench.replication.runner import run_plan
 from tenfold.bench.replication.testbed import describe_missing_postgres
 from tenfold.bench.report import DEFAULT_OUT, Column, Document, OutOption, QuickOption, publish, render_rows
-from tenfold.chaos.report.plots import NO_PLOT
+from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.cluster.errors import invalid

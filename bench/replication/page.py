@@ -17,8 +17,8 @@ from tenfold.bench.replication.plan import Metric, Sweep
 from tenfold.bench.replication.results import Check, Figure, Results
 from tenfold.bench.replication.tables import Table, tabulate_counts, tabulate_freshness, tabulate_modes
 from tenfold.bench.report import describe_machine
-from tenfold.chaos.report.markup import Content, Html, badge, details, element, section, table
-from tenfold.chaos.report.page import CurveChart, Heading, Page, Series
+from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
+from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
 from tenfold.client.cli.output import render_table
 
 HEADLINE_TOPICS = ("replicas", "rtt", "followers")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tenfold.bench.report import Document
-from tenfold.chaos.report.plots import COLOURS, finish, pyplot
+from tenfold.chaos.base.report.plots import COLOURS, finish, pyplot
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -8,12 +8,12 @@ from dataclasses import replace
 
 from tenfold.bench.cluster import BenchCluster
 from tenfold.bench.scale.measurement import REPLICAS, Effort, Measurement, measure
-from tenfold.chaos.sim.cluster import SimCluster
-from tenfold.chaos.sim.convergence import describe_unconverged
-from tenfold.chaos.sim.faults.membership import rebalance_after_join
-from tenfold.chaos.sim.runtime.clock import HostClock
-from tenfold.chaos.sim.runtime.loop import SimLoop, run
-from tenfold.chaos.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.convergence import describe_unconverged
+from tenfold.chaos.selftest.sim.faults.membership import rebalance_after_join
+from tenfold.chaos.selftest.sim.runtime.clock import HostClock
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
+from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT

@@ -23,8 +23,8 @@ from tenfold.bench.space import datasets
 from tenfold.bench.space.datasets import Dataset, RedisKeys, WrongDataError
 from tenfold.bench.space.usage import MIB, disk_mib_by_folder, memory_mib
 from tenfold.bench.targets import Target, describe_missed, render_targets
-from tenfold.chaos.cli import parse_duration
-from tenfold.chaos.report.plots import COLOURS, finish, pyplot
+from tenfold.chaos.base.report.plots import COLOURS, finish, pyplot
+from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.client.client import Client

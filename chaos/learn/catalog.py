@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 from tenfold.chaos.learn.lesson import Lesson, Step, read_lesson
-from tenfold.chaos.sim.replay import lessons as simulated
+from tenfold.chaos.selftest.sim.replay import lessons as simulated
 from tenfold.node.engines.postgres import programs as postgres
 
 FOLDER = Path(__file__).parent / "lessons"

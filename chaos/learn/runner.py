@@ -9,9 +9,9 @@ import textwrap
 import time
 from collections.abc import Callable
 
+from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.learn.lesson import Lesson, Step, fill_in, split_commands, unmet_expectation
 from tenfold.chaos.learn.shell import Shell, open_shell
-from tenfold.chaos.run_directory import create_run_directory
 from tenfold.client.cli.output import Exit, fail
 from tenfold.cluster.local.free_ports import free_ports
 

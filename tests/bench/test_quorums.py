@@ -12,8 +12,8 @@ from tenfold.bench.quorums.scenarios import SCENARIOS, Experiment
 from tenfold.bench.quorums.settings import Quorums, Settings
 from tenfold.bench.quorums.staleness import Staleness, measure_staleness
 from tenfold.bench.quorums.stores import LeaderlessStore, RaftStore
-from tenfold.chaos.checkers.linearizability import Verdict
-from tenfold.chaos.history import Operation
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.history import Operation
 from tenfold.client.cli.output import run_app
 
 MAJORITY = Quorums(3, 2, 2)

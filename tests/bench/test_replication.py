@@ -27,7 +27,7 @@ from tenfold.bench.replication.plan import Metric, Plan
 from tenfold.bench.replication.ratios import PAIRS_MIN, paired_ratio
 from tenfold.bench.replication.results import Figure, Results, compare_factors
 from tenfold.bench.replication.runner import sample_until_narrow, schedule_steps
-from tenfold.chaos.report.plots import NO_PLOT
+from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.output import Exit, run_app
 from tests.tidy import tree
 

@@ -6,7 +6,7 @@ import pytest
 
 from tenfold import compose
 from tenfold.bench import simulator
-from tenfold.chaos.sim.run import SeedResult
+from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.client.cli.output import run_app
 
 

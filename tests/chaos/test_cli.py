@@ -5,8 +5,9 @@ import json
 
 import pytest
 
-from tenfold.chaos.cli import app, parse_duration
-from tenfold.chaos.history import Recorder, make_header
+from tenfold.chaos.cli import app
+from tenfold.chaos.selftest.duration import parse_duration
+from tenfold.chaos.selftest.history import Recorder, make_header
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import TenfoldError
 

@@ -6,13 +6,13 @@ import pytest
 
 from tenfold import compose
 from tenfold.chaos import demo, demo_command
-from tenfold.chaos.checkers.verdict import check_history
-from tenfold.chaos.history import parse_history
-from tenfold.chaos.report.user_test import ProcessRun
-from tenfold.chaos.user_test.experiment import Experiment
-from tenfold.chaos.user_test.outcome import Failure, Outcome
+from tenfold.chaos.programs.chaos_test.outcome import Outcome
+from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
+from tenfold.chaos.selftest.history import parse_history
+from tenfold.chaos.selftest.verdict import check_history
 from tenfold.client.cli.output import run_app
-from tests.chaos.workloads.lock.script import Script
+from tests.chaos.selftest.workloads.lock.script import Script
 
 EXPERIMENT = Experiment(name="tickets", directory=Path(), seed=1)
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tenfold.chaos.sim.runtime.loop import SimLoop
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
 
 
 class VirtualLoop(SimLoop):

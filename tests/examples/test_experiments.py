@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.chaos.report.reports import ReportReader
+from tests.chaos.base.report.reports import ReportReader
 from tests.process.command import REPOSITORY
 from tests.process.test_installed import installed, run
 

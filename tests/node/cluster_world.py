@@ -8,12 +8,12 @@ import random
 from contextlib import suppress
 from dataclasses import replace
 
-from tenfold.chaos.sim.runtime.channel import SimChannel
-from tenfold.chaos.sim.runtime.clock import HostClock
-from tenfold.chaos.sim.runtime.loop import Process, SimLoop
-from tenfold.chaos.sim.runtime.network import Network
-from tenfold.chaos.sim.runtime.server import SimServer
-from tenfold.chaos.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
+from tenfold.chaos.selftest.sim.runtime.clock import HostClock
+from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
+from tenfold.chaos.selftest.sim.runtime.network import Network
+from tenfold.chaos.selftest.sim.runtime.server import SimServer
+from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from tenfold.chaos.sim.runtime.loop import SimLoop
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
 from tenfold.node.engines.postgres.programs import find
 from tests.node.cluster_world import TIMEOUT_S, ClusterWorld
 from tests.timeouts import add_timeouts

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from tenfold.chaos.sim.runtime.clock import HostClock
-from tenfold.chaos.sim.runtime.loop import PROCESS
+from tenfold.chaos.selftest.sim.runtime.clock import HostClock
+from tenfold.chaos.selftest.sim.runtime.loop import PROCESS
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.engines.two_phase_commit import recovery
 from tenfold.node.transport.link import IDLE_AFTER_HEARTBEATS

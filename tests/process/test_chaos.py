@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.faults.schedule import FAULTS_BY_KIND
-from tenfold.chaos.history import read_history
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.selftest.history import read_history
 from tests.process.command import cluster_pids, run_json, running_cluster, start_command, tenfold, wait_until
 
 pytestmark = pytest.mark.alone
@@ -142,7 +142,8 @@ def test_rq_celery_and_redis_locks_survive_kills_and_pauses(tmp_path):
     workers = {operation.process // 1_000_000 for operation in history.operations if operation.f == "run"}
     assert len(workers) >= 4
     logs_in_use = [
-        Path(f"/proc/{pid}/fd/2").resolve() for pid in cluster_pids("tenfold.chaos.workloads.cache.jobs.process")
+        Path(f"/proc/{pid}/fd/2").resolve()
+        for pid in cluster_pids("tenfold.chaos.selftest.workloads.cache.jobs.process")
     ]
     assert not [log for log in logs_in_use if log.is_relative_to(out)], "no process outlives the run"
 

@@ -7,7 +7,7 @@ import asyncio
 import random
 from itertools import product
 
-from tenfold.chaos.faults.convergence import wait_until_converged
+from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.pytest_explore.project import attach_values, find_python, run_pytest
+from tenfold.chaos.programs.pytest_explore.project import attach_values, find_python, run_pytest
 from tenfold.cluster.errors import InvalidArgument
 from tests.process.command import LIMIT_S, cluster_pids
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.pytest_explore.excuses import RULES
+from tenfold.chaos.programs.pytest_explore.excuses import RULES
 from tests.process.pytest_project.project import Project
 
 pytestmark = pytest.mark.long

@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tenfold.chaos.pytest_explore.replay_file import read_replay
+from tenfold.chaos.programs.pytest_explore.replay_file import read_replay
 from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.protocols import STANDARD_PORTS
 from tests.process.pytest_project.project import Project

@@ -25,7 +25,7 @@ def test_a_run_that_does_not_use_the_fixture_imports_next_to_nothing(project):
         "import sys\n"
         "def test_modules():\n"
         "    ours = sorted(name for name in sys.modules if name.partition('.')[0] == 'tenfold')\n"
-        "    others = [name for name in ours if name not in 'tenfold.chaos.in_process.pytest_plugin.plugin']\n"
+        "    others = [name for name in ours if name not in 'tenfold.chaos.programs.in_process.pytest_plugin.plugin']\n"
         "    assert others == ['tenfold.moved', 'tenfold.pytest_plugin']\n"
         "    assert not {'grpc', 'google.protobuf', 'msgspec', 'psutil', 'typer'} & sys.modules.keys()\n"
         "    import tenfold.cluster.errors\n"

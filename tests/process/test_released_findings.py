@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.explore.accepted import read_accepted
-from tenfold.chaos.pytest_explore.replay_file import read_replay
-from tenfold.chaos.user_test.options import Options, build_experiment
+from tenfold.chaos.programs.explore.accepted import read_accepted
+from tenfold.chaos.programs.pytest_explore.replay_file import read_replay
+from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.node.engines.postgres import programs
 from tests.process.command import TENFOLD
 

@@ -12,9 +12,9 @@ from importlib.util import find_spec
 import pytest
 
 from tenfold import LocalCluster
-from tenfold.chaos.checkers.result import Verdict
-from tenfold.chaos.experiment import Options, run_on
-from tenfold.chaos.workloads.lock import holders
+from tenfold.chaos.selftest.checkers.result import Verdict
+from tenfold.chaos.selftest.experiment import Options, run_on
+from tenfold.chaos.selftest.workloads.lock import holders
 from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
 from tests.process.hosts.cluster import running_hosts

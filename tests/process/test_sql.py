@@ -10,7 +10,7 @@ import psutil
 import psycopg
 import pytest
 
-from tenfold.chaos.faults.convergence import wait_until_converged
+from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.programs import DATA, find

@@ -7,9 +7,9 @@ import socket
 import pytest
 import redis
 
-from tenfold.chaos.explore.session import ExploreOptions, build_explored_experiment, explore
-from tenfold.chaos.user_test.experiment_file import format_experiment
-from tenfold.chaos.user_test.options import Options, build_experiment
+from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore
+from tenfold.chaos.programs.runtime.experiment_file import format_experiment
+from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local import free_ports
 from tenfold.cluster.local.local_cluster import LocalCluster

@@ -10,10 +10,10 @@ PAUSE_SECONDS_MAX = 0.1
 NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers", "common", "misc"})
 
 ADAPTERS = (
-    "chaos/against/",
-    "chaos/in_process/",
+    "chaos/programs/against/",
+    "chaos/programs/in_process/",
     "chaos/learn/",
-    "chaos/pytest_explore/",
+    "chaos/programs/pytest_explore/",
     "cluster/wire/",
     "cluster/local/",
     "cluster/remote/",
@@ -43,11 +43,11 @@ ADAPTERS = (
     "bench/explore/programs/",
     "bench/replication/modes.py",
     "bench/space/",
-    "chaos/workloads/cache/memcached/",
-    "chaos/workloads/items/cassandra/",
-    "chaos/workloads/generic/aws.py",
-    "chaos/workloads/cache/jobs/",
-    "chaos/workloads/zookeeper/session.py",
+    "chaos/selftest/workloads/cache/memcached/",
+    "chaos/selftest/workloads/items/cassandra/",
+    "chaos/selftest/workloads/generic/aws.py",
+    "chaos/selftest/workloads/cache/jobs/",
+    "chaos/selftest/workloads/zookeeper/session.py",
     "examples/",
     "tests/",
 )

@@ -40,8 +40,15 @@ VIOLATIONS = [
     ("pure", "node/engines/kv/machine.py", "import time", "time"),
     ("pure", "cluster/raft/core.py", "import random", "random"),
     ("pure", "cluster/ring/ring.py", "from os import path", "os"),
-    ("pure-explorer", "chaos/gating/scheduler.py", "import time", "time"),
-    ("chaos", "chaos/user_test/plan_file.py", "import tenfold.chaos.explore", "tenfold.chaos.explore"),
+    ("chaos", "chaos/selftest/history.py", "import tenfold.chaos.programs", "tenfold.chaos.programs"),
+    ("selftest", "chaos/selftest/history.py", "import tenfold.chaos.selftest.sim", "tenfold.chaos.selftest.sim"),
+    ("pure-explorer", "chaos/programs/gating/scheduler.py", "import time", "time"),
+    (
+        "programs",
+        "chaos/programs/runtime/plan_file.py",
+        "import tenfold.chaos.programs.explore",
+        "tenfold.chaos.programs.explore",
+    ),
     ("grpc", "client/__init__.py", "import grpc.aio", "grpc"),
     ("grpc", "node/replication/ready_loop.py", "from grpc import aio", "grpc"),
 ]

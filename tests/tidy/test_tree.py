@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from tenfold.chaos import history
-from tenfold.chaos.sim import case
+from tenfold.chaos.selftest import history
+from tenfold.chaos.selftest.sim import case
 from tenfold.cluster.local import cluster_file, layout, master_keys
 from tenfold.cluster.security import host_directory
 from tenfold.node import config

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold import compose
-from tenfold.chaos import experiment
-from tenfold.chaos.sim.faults import schedule
-from tenfold.chaos.user_test import selection
-from tenfold.chaos.user_test.experiment import FAULT_NAMES
+from tenfold.chaos.programs.runtime import selection
+from tenfold.chaos.programs.runtime.experiment import FAULT_NAMES
+from tenfold.chaos.selftest import experiment
+from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.client.cli import overview
 from tenfold.client.cli.cluster.targets import resolve_leader
 from tenfold.client.cli.commands.fault import _warn_about_missing_units

@@ -8,7 +8,7 @@ import pytest
 from docs.generate import __main__ as generator
 from docs.generate.cli import commands
 from tenfold import LocalCluster, SyncLocalCluster, compose
-from tenfold.chaos.sim.run import WORKLOADS
+from tenfold.chaos.selftest.sim.run import WORKLOADS
 from tenfold.client.cache import Cache, SyncCache
 from tenfold.client.cli.output import run_app
 from tenfold.client.edge import Edge

@@ -7,8 +7,8 @@ import pytest
 from botocore.session import get_session
 from kio.schema.errors import ErrorCode
 
-from tenfold.chaos.user_test.experiment import Fault
-from tenfold.chaos.user_test.experiment_file import Overrides, format_timeline_entry, read_experiment
+from tenfold.chaos.programs.runtime.experiment import Fault
+from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_timeline_entry, read_experiment
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.faults.behaviours import faults_file
 from tenfold.cluster.faults.controller import Faults

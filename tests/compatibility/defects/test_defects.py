@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tenfold.chaos.user_test.commands import search_path
+from tenfold.chaos.programs.runtime.commands import search_path
 from tenfold.cluster.local.free_ports import free_ports
 from tests.process.command import wait_until
 

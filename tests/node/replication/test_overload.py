@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from tenfold.chaos.sim.runtime.channel import SimStream
+from tenfold.chaos.selftest.sim.runtime.channel import SimStream
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT, KIB, MIB
 from tenfold.proto.gen import kv_pb2, node_pb2, peer_pb2

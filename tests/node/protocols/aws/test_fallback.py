@@ -10,9 +10,9 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tenfold import InvalidArgument, LocalCluster, SyncClient, SyncLocalCluster
-from tenfold.chaos.explore.session import ExploreOptions, build_explored_experiment
-from tenfold.chaos.user_test.experiment_file import format_experiment
-from tenfold.chaos.user_test.options import Options, build_experiment
+from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment
+from tenfold.chaos.programs.runtime.experiment_file import format_experiment
+from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback, reset_fallback
 from tenfold.cluster.protocols import USER

@@ -1,0 +1,40 @@
+"""Wait until a cluster is healthy again after its faults."""
+
+from __future__ import annotations
+
+import asyncio
+
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.health import CatchUpGoal, changing_shards, first_health_problem, voters_by_shard
+
+POLL_S = 0.1
+
+
+class RecoveryError(Exception):
+    """The cluster did not recover from a fault, or did not complete a requested change in time."""
+
+
+async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None:
+    """Wait until all nodes respond, no replica moves, every shard has a leader, and all replicas have caught up.
+
+    Raises RecoveryError with the remaining problem after `timeout_s`.
+    """
+    problem = "no status was received"  # reported if the time is up before the first poll has ended
+    goals: dict[str, CatchUpGoal] = {}  # by node: what it must apply; `first_health_problem` fills it in
+    epoch = 0  # the version of the shard map (which nodes hold which shards) for which `goals` were set
+    try:
+        async with asyncio.timeout(timeout_s):
+            while problem:
+                shard_map = await cluster.shard_map()
+                if shard_map.epoch != epoch:  # replicas may have moved, so the goals are out of date
+                    epoch = shard_map.epoch
+                    goals = {}
+                statuses = await cluster.status()
+                replies = {status.node: status.reply for status in statuses if status.reply is not None}
+                moving_shards = changing_shards(shard_map)
+                problem = first_health_problem(voters_by_shard(shard_map), replies, goals)
+                if not problem and moving_shards:
+                    problem = f"shards {moving_shards} are moving"
+                await asyncio.sleep(POLL_S if problem else 0)
+    except TimeoutError:
+        raise RecoveryError(f"not healthy after {timeout_s:g} s: {problem}") from None

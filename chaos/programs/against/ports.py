@@ -1,0 +1,62 @@
+"""The ports of the proxies. They outlast the runs, so every run gets the same environment."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from tenfold.chaos.programs.against.servers import REDIS, RealServer
+from tenfold.chaos.programs.dependencies.gated_server import GatedServer
+from tenfold.chaos.programs.dependencies.ports import ProxyPort
+from tenfold.client.client import Client
+from tenfold.cluster.errors import Code, TenfoldError
+
+IDENTIFY_TIMEOUT_S = 10.0
+
+
+class ServerPorts:
+    def __init__(self, servers: Sequence[RealServer]) -> None:
+        self._ports = {server: ProxyPort() for server in servers}
+        self.variables = {
+            name: value
+            for server, port in self._ports.items()
+            for name, value in server.variables_for(port.address).items()
+        }
+
+    def close(self) -> None:
+        for port in self._ports.values():
+            port.close()
+
+    @asynccontextmanager
+    async def serving(self, client: Client) -> AsyncIterator[Sequence[GatedServer]]:
+        """Run new proxies during the block."""
+        async with AsyncExitStack() as stack:
+            proxies = [_create_proxy(server, client) for server in self._ports]
+            for proxy, port in zip(proxies, self._ports.values(), strict=True):
+                await stack.enter_async_context(port.serving(proxy))
+            yield proxies
+
+
+def _create_proxy(server: RealServer, client: Client) -> GatedServer:
+    # The proxies import their protocols, which an ordinary search need not wait for.
+    if server.kind == REDIS:
+        from tenfold.chaos.programs.against.redis_proxy import RedisProxy
+
+        return RedisProxy(server)
+    from tenfold.chaos.programs.against.aws_proxy import AwsProxy
+
+    return AwsProxy(server, client)
+
+
+async def identify(server: RealServer) -> str:
+    """Return the name of a server. Raises Unavailable if it does not answer, and InvalidArgument if it is unfit."""
+    from tenfold.chaos.programs.against.aws_proxy import identify_aws
+    from tenfold.chaos.programs.against.redis_proxy import identify_redis
+
+    try:
+        async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
+            return await (identify_redis if server.kind == REDIS else identify_aws)(server)
+    except (OSError, EOFError):
+        problem = f"no {server.kind} server answers at {server.address}; start it first"
+        raise TenfoldError(Code.UNAVAILABLE, f"against: {problem}") from None

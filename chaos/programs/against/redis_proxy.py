@@ -1,0 +1,233 @@
+"""Forward Redis commands to a real server one by one, and describe them to the gate as a node does."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
+from hashlib import sha1
+from typing import Any
+
+import hiredis
+
+from tenfold.chaos.programs.against.servers import RealServer
+from tenfold.chaos.programs.dependencies.gated_server import GatedServer
+from tenfold.cluster.errors import invalid
+from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.engines.cache.resp import RESP2, encode
+from tenfold.node.faults.broken_connections import write_half
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.faults.ticket import Dropped, Origin, Ticket
+from tenfold.node.protocols.redis import faults, trace
+
+READ_BYTES = 65_536
+SUBSCRIPTIONS = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR")
+"""After one of these, replies no longer pair with commands, so the connection is only passed through."""
+TRANSACTION_ENDS = (b"EXEC", b"DISCARD", b"RESET")
+PUSH = b">"
+
+
+class RedisProxy(GatedServer):
+    def __init__(self, server: RealServer) -> None:
+        super().__init__(server.kind)
+        self._server = server
+        self._hook = self._create_hook("redis")
+        self._scripts = _ScriptCache()
+
+    def serving(self, listener: socket.socket) -> AbstractAsyncContextManager[None]:
+        return self._serving_streams(listener, self._handle)
+
+    async def _handle(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+        async with _Upstream.open(self._server, to_client.write) as upstream:
+            await _Connection(self._hook, self._scripts, upstream, to_client).serve(from_client)
+
+
+async def identify_redis(server: RealServer) -> str:
+    """Return the server's name and version, such as "Redis 7.4.1". Raises OSError, EOFError and InvalidArgument."""
+    user, password = server.login
+    async with _Upstream.open(server, lambda _: None) as upstream:
+        login = [b"AUTH", *([user.encode()] if user else []), password.encode()]
+        reply = await upstream.call(login) if password else b""
+        if not reply.startswith(b"-"):
+            reply = await upstream.call([b"INFO", b"server"])
+    text = reply.decode(errors="replace")
+    fields = dict(line.partition(":")[::2] for line in text.splitlines())
+    if "redis_version" not in fields:
+        raise invalid("against", f"the server at {server.address} answers INFO with {text.strip()[:100]!r}")
+    if fields.get("server_name") == "tenfold":
+        raise invalid("against", f"the server at {server.address} is a Tenfold cluster, and so confirms nothing")
+    if fields.get("redis_mode", fields.get("server_mode")) != "standalone":
+        raise invalid("against", f"the server at {server.address} must be standalone, or it would redirect its clients")
+    return f"Valkey {fields['valkey_version']}" if "valkey_version" in fields else f"Redis {fields['redis_version']}"
+
+
+class _Upstream:
+    """A connection to the real server. What it sends unasked, such as a published message, goes to `on_push`."""
+
+    def __init__(self, writer: asyncio.StreamWriter, on_push: Callable[[bytes], None]) -> None:
+        self._writer = writer
+        self._on_push = on_push
+        self._reply: asyncio.Future[bytes] | None = None
+        self.ended: asyncio.Task[None]
+
+    @classmethod
+    @asynccontextmanager
+    async def open(cls, server: RealServer, on_push: Callable[[bytes], None]) -> AsyncIterator[_Upstream]:
+        reader, writer = await asyncio.open_connection(server.url.hostname, server.url.port)
+        upstream = cls(writer, on_push)
+        upstream.ended = asyncio.create_task(upstream._read(reader))
+        try:
+            yield upstream
+        finally:
+            upstream.ended.cancel()
+            writer.close()
+
+    def send(self, args: list[bytes]) -> None:
+        self._writer.write(encode(args, RESP2))
+
+    async def call(self, args: list[bytes], *abandoned: asyncio.Task[None]) -> bytes:
+        """Return the encoded reply. Raises Dropped if the connection ends, or one of `abandoned` does so first."""
+        reply: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._reply = reply
+        self.send(args)
+        awaited: list[asyncio.Future[Any]] = [reply, self.ended, *abandoned]
+        await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
+        if not reply.done():
+            raise Dropped
+        return reply.result()
+
+    async def _read(self, reader: asyncio.StreamReader) -> None:
+        with suppress(OSError, EOFError, ValueError, asyncio.LimitOverrunError):
+            while True:
+                value = await _read_value(reader)
+                if self._reply is None or self._reply.done() or value.startswith(PUSH):
+                    self._on_push(value)
+                else:
+                    self._reply.set_result(value)
+
+
+async def _read_value(reader: asyncio.StreamReader) -> bytes:
+    """Return one value of RESP2 or RESP3 as it was sent. A parser would lose the types that only RESP3 has."""
+    pieces = []
+    missing = 1
+    while missing:
+        pieces.append(line := await reader.readuntil(b"\r\n"))
+        kind = line[:1]
+        size = int(line[1:]) if kind in b"$=!*~>%|" else -1
+        if kind in b"$=!" and size >= 0:
+            pieces.append(await reader.readexactly(size + 2))
+        elif size > 0:
+            missing += 2 * size if kind in b"%|" else size
+        missing -= kind != b"|"  # Attributes precede the value that they describe.
+    return b"".join(pieces)
+
+
+class _ScriptCache:
+    """Makes each run start without cached scripts, as on Tenfold, although the server keeps those of earlier runs.
+
+    A client would otherwise save its first EVALSHA, and the plan would name the wrong call.
+    """
+
+    def __init__(self) -> None:
+        self._digests: set[bytes] = set()
+
+    def note(self, args: list[bytes]) -> None:
+        name, *arguments = args
+        if name.upper() in (b"EVAL", b"EVAL_RO"):
+            self._add(arguments[:1])
+        elif name.upper() == b"SCRIPT" and arguments and arguments[0].upper() == b"LOAD":
+            self._add(arguments[1:])
+        elif name.upper() == b"SCRIPT":  # The client believes the server's answer to SCRIPT EXISTS.
+            self._digests.update(digest.lower() for digest in arguments[1:])
+
+    def _add(self, sources: list[bytes]) -> None:
+        self._digests.update(sha1(source, usedforsecurity=False).hexdigest().encode() for source in sources)
+
+    def lacks(self, args: list[bytes]) -> bool:
+        return args[0].upper().startswith(b"EVALSHA") and len(args) > 1 and args[1].lower() not in self._digests
+
+
+class _Connection:
+    """One client. A transaction is one request, at its EXEC."""
+
+    def __init__(
+        self, hook: RequestHook, scripts: _ScriptCache, upstream: _Upstream, to_client: asyncio.StreamWriter
+    ) -> None:
+        self._hook = hook
+        self._scripts = scripts
+        self._upstream = upstream
+        self._to_client = to_client
+        self._origin = Origin.of(to_client.transport)
+        self._queued: list[list[bytes]] | None = None
+        self._is_subscribed = False
+
+    async def serve(self, from_client: asyncio.StreamReader) -> None:
+        commands: asyncio.Queue[list[bytes] | None] = asyncio.Queue()
+        reading = asyncio.create_task(_read_commands(from_client, commands))
+        self._upstream.ended.add_done_callback(lambda _: commands.put_nowait(None))
+        try:
+            while (args := await commands.get()) is not None:
+                self._is_subscribed |= self._queued is None and args[0].upper() in SUBSCRIPTIONS
+                if self._is_subscribed:
+                    self._upstream.send(args)
+                else:
+                    reply = await self._answer(args, reading)
+                    self._note_transaction(args, reply)
+                    self._to_client.write(reply)
+        finally:
+            reading.cancel()
+
+    async def _answer(self, args: list[bytes], reading: asyncio.Task[None]) -> bytes:
+        """Return the reply to a command, after the gate has had its say. Raises Dropped."""
+        queued = self._queued or ()
+        request = faults.describe(self._hook, args, queued)
+        is_only_queued = self._queued is not None and args[0].upper() != b"EXEC"
+        if is_only_queued or request.operation not in self._hook.operations or not self._hook.concerns(request):
+            return await self._run(args)
+        details = trace.detail(args, queued)
+        with Ticket(self._hook, request, self._origin) as ticket:
+            if rejection := await ticket.before(lambda: details):
+                reply = await self._reject(faults.injected_error(rejection))
+            else:  # A blocking pop must end with its client, or it would take a job that nobody gets.
+                reply = await self._run(args, *([reading] if details.may_block else []))
+            await ticket.after(partial(trace.summarize, args, reply))
+        if ticket.cut_mode:
+            write_half(self._to_client.transport, ticket.cut_mode, reply)
+            raise Dropped
+        return reply
+
+    async def _run(self, args: list[bytes], *abandoned: asyncio.Task[None]) -> bytes:
+        if self._queued is None and self._scripts.lacks(args):
+            return encode(RedisError(f"NOSCRIPT {faults.MESSAGES['NOSCRIPT']}"), RESP2)
+        self._scripts.note(args)
+        return await self._upstream.call(args, *abandoned)
+
+    async def _reject(self, error: RedisError) -> bytes:
+        if self._queued is not None:
+            await self._upstream.call([b"DISCARD"])
+            error = faults.aborted_transaction(error)
+        return encode(error, RESP2)
+
+    def _note_transaction(self, args: list[bytes], reply: bytes) -> None:
+        name = args[0].upper()
+        if name in TRANSACTION_ENDS:
+            self._queued = None
+        elif name == b"MULTI" and reply == b"+OK\r\n":
+            self._queued = []
+        elif self._queued is not None and reply == b"+QUEUED\r\n":
+            self._queued.append(args)
+
+
+async def _read_commands(reader: asyncio.StreamReader, commands: asyncio.Queue[list[bytes] | None]) -> None:
+    """Queue a client's commands, and then None. Anything but an array of strings, such as HTTP, ends them."""
+    parser = hiredis.Reader()
+    with suppress(OSError, hiredis.HiredisError):
+        while data := await reader.read(READ_BYTES):
+            parser.feed(data)
+            while (args := parser.gets()) is not False:
+                if not isinstance(args, list) or set(map(type, args)) != {bytes}:
+                    raise ConnectionError("not a command")
+                commands.put_nowait(args)
+    commands.put_nowait(None)

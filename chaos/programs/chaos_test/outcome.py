@@ -1,0 +1,151 @@
+"""How a run of `tenfold chaos test` ended, and the verdict that follows from it.
+
+The run executes the user's program under faults, and then the user's check of the data. A variable named `request` is a
+fault as the user requested it. An endpoint fault affects the client requests to a service, and it tests something only
+if it hits at least one of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from tenfold.chaos.programs.chaos_test.injector import FaultRecord
+from tenfold.chaos.programs.chaos_test.page_data import TracedRequest
+from tenfold.chaos.programs.chaos_test.sampling import Traffic
+from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Scope
+from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
+from tenfold.client.cli.output import Exit
+from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.telemetry.samples import Sample
+
+
+class Verdict(StrEnum):
+    """The verdict of a run, with the same values as in `tenfold chaos run`."""
+
+    OK = "ok"
+    VIOLATION = "violation"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """A finished run. Times are Unix times."""
+
+    experiment: Experiment
+    started_s: float
+    ended_s: float
+    injected: Sequence[FaultRecord] = ()
+    """The faults that took effect, oldest first. Endpoint faults that hit nothing are not among them."""
+    runs: Sequence[ProcessRun] = ()
+    """The executions of the user's commands and processes."""
+    samples: Sequence[Sample] = ()
+    """The metrics that were sampled from the cluster during the run."""
+    failures: Sequence[Failure] = ()
+    recovery_error: str = ""
+    """Why the cluster did not become healthy after the faults, or "" if it did."""
+    notes: Sequence[str] = ()
+    traffic: Traffic = field(default_factory=Traffic)
+    """The requests of the program, without those of the setup and the check."""
+    traced: Sequence[TracedRequest] = ()
+    """The requests that changed data or got a fault, if the run was traced."""
+
+    @property
+    def hit_count(self) -> int:
+        return sum(len(injected.hits) for injected in self.injected)
+
+    @property
+    def request_count(self) -> int:
+        return max(self.traffic.requests, self.hit_count)
+
+    @property
+    def _requested(self) -> tuple[Fault, ...]:
+        return (*self.experiment.faults, *self.experiment.timeline)
+
+    @property
+    def _effective(self) -> list[FaultRecord]:
+        """The faults that can have affected the program. That of a node cannot, if the program used no node."""
+        has_requests = self.request_count > self.traffic.to_dependencies
+        used_cluster = has_requests or any(injected.had_clients for injected in self.injected)
+        return [injected for injected in self.injected if used_cluster or injected.entry.scope is not Scope.NODE]
+
+    @property
+    def missed(self) -> list[Fault]:
+        """The requested faults that tested nothing.
+
+        Of the default faults, none counts as missed once one has taken effect, or if the program only reads.
+        """
+        only_reads = self.traffic.requests > 0 and not self.traffic.writes
+        if self.experiment.faults_are_optional and (self._effective or only_reads):
+            return []
+        fulfilled = {injected.request for injected in self._effective if not injected.was_early}
+        return [request for request in self._requested if request not in fulfilled]
+
+    @property
+    def _failed_untouched(self) -> bool:
+        """Whether the program failed although none of the requested faults had reached it."""
+        return bool(self.failures and self._requested) and not self._effective and self.failed_step != "setup"
+
+    @property
+    def may_fail_anyway(self) -> bool:
+        """Whether the program failed and faults hit all its requests, so that it might fail without them too."""
+        return self.verdict is Verdict.VIOLATION and 0 < self.request_count <= self.hit_count
+
+    @property
+    def failed_step(self) -> str:
+        """The name of the first command that failed, such as "check" or "worker" for "worker.1", or "" if none did."""
+        return self.failures[0].run.name.partition(".")[0] if self.failures else ""
+
+    @property
+    def verdict(self) -> Verdict:
+        """The verdict. It is unknown unless the run shows how the program behaves under the requested faults."""
+        if self.recovery_error or self.failed_step == "setup" or self._failed_untouched:
+            return Verdict.UNKNOWN
+        if self.failures:
+            return Verdict.VIOLATION
+        return Verdict.UNKNOWN if self.missed else Verdict.OK
+
+    @property
+    def exit_code(self) -> Exit:
+        """The exit code. Any failed command gives FAILED, even if the verdict is unknown."""
+        if self.recovery_error:
+            return Exit.NEVER_HEALED
+        if self.failures:
+            return Exit.FAILED
+        return Exit.UNKNOWN if self.missed else Exit.OK
+
+    @property
+    def reason(self) -> str:
+        """The cause of the verdict, as a sentence with neither an initial capital nor a full stop."""
+        if self.recovery_error:
+            return f"the cluster did not recover: {self.recovery_error}"
+        failures = ", and ".join(failure.reason for failure in self.failures)
+        if self._failed_untouched:
+            cause = "it failed by itself" if self.request_count else "it sent no request to the cluster"
+            return f"{failures}, but no fault had hit the program: {cause}"
+        if failures:
+            return failures
+        if self.missed:
+            return "; ".join(map(self._explain_miss, self.missed))
+        if self.experiment.check is None and self.experiment.invariant is None:
+            return "the program succeeded, and there is no check of its data"
+        return "the program and the check succeeded"
+
+    @property
+    def extent(self) -> str:
+        """How much was tested, such as "faults hit 3 of 40 requests"."""
+        text = f"faults hit {self.hit_count} of {format_count(self.request_count, 'request')}"
+        if others := sum(injected.entry.scope is not Scope.SERVICE for injected in self.injected):
+            text += f", besides {format_count(others, 'fault')} of nodes or processes"
+        return text
+
+    def _explain_miss(self, request: Fault) -> str:
+        """Return why a requested fault tested nothing, as a clause for `reason`."""
+        if request.scope is Scope.SERVICE:
+            return f"{request.label} never hit a request, because the program sent too few that it applies to"
+        if all(injected.request != request for injected in self.injected):
+            return f"{request.label} was never injected, because the program or the duration ended first"
+        if request.scope is Scope.PROCESS:
+            return f"{request.label} came only before the process had begun its work"
+        return f"{request.label} tested nothing, because the program sent no request to the cluster"

@@ -1,0 +1,283 @@
+"""Present the outcome of `tenfold chaos test`: as a summary for the terminal, and as JSON, Markdown and HTML files.
+
+That command runs the user's program under faults. The experiment is the input of the run: its commands, faults and
+seed. An `FaultRecord` is a fault that took effect, and its `entry` holds the kind and the options of that fault.
+
+A hit is a client request that got a fault. Its position is its number among the requests that the fault counted, from
+1, or 0 if the fault does not count requests.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from tenfold.chaos.programs.chaos_test.injector import FaultRecord
+from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
+from tenfold.chaos.programs.chaos_test.page import write_user_test_report
+from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
+from tenfold.chaos.programs.runtime.experiment import Scope
+from tenfold.chaos.programs.runtime.experiment_file import format_experiment
+from tenfold.chaos.programs.runtime.terminal import (
+    CONTROL_CHARACTERS,
+    TERMINAL_NOTES_MAX,
+    TERMINAL_OUTPUT_LINES_MAX,
+    printable,
+)
+from tenfold.client.cli.values import JsonObject
+from tenfold.cluster.faults.durations import format_seconds
+from tenfold.cluster.faults.hits import Hit
+from tenfold.cluster.formats.counts import format_count
+
+HTML_REPORT = "report.html"
+HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
+    Verdict.OK: "passed",
+    Verdict.VIOLATION: "failed",
+    Verdict.UNKNOWN: "inconclusive",
+}
+NOT_A_MESSAGE = re.compile(r"\s.*|\W*|Node\.js v[\d.]+|exit status \d+")
+"""Details, which are indented, mere punctuation, and what Node.js and `go run` print after a program's error."""
+
+
+@dataclass(frozen=True)
+class ReportLimits:
+    """The most faults, hits and lines of output that a report shows."""
+
+    faults: int
+    hits_per_fault: int
+    output_lines: int
+
+
+TERMINAL_DETAIL = ReportLimits(faults=12, hits_per_fault=5, output_lines=TERMINAL_OUTPUT_LINES_MAX)
+FILE_DETAIL = ReportLimits(faults=1000, hits_per_fault=200, output_lines=200)
+
+
+class Report:
+    """The results of a run whose files are in `directory`. `repeat_command` runs it again."""
+
+    def __init__(self, outcome: Outcome, directory: Path, repeat_command: str) -> None:
+        self._outcome = outcome
+        self._directory = directory
+        self._repeat_command = repeat_command
+
+    def write_files(self) -> None:
+        """Write experiment.yaml, report.json, report.md and report.html to the run's directory."""
+        experiment = format_experiment(self._outcome.experiment, self._directory)
+        files = {
+            "experiment.yaml": experiment,
+            "report.json": json.dumps(self.document(), indent=2) + "\n",
+            "report.md": self._markdown(),
+        }
+        for name, text in files.items():
+            (self._directory / name).write_text(text, encoding="utf-8", errors="replace")
+        write_user_test_report(self._directory / HTML_REPORT, self._html_input(experiment))
+
+    @property
+    def _complaint(self) -> str:
+        """What the failed check or invariant said, which by convention is its last line, or "" if there is none."""
+        outcome = self._outcome
+        if outcome.verdict is not Verdict.VIOLATION or outcome.failed_step not in ("check", "invariant"):
+            return ""
+        run = outcome.failures[0].run
+        if run.exit_code is None or run.exit_code < 0:  # It was killed before it could say what is wrong.
+            return ""
+        lines = reversed(_last_lines(run.output, FILE_DETAIL)) if run.output.strip() else ()
+        return next((line for line in lines if not NOT_A_MESSAGE.fullmatch(line)), "")
+
+    def _since_start(self, time_s: float) -> float:
+        """Convert a Unix time to seconds since the start of the run, rounded to milliseconds."""
+        return round(time_s - self._outcome.started_s, 3)
+
+    # -- JSON ----------------------------------------------------------------------------------------------------------
+
+    def document(self) -> JsonObject:
+        """Return what `--json` prints. Times are seconds since the start of the run."""
+        outcome = self._outcome
+        return {
+            "verdict": outcome.verdict.value,
+            "reason": outcome.reason,
+            "requests": outcome.request_count,
+            "requests_hit": outcome.hit_count,
+            "seed": outcome.experiment.seed,
+            "faults": [self._fault_document(injected) for injected in outcome.injected],
+            "faults_not_run": [fault.label for fault in outcome.missed],
+            "failures": [
+                {"name": run.name, "exit_code": run.exit_code, "output": run.output, "log": run.log}
+                for run, _ in outcome.failures
+            ],
+            "notes": list(outcome.notes),
+            "repeat": self._repeat_command,
+            "report": str(self._directory.absolute() / HTML_REPORT),
+        }
+
+    def _fault_document(self, injected: FaultRecord) -> JsonObject:
+        """Return a fault as JSON. `hits` counts all its hits, while `requests` lists only the first ones."""
+        return {
+            "kind": injected.entry.kind,
+            "target": injected.target,
+            "start_s": self._since_start(injected.start_s),
+            "end_s": self._since_start(_end_s(injected)),
+            "hits": len(injected.hits),
+            "requests": [
+                {
+                    "time_s": self._since_start(hit.time),
+                    "op": hit.operation,
+                    "position": hit.position or None,
+                    "resource": hit.resource,
+                    "request": hit.request,
+                    "node": hit.node,
+                }
+                for hit in injected.hits[: FILE_DETAIL.hits_per_fault]
+            ],
+        }
+
+    # -- text ----------------------------------------------------------------------------------------------------------
+
+    def summary(self) -> str:
+        """Return the text for the terminal."""
+        outcome = self._outcome
+        lines = ["faults:", *_indent(self._fault_lines(TERMINAL_DETAIL))] if outcome.injected else ["faults: none"]
+        if self._complaint:
+            lines.insert(0, f"the {outcome.failed_step} failed: {self._complaint}")
+        lines += [f"note: {printable(note)}" for note in outcome.notes[:TERMINAL_NOTES_MAX]]
+        for run, _ in outcome.failures:
+            lines += [f"last output of {run.name}:", *_indent(_last_lines(run.output, TERMINAL_DETAIL))]
+        lines += [
+            f"verdict: {outcome.verdict}: {outcome.reason}; {outcome.extent}",
+            f"repeat:  {self._repeat_command}",
+            f"report:  {self._directory / HTML_REPORT}",
+        ]
+        if outcome.may_fail_anyway:
+            lines.insert(-3, "note: faults hit every request; to see whether it fails without them, use --faults none")
+        return "\n".join(lines)
+
+    def _markdown(self) -> str:
+        """Return report.md. Text from the user's program is indented as code, so that it is never read as markup."""
+        outcome = self._outcome
+        sections = {
+            "Why": list(filter(None, [self._complaint, outcome.reason, outcome.extent, *outcome.notes])),
+            "Faults": self._fault_lines(FILE_DETAIL) or ["none"],
+            **{f"Output of `{run.name}`": _last_lines(run.output, FILE_DETAIL) for run, _ in outcome.failures},
+            "To repeat this run": self._repeat_command.splitlines(),
+        }
+        lines = [f"# Verdict: {outcome.verdict}", "", f"The seed was {outcome.experiment.seed}.", ""]
+        for heading, body in sections.items():
+            lines += [f"## {heading}", "", *(f"    {CONTROL_CHARACTERS.sub('', line)}" for line in body), ""]
+        return "\n".join(lines)
+
+    def _fault_lines(self, detail: ReportLimits) -> list[str]:
+        """Describe each fault, with the requests that it hit below it. Faults with hits come first."""
+        faults = sorted(self._outcome.injected, key=lambda injected: not injected.hits)
+        lines = []
+        for injected in faults[: detail.faults]:
+            lines.append(self._describe_fault(injected))
+            lines += _indent([self._describe_hit(hit) for hit in injected.hits[: detail.hits_per_fault]])
+            if len(injected.hits) > detail.hits_per_fault:
+                lines.append(f"  and {len(injected.hits) - detail.hits_per_fault} more")
+        if len(faults) > detail.faults:
+            lines.append(f"and {len(faults) - detail.faults} more")
+        return lines
+
+    def _describe_fault(self, injected: FaultRecord) -> str:
+        """Return one line with a fault and the number of its hits or, if it has none, its time and duration.
+
+        A stale-reads fault without hits instead gets the number of reads that were immune to it, because they were
+        consistent reads or were for another table or key.
+        """
+        name = f"{injected.entry.kind} {injected.target}"
+        if options := _describe_options(injected):
+            name += f" ({options})"
+        if injected.hits:
+            return f"{name} hit {format_count(len(injected.hits), 'request')}:"
+        if injected.immune_reads:
+            return f"{name} did not apply to the program's {format_count(injected.immune_reads, 'read')}"
+        start = f"{name} at {self._since_start(injected.start_s):.1f} s"
+        if injected.was_early:
+            return f"{start}, before it had begun its work"
+        if injected.entry.restarts_at_once:
+            return f"{start}, restarted at once"
+        return f"{start} for {_end_s(injected) - injected.start_s:.1f} s"
+
+    def _describe_hit(self, hit: Hit) -> str:
+        """Return one line with the time, the operation and the content of a request that a fault hit."""
+        operation = f"{hit.operation} #{hit.position}" if hit.position else hit.operation
+        request = " ".join(filter(None, (operation, hit.resource, hit.request)))
+        return f"{self._since_start(hit.time):.2f} s  {request}"
+
+    # -- HTML ----------------------------------------------------------------------------------------------------------
+
+    def _html_input(self, experiment_text: str) -> UserTest:
+        """Convert the outcome to the input of the HTML report."""
+        outcome = self._outcome
+        nodes = len(outcome.samples[-1].nodes) if outcome.samples else outcome.experiment.nodes
+        return UserTest(
+            name=outcome.experiment.name,
+            verdict=HTML_VERDICTS[outcome.verdict],
+            reason=f"{outcome.reason[0].upper()}{outcome.reason[1:]}.",
+            seed=outcome.experiment.seed,
+            started_s=outcome.started_s,
+            ended_s=outcome.ended_s,
+            repeat_command=self._repeat_command,
+            failed_step=outcome.failures[0].run.name if outcome.failures else "",
+            complaint=self._complaint,
+            request_count=outcome.request_count,
+            traced=outcome.traced,
+            faults=[_html_fault(injected) for injected in outcome.injected],
+            processes=outcome.runs,
+            samples=outcome.samples,
+            notes=outcome.notes,
+            settings=[("cluster", format_count(nodes, "node"))],
+            experiment=experiment_text,
+        )
+
+
+def _end_s(injected: FaultRecord) -> float:
+    """Return the Unix time at which a fault ended. A fault without a recorded end is shown with no duration."""
+    return injected.end_s or injected.start_s
+
+
+def _html_fault(injected: FaultRecord) -> InjectedFault:
+    """Convert a fault and its first hits to the input of the HTML report. Times remain Unix times."""
+    return InjectedFault(
+        kind=injected.entry.kind,
+        target=injected.target,
+        start_s=injected.start_s,
+        end_s=_end_s(injected),
+        options=_describe_options(injected),
+        on_process=injected.entry.scope is Scope.PROCESS,
+        hit_count=len(injected.hits),
+        hits=[
+            RequestHit(hit.time, hit.protocol, hit.operation, hit.resource, hit.node, hit.request)
+            for hit in injected.hits[: FILE_DETAIL.hits_per_fault]
+        ],
+    )
+
+
+def _describe_options(injected: FaultRecord) -> str:
+    """Return the options that the list of hits does not show, such as "by 80ms"."""
+    entry = injected.entry
+    amount_s = entry.effective_amount_s
+    options = [f"{name} {value}" for name, value in (("mode", entry.mode), ("code", entry.code)) if value]
+    if entry.applied:
+        options.append("applied")
+    if amount_s != 0:
+        options.append(f"by {format_seconds(amount_s)}")
+    if entry.direction != "both":
+        options.append(f"direction {entry.direction}")
+    if entry.peers:
+        options.append(f"from {','.join(entry.peers)}")
+    return ", ".join(options)
+
+
+def _last_lines(output: str, detail: ReportLimits) -> list[str]:
+    """Return the end of a program's output as printable lines, or a placeholder if there is none."""
+    lines = output.strip("\n").splitlines()[-detail.output_lines :]
+    return [printable(line) for line in lines] or ["(nothing)"]
+
+
+def _indent(lines: Sequence[str]) -> list[str]:
+    return [f"  {line}" for line in lines]

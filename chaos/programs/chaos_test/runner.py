@@ -1,0 +1,217 @@
+"""Run one experiment of `tenfold chaos test`: set up, run the program under faults, heal, check, and stop everything.
+
+`program.py` explains the parts of the program.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from contextlib import AsyncExitStack, closing, suppress
+from pathlib import Path
+
+from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.programs.chaos_test.injector import Injector
+from tenfold.chaos.programs.chaos_test.outcome import Outcome
+from tenfold.chaos.programs.chaos_test.sampling import SampleLog, Traffic, count_traffic, sampling
+from tenfold.chaos.programs.chaos_test.tracing import WriteLog, watching_requests
+from tenfold.chaos.programs.chaos_test.work import watching_work
+from tenfold.chaos.programs.dependencies.ports import DependencyPorts
+from tenfold.chaos.programs.dependencies.proxy import Proxy
+from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
+from tenfold.chaos.programs.gating.waiting_work import describe_wait
+from tenfold.chaos.programs.runtime.experiment import Experiment, Scope, StopCondition
+from tenfold.chaos.programs.runtime.program import SCRATCH, Program, Progress, prepare_commands
+from tenfold.client.cli.cluster.status_view import unavailable_text
+from tenfold.client.clusters import create_client
+from tenfold.client.dump import dump
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.handle import ClusterHandle
+
+HEAL_TIMEOUT_S = 60.0
+POLL_S = 0.02
+
+
+async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Path, progress: Progress) -> Outcome:
+    """Run an experiment on a running cluster. The commands' output goes to `out`/logs.
+
+    No command is left running when this returns or is cancelled. After a cancellation, the cluster may have faults.
+    """
+    started_s = time.time()
+    _, unavailable = cluster.endpoints()  # the protocols that failed to start, each with the reason
+    unavailable_notes = unavailable_text(cluster.settings.protocols, unavailable)
+    writes = WriteLog()
+    async with AsyncExitStack() as stack:
+        ports = stack.enter_context(closing(DependencyPorts(experiment.dependencies)))
+        commands = prepare_commands(experiment, cluster, out, ports)
+        program = Program(experiment, commands, progress)
+        proxies = await stack.enter_async_context(ports.serving(out / SCRATCH))
+        sample_log = await stack.enter_async_context(sampling(cluster, experiment.duration_s))
+        stack.push_async_callback(commands.stop_all)
+        run = _Run(experiment, cluster, program, proxies, sample_log, progress)
+        stack.push_async_callback(run.stop)
+        if any(fault.scope is Scope.PROCESS for fault in (*experiment.faults, *experiment.timeline)):
+            await stack.enter_async_context(watching_work(cluster, commands, run.injector.work))
+        # Tracing costs the nodes time, so only a scripted scenario gets the report's diagrams.
+        if any(fault.scope is Scope.SERVICE for fault in experiment.timeline):
+            await stack.enter_async_context(watching_requests(cluster, writes.add))
+        await run.perform()
+        waits = await _describe_waiting_work(cluster, run.injector.work.job_queues) if program.failures else []
+    await run.injector.collect_hits(sample_log)
+    return Outcome(
+        experiment,
+        started_s,
+        time.time(),
+        # A fault that is aimed at client requests counts only if it met one.
+        injected=[injected for injected in run.injector.injected if injected.counts],
+        runs=[command.record() for command in commands.started],
+        samples=sample_log.samples,
+        traffic=run.traffic,
+        traced=writes.requests,
+        failures=program.failures,
+        recovery_error=run.recovery_error,
+        # A protocol that failed to start is mentioned only if a command failed, as a possible cause.
+        notes=[
+            *(unavailable_notes if program.failures else []),
+            *run.injector.problems,
+            *program.describe_crashes(),
+            *waits,
+        ],
+    )
+
+
+async def _describe_waiting_work(cluster: ClusterHandle, job_queues: JobQueues) -> list[str]:
+    """Return a note if a job queue still has jobs that it will deliver after a timeout."""
+    with suppress(TenfoldError):
+        if cluster.is_local and any(job_queues):
+            async with create_client(cluster) as client:
+                if keys := job_queues.parked_jobs(await dump(client)):
+                    return [f"{describe_wait(keys)}, so it may not be lost"]
+    return []
+
+
+class _Run:
+    """Performs one run and records what went wrong in it.
+
+    `recovery_error` says why the cluster did not become healthy after the faults, and is "" otherwise.
+    """
+
+    def __init__(
+        self,
+        experiment: Experiment,
+        cluster: ClusterHandle,
+        program: Program,
+        proxies: Mapping[str, Proxy],
+        sample_log: SampleLog,
+        progress: Progress,
+    ) -> None:
+        self.recovery_error = ""
+        self.traffic = Traffic()
+        self._first_sample = 0
+        self._experiment = experiment
+        self._cluster = cluster
+        self._program = program
+        self._proxies = proxies.values()
+        self._sample_log = sample_log
+        self._progress = progress
+        self.injector = Injector(experiment, cluster, program.commands, program.replicas_by_name, proxies)
+
+    async def perform(self) -> None:
+        """Run the setup, the program under faults, the drain and the check.
+
+        The run ends early if the setup or the program's start fails, or if the cluster does not recover. After any
+        other failure, the drain and the check still run.
+        """
+        if not await self._program.run_step("setup", self._experiment.setup):
+            return
+        if not await self._program.start(self._arm):
+            return
+        await self._program.wait_until_started()
+        self.injector.start()
+        await self._wait_for_end_of_faults()
+        await self.injector.stop()
+        await self._heal()
+        await self._sample_log.take()
+        if self.recovery_error:
+            return
+        await self._wait_for_program()
+        await self._sample_log.take()
+        self.traffic = count_traffic(self._sample_log.samples[self._first_sample :], self._proxies)
+        await self._program.run_step("drain", self._experiment.drain)
+        await self._program.run_step("invariant", self._experiment.invariant)
+        await self._program.run_step("check", self._experiment.check)
+
+    async def stop(self) -> None:
+        """Stop injecting faults and restarting processes."""
+        for replica in self._program.replicas:
+            replica.stop_restarting()
+        await self.injector.stop()
+
+    # -- under faults --------------------------------------------------------------------------------------------------
+
+    async def _arm(self) -> None:
+        """Put the faults in place that hit client requests."""
+        await self._sample_log.take()
+        self._first_sample = len(self._sample_log.samples)
+        for proxy in self._proxies:
+            proxy.request_count = proxy.write_count = 0
+        await self.injector.arm()
+
+    async def _wait_for_end_of_faults(self) -> None:
+        """Wait until the experiment's duration has passed or the program is over."""
+        deadline_s = time.monotonic() + self._experiment.duration_s
+        while not self._is_program_over() and time.monotonic() < deadline_s:
+            await asyncio.sleep(POLL_S)
+
+    def _is_program_over(self) -> bool:
+        """Return whether more faults would be pointless, because the program has finished or failed.
+
+        The program has finished once the main command, if there is one, has succeeded and all replicas have ended. With
+        `until: command`, only the replicas of processes with `wait`, which must exit by themselves, need to have ended.
+        """
+        if any(replica.is_broken for replica in self._program.replicas):
+            return True
+        if self._program.command is not None and not self._program.command.succeeded:
+            return self._program.command.ending is not None  # It has either failed or is still running.
+        awaited = self._program.replicas
+        if self._experiment.until is StopCondition.COMMAND:
+            awaited = [replica for replica in awaited if replica.process.wait]
+        return all(replica.has_ended for replica in awaited)
+
+    # -- after the faults ----------------------------------------------------------------------------------------------
+
+    async def _heal(self) -> None:
+        """Undo all faults and wait until the cluster is healthy. If that fails, set `recovery_error`."""
+        for proxy in self._proxies:
+            proxy.heal()
+        try:
+            await self._cluster.faults.heal()
+            await wait_until_converged(self._cluster, HEAL_TIMEOUT_S)
+        except (RecoveryError, TenfoldError) as error:
+            self.recovery_error = str(error)
+
+    async def _wait_for_program(self) -> None:
+        """Wait until the command and the processes with `wait` have ended, and the other processes are working.
+
+        Each gets the experiment's timeout and is killed after it. The first failure is recorded and ends the wait.
+        """
+        for replica in self._program.replicas:
+            replica.limit_crashes()
+        if self._program.command is not None and self._program.command.ending is None:
+            self._progress(f"the faults have ended; waiting up to {self._experiment.timeout_s:g} s for the command")
+        if self._program.command is not None and not await self._program.command.finish(self._experiment.timeout_s):
+            self._program.fail(self._program.command)
+            return
+        for replica in self._program.replicas:
+            condition = replica.wait_until_ended() if replica.process.wait else replica.wait_until_working()
+            try:
+                await asyncio.wait_for(condition, self._experiment.timeout_s)
+            except TimeoutError:
+                replica.stop_restarting()
+                await replica.current.kill("timed out")
+                self._program.fail(replica.current)
+                return
+            if replica.is_broken:
+                self._program.fail(replica.current)
+                return

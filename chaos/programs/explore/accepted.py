@@ -1,0 +1,63 @@
+"""The ids of findings, and the file that lists the accepted ones. Users commit these ids, so they must never change."""
+
+from __future__ import annotations
+
+import codecs
+import hashlib
+import re
+from pathlib import Path, PurePath
+
+from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, GateFault, PlannedFault
+from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.kinds import Kind
+
+ID_DIGITS = 10
+ID = re.compile(f"[0-9a-f]{{{ID_DIGITS}}}")
+FILE_BYTES_MAX = 16 << 20
+
+
+def finding_id(trace: Trace) -> str:
+    """Name the last fault of a failed run by its sender, its request and its family.
+
+    Lines, values, occurrences and error codes are left out, because they change while the defect stays.
+    """
+    fault, request = list(trace.hits.items())[-1]
+    shape = fault.point.shape
+    site = request.call_site
+    sender = (PurePath(site.path).name, site.function, site.context) if site else (shape.process, shape.resource)
+    text = "\n".join((*sender, shape.protocol, shape.operation, shape.form, fault_family(fault)))
+    return hashlib.sha256(text.encode()).hexdigest()[:ID_DIGITS]
+
+
+def fault_family(fault: PlannedFault) -> str:
+    kind = fault.action.kind
+    if kind in HOLDS or kind in CRASHES:
+        return "hold" if kind in HOLDS else "crash"
+    if fault.action.hides_success:
+        return "unknown outcome"
+    return "failure" if kind in (Kind.ERROR, Kind.THROTTLE, GateFault.LOSE_REQUEST) else kind
+
+
+def read_accepted(path: Path | None) -> frozenset[str]:
+    """Return the ids in a file. `#` starts a comment, and `ids:` may start a line. Raises InvalidArgument."""
+    if path is None:
+        return frozenset()
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise invalid(str(path), error.strerror or "cannot be read") from None
+    if len(data) > FILE_BYTES_MAX:
+        raise invalid(str(path), f"larger than {FILE_BYTES_MAX} bytes, the limit for a list of ids")
+    # Ids are ASCII, so a comment in any other encoding does no harm.
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    lines = data.decode(encoding, errors="replace").splitlines()
+    ids = set()
+    for number, line in enumerate(lines, 1):
+        for word in line.partition("#")[0].lower().strip().removeprefix("ids:").split():
+            if not ID.fullmatch(word):
+                problem = f"{word[:40]!r} is not an id of {ID_DIGITS} hexadecimal digits; start a comment with #"
+                raise invalid(str(path), f"line {number}: {problem}")
+            ids.add(word)
+    return frozenset(ids)

@@ -1,0 +1,69 @@
+"""Count what has become of the plans of a search."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+
+from tenfold.chaos.programs.explore.candidate import Candidate
+from tenfold.chaos.programs.explore.runs import TRIED, UNCOUNTED, Result
+from tenfold.chaos.programs.gating.plan import Shape
+from tenfold.chaos.programs.runtime.selection import name_of
+
+SECOND_FAULTS = "second faults"
+
+
+class Coverage:
+    """The results of the plans, counted by their class, and by the shape and the name of their last fault."""
+
+    def __init__(self) -> None:
+        self.cells: dict[Shape, dict[str, Counter[Result]]] = defaultdict(lambda: defaultdict(Counter))
+        self.totals: Counter[Result] = Counter()
+        self.judged = 0
+        """The tried plans in which something was checked or compared."""
+        self.absorbed = 0
+        """The passed plans whose fault a retry absorbed, in a run that also had other faults."""
+        self.reused = 0
+        """The plans whose results come from the search that this one resumes."""
+        self.in_other_shards = 0
+        self._classes: dict[str, Counter[Result]] = defaultdict(Counter)
+        self._results: dict[Candidate, Result] = {}
+
+    @property
+    def planned(self) -> int:
+        return count_planned(self.totals)
+
+    @property
+    def tried(self) -> int:
+        return count_tried(self.totals)
+
+    @property
+    def classes(self) -> int:
+        return sum(count_planned(results) > 0 for results in self._classes.values())
+
+    @property
+    def classes_tried(self) -> int:
+        return sum(count_tried(results) > 0 for results in self._classes.values())
+
+    @property
+    def undisturbed(self) -> list[Shape]:
+        """The shapes that have plans left, and at which no plan was tried."""
+        totals = {shape: sum(row.values(), Counter[Result]()) for shape, row in self.cells.items()}
+        return [shape for shape, results in totals.items() if results[Result.WAITING] and not count_tried(results)]
+
+    def record(self, candidate: Candidate, result: Result) -> None:
+        """Count a plan under this result instead of its previous one."""
+        last = candidate.plan[-1]
+        column = SECOND_FAULTS if len(candidate.plan) > 1 else name_of(last)
+        for counter in (self.totals, self.cells[last.point.shape][column], self._classes[candidate.class_id]):
+            counter[result] += 1
+            if candidate in self._results:
+                counter[self._results[candidate]] -= 1
+        self._results[candidate] = result
+
+
+def count_planned(results: Counter[Result]) -> int:
+    return results.total() - sum(results[result] for result in UNCOUNTED)
+
+
+def count_tried(results: Counter[Result]) -> int:
+    return sum(results[result] for result in TRIED)

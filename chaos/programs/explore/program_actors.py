@@ -1,0 +1,88 @@
+"""Present the running commands of an experiment as the actors that the driver works with."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+from tenfold.chaos.programs.runtime.attribution import find_sender, has_event_loop
+from tenfold.chaos.programs.runtime.commands import RunningCommand
+from tenfold.chaos.programs.runtime.process_run import describe_ending
+from tenfold.chaos.programs.runtime.processes import Replica
+from tenfold.chaos.programs.runtime.program import Program
+from tenfold.proto.gen.trace_pb2 import TracedRequest
+
+CONNECTIONS_MAX = 2000
+"""How many senders are remembered. It is far below the number of ports, since a port may pass to another process."""
+
+
+@dataclass(frozen=True)
+class CommandActor:
+    """An execution of a replica, or of the main command if `replica` is None."""
+
+    execution: RunningCommand
+    replica: Replica | None
+
+    @property
+    def name(self) -> str:
+        return self.execution.name if self.replica and self.replica.process.replicas > 1 else self.process
+
+    @property
+    def process(self) -> str:
+        return self.execution.process_name
+
+    @property
+    def failure(self) -> str:
+        return describe_ending(self.execution.record()) if self.execution.exit_code else ""
+
+    def is_concurrent(self) -> bool:
+        has_threads = sum(not thread.has_children for thread in self.execution.threads()) > 1
+        return has_threads or any(has_event_loop(process.pid) for process in self.execution.processes())
+
+    @asynccontextmanager
+    async def killed(self) -> AsyncIterator[None]:
+        if self.replica is None or self.replica.current is not self.execution:
+            await self.execution.kill("killed")
+            yield
+        else:
+            async with self.replica.killed():
+                yield
+
+
+class ProgramActors:
+    """Attributes requests to the main command and the replicas. Those of steps and readiness probes are spared."""
+
+    def __init__(self, program: Program) -> None:
+        self.is_ready = False
+        self._program = program
+        self._senders: dict[tuple[str, str, int], CommandActor | None] = {}
+
+    async def mark_ready(self) -> None:
+        self.is_ready = True
+
+    def sender_of(self, message: TracedRequest) -> CommandActor | None:
+        connection = (message.client, message.server, message.pid)
+        known = self._senders.get(connection)
+        if known is not None and known.execution.ending is None:
+            return known
+        running = self._program.commands.running()
+        command = find_sender(message, running)
+        if command is None and connection in self._senders:
+            return known  # It has ended since it sent the request.
+        if command is None and len(running) == 1:
+            command = running[0]  # The client has closed its socket, or runs in a container.
+        if len(self._senders) >= CONNECTIONS_MAX:
+            del self._senders[next(iter(self._senders))]
+        self._senders[connection] = next((actor for actor in self._actors() if actor.execution is command), None)
+        return self._senders[connection]
+
+    def _actors(self) -> list[CommandActor]:
+        actors = [CommandActor(replica.current, replica) for replica in self._program.replicas]
+        return [*actors, CommandActor(self._program.command, None)] if self._program.command else actors
+
+    def is_busy(self) -> bool:
+        if any(replica.current.ending is not None and not replica.has_ended for replica in self._program.replicas):
+            return True
+        executions = [actor.execution for actor in self._actors() if actor.execution.ending is None]
+        return any(thread.is_running for execution in executions for thread in execution.threads())

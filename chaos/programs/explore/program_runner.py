@@ -1,0 +1,282 @@
+"""Run the commands of an experiment under one plan after another, on a cluster of their own."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from tenfold.chaos.programs.against.ports import ServerPorts
+from tenfold.chaos.programs.against.servers import RealServer
+from tenfold.chaos.programs.dependencies.gated_server import GatedServer
+from tenfold.chaos.programs.dependencies.ports import DependencyPorts
+from tenfold.chaos.programs.explore.comparison import Dump
+from tenfold.chaos.programs.explore.program_actors import ProgramActors
+from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.sentences import describe_shape
+from tenfold.chaos.programs.explore.starting_data import StartingData, started_protocols
+from tenfold.chaos.programs.gating.driver import Driver, Observer
+from tenfold.chaos.programs.gating.node_gate import open_gates
+from tenfold.chaos.programs.gating.pacing import PATIENCE_S, Pacing, Shortcut
+from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.chaos.programs.gating.waiting_work import awaited_keys
+from tenfold.chaos.programs.runtime.clusters import temporary_cluster
+from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
+from tenfold.chaos.programs.runtime.process_run import ProcessRun
+from tenfold.chaos.programs.runtime.program import SCRATCH, Program, prepare_commands
+from tenfold.client.cli.output import note
+from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
+from tenfold.client.dump import dump
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+POLL_S = 0.005
+"""A preloaded command may take only 50 ms, so its end must be noticed quickly."""
+NAMING_WAIT_S = 5.0
+"""After this long, the user is told what the first run is waiting for. It is more than the first run's silence."""
+RESTLESS_WAIT_S = 3.0
+"""How long later runs wait for a program that never became idle. It lets a restarted worker catch up."""
+
+
+@asynccontextmanager
+async def program_runner(
+    experiment: Experiment, directory: Path, servers: Sequence[RealServer] = ()
+) -> AsyncIterator[ProgramRunner]:
+    """Run a fresh cluster during the block. `directory` gets its log, and the files of the latest run.
+
+    The `servers` take the place of the cluster's own services.
+    """
+    async with temporary_cluster(experiment, directory) as cluster, create_client(cluster) as client:
+        with closing(ProgramRunner(experiment, cluster, client, directory, servers)) as runner:
+            yield runner
+
+
+class ProgramRunner:
+    def __init__(
+        self,
+        experiment: Experiment,
+        cluster: LocalCluster,
+        client: Client,
+        directory: Path,
+        servers: Sequence[RealServer],
+    ) -> None:
+        self.observer: Observer | None = None
+        """Is shown the events and decisions of the scheduler."""
+        self._server_ports = ServerPorts(servers)
+        self._experiment = replace(experiment, env={**experiment.env, **self._server_ports.variables})
+        self._cluster = cluster
+        self._client = client
+        self._directory = directory
+        self._quiet_timeout_s = experiment.timeout_s
+        self._is_first_run = True
+        self._always_awaited: set[str] = set()  # also at the end of a clean run
+        self._ports = DependencyPorts(experiment.dependencies)
+        self._proxies: Collection[GatedServer] = ()
+        self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
+        self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
+
+    def close(self) -> None:
+        self._ports.close()
+        self._server_ports.close()
+        self._preloader.close()
+
+    async def run(self, plan: Plan, pacing: Pacing) -> Run:
+        """Restore the data and run the experiment. No command is left when this returns or is cancelled."""
+        start_s = time.time()
+        shutil.rmtree(self._directory, ignore_errors=True)
+        shortcuts = Shortcuts(Shortcut.PRELOAD in pacing.shortcuts, Shortcut.SHORT_BACKOFF in pacing.shortcuts)
+        experiment = self._experiment
+        commands = prepare_commands(experiment, self._cluster, self._directory, self._ports, self._preloader, shortcuts)
+        is_restored = await self._starting_data.prepare(may_restore=Shortcut.SNAPSHOT in pacing.shortcuts)
+        program = Program(experiment, commands, progress=lambda _: None)
+        actors = ProgramActors(program)
+        driver = Driver(plan, actors, pacing, self.observer)
+        run = Run(plan, driver.trace, shortcuts=pacing.shortcuts - (set() if is_restored else {Shortcut.SNAPSHOT}))
+        try:
+            async with (
+                self._ports.serving(self._directory / SCRATCH) as proxies,
+                self._server_ports.serving(self._client) as server_proxies,
+            ):
+                self._proxies = [*proxies.values(), *server_proxies]
+                if is_restored or await self._set_up(run, program):
+                    await self._perform(run, program, actors, driver, pacing)
+        finally:
+            for replica in program.replicas:
+                replica.stop_restarting()
+            await commands.kill_all()
+        self._is_first_run = False
+        run.commands = [command.record() for command in commands.started]
+        run.own_cost_s = time.time() - start_s - _covered_s(run.commands)
+        return run
+
+    async def _set_up(self, run: Run, program: Program) -> bool:
+        if not await program.run_step("setup", self._experiment.setup):
+            run.obstacle = program.failures[0]
+            return False
+        if self._is_first_run:
+            has_called_dependency = any(proxy.request_count for proxy in self._proxies)
+            has_left_process = any(command.processes() for command in program.commands.started)
+            if not has_called_dependency and not has_left_process:
+                await self._starting_data.save()
+            with suppress(TenfoldError):  # It only shows the direction in which a number moves.
+                run.initial_data = await self._read_data()
+        return True
+
+    async def _perform(self, run: Run, program: Program, actors: ProgramActors, driver: Driver, pacing: Pacing) -> None:
+        experiment = self._experiment
+        if pacing.shifts_sequences:
+            await self._starting_data.shift_sequences()
+        protocols = started_protocols(self._cluster) if self._is_first_run else None
+        async with self._gated(driver), driver.running():
+            if not await program.start(actors.mark_ready):
+                run.obstacle = program.failures[0]
+                return
+            driver.note_start()
+            for replica in program.replicas:
+                replica.limit_crashes()
+            is_complete = await self._finish_command(run, program, driver)
+            if is_complete:
+                is_complete = await self._finish_processes(program, driver)
+            if is_complete:
+                is_complete = await program.run_step("drain", experiment.drain)
+            if is_complete or experiment.invariant is not None:
+                await self._settle(run, program, driver)
+            driver.note_end()
+            run.was_cold = protocols is not None and protocols != started_protocols(self._cluster)
+            has_failed_before = bool(program.failures)
+            if is_complete:
+                await self._dump(run)
+            await program.run_step("invariant", experiment.invariant)
+            if is_complete and not program.failures:
+                await program.run_step("check", experiment.check)
+            run.violation = next(iter(program.failures), None)
+            if run.violation and not has_failed_before and not pacing.is_patient and _has_workers(program):
+                with suppress(TimeoutError):  # A write that still comes shows that the check was too early.
+                    await asyncio.wait_for(driver.wait_until_quiet(PATIENCE_S), PATIENCE_S)
+        await self._find_waiting_work(run, program)
+
+    async def _find_waiting_work(self, run: Run, program: Program) -> None:
+        """Record the keys for which the program is still waiting, unless it also does so without faults."""
+        if not run.plan:
+            self._always_awaited |= awaited_keys(run.data or (), run.trace)
+            return
+        data = run.data
+        if run.violation is not None and _has_workers(program):  # The work may have gone on during the check.
+            with suppress(TenfoldError):
+                data = await self._read_data()
+        run.awaited_keys = awaited_keys(data or (), run.trace) - self._always_awaited
+        only_results_are_wrong = all(failure.run.name in ("drain", "check") for failure in program.failures)
+        if run.awaited_keys and _has_workers(program) and only_results_are_wrong and not run.gave_up:
+            run.may_catch_up = True
+            run.data = data
+
+    async def _read_data(self) -> Dump:
+        return [*await dump(self._client), *(record for proxy in self._proxies for record in proxy.records)]
+
+    @asynccontextmanager
+    async def _gated(self, driver: Driver) -> AsyncIterator[None]:
+        async with open_gates(self._cluster, driver), AsyncExitStack() as stack:
+            for proxy in self._proxies:
+                await stack.enter_async_context(proxy.gated(driver))
+            yield
+
+    async def _wait(self, is_done: Callable[[], bool], program: Program, driver: Driver) -> bool:
+        """Wait for a condition. Return False after the timeout, or with a failure if a replica keeps crashing."""
+        deadline_s = time.monotonic() + self._experiment.timeout_s
+        while not _fail_broken_replica(program):
+            if is_done():
+                return True
+            if time.monotonic() > deadline_s + driver.delay_s:
+                break
+            await asyncio.sleep(POLL_S)
+        return False
+
+    async def _finish_command(self, run: Run, program: Program, driver: Driver) -> bool:
+        """Wait for the command, with one rerun for each fault if that is its recovery. Return whether it succeeded."""
+        reruns = 0
+        while (command := program.command) is not None:
+            if not await self._wait(command.has_ended, program, driver):
+                await command.kill("timed out")
+                program.fail(command)
+                return False
+            await driver.finish_faults()
+            if command.succeeded:
+                break
+            if not self._experiment.explore.rerun or reruns >= len(run.trace.hits):
+                if command.ending == "exited":
+                    program.fail(command)
+                    run.gave_up = program.failures.pop()
+                return False
+            await command.kill("killed")  # Its background processes end with it.
+            reruns += 1
+            program.start_command()
+        return True
+
+    async def _finish_processes(self, program: Program, driver: Driver) -> bool:
+        """Wait for the processes that exit by themselves, and return whether they did."""
+        awaited = [replica for replica in program.replicas if replica.process.wait]
+        if await self._wait(lambda: all(replica.has_ended for replica in awaited), program, driver):
+            await driver.finish_faults()
+            return True
+        for replica in awaited:
+            if not replica.has_ended:
+                replica.stop_restarting()
+                await replica.current.kill("timed out")
+                program.fail(replica.current, f"did not finish within {self._experiment.timeout_s:g} s")
+        return False
+
+    async def _settle(self, run: Run, program: Program, driver: Driver) -> None:
+        """Let the remaining processes finish their work."""
+        if program.failures or not _has_workers(program):
+            return
+        naming = asyncio.get_running_loop().call_later(NAMING_WAIT_S, self._name_worker, driver)
+        try:
+            await asyncio.wait_for(driver.wait_until_quiet(), self._quiet_timeout_s + driver.delay_s)
+        except TimeoutError:
+            if not run.plan:
+                self._quiet_timeout_s = RESTLESS_WAIT_S
+                wait = f"so each run waits only {RESTLESS_WAIT_S:g} s for it; add a `drain` that waits for its work"
+                run.notes.append(f"the program never becomes idle ({_describe_work(driver)}), {wait}")
+        finally:
+            naming.cancel()
+        _fail_broken_replica(program)
+
+    def _name_worker(self, driver: Driver) -> None:
+        if self._is_first_run:
+            note(f"waiting up to {self._quiet_timeout_s:g} s for the program to become idle: {_describe_work(driver)}")
+
+    async def _dump(self, run: Run) -> None:
+        """Read the final data before a check can change it. With a check, the run can do without."""
+        with suppress(*([TenfoldError] if self._experiment.check else [])):
+            run.data = await self._read_data()
+
+
+def _has_workers(program: Program) -> bool:
+    return not all(replica.has_ended for replica in program.replicas)
+
+
+def _describe_work(driver: Driver) -> str:
+    request = driver.scheduler.last_progress
+    return f"{request.actor} last sent {describe_shape(request.point.shape)}" if request else "it has sent no request"
+
+
+def _fail_broken_replica(program: Program) -> bool:
+    broken = next((replica for replica in program.replicas if replica.is_broken), None)
+    if broken is not None:
+        program.fail(broken.current, "keeps crashing")
+    return broken is not None
+
+
+def _covered_s(commands: Sequence[ProcessRun]) -> float:
+    """Return the time in which any of the commands, which are in the order of their starts, was running."""
+    covered_s = end_s = 0.0
+    for command in commands:
+        covered_s += max(0.0, command.end_s - max(command.start_s, end_s))
+        end_s = max(end_s, command.end_s)
+    return covered_s

@@ -1,0 +1,77 @@
+"""Put plans, requests and failures into words."""
+
+from __future__ import annotations
+
+from tenfold.chaos.base.report.markup import shorten
+from tenfold.chaos.programs.gating.plan import CRASHES, GateFault, Plan, PlannedFault, Shape
+from tenfold.chaos.programs.gating.trace import Request, Status, Trace
+from tenfold.chaos.programs.runtime.process_run import Failure
+
+ORDINALS = ("first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
+RESOURCES_SHOWN = 3
+SUMMARY_CHARACTERS_MAX = 140
+MESSAGE_CHARACTERS_MAX = 200
+
+
+def as_sentence(clause: str) -> str:
+    return f"{clause[0].upper()}{clause[1:].rstrip('.')}."
+
+
+def describe_failure(failure: Failure) -> str:
+    """Return why a command failed, with the last line of its output that is not indented."""
+    lines = [line for line in failure.run.output.splitlines() if line.strip() and not line[0].isspace()]
+    return f'{failure.reason} ("{shorten(lines[-1], MESSAGE_CHARACTERS_MAX)}")' if lines else failure.reason
+
+
+def describe_shape(shape: Shape) -> str:
+    """Return a shape without its process, such as "INCR hits"."""
+    return " ".join(filter(None, (shape.operation, shape.resource, shorten(shape.form, SUMMARY_CHARACTERS_MAX))))
+
+
+def describe_plan(plan: Plan) -> str:
+    """Return a plan in brief, such as "lose-reply at INCR hits #2 of worker"."""
+    return ", then ".join(
+        f"{fault.label} at {describe_shape(fault.point.shape)} #{fault.point.occurrence} of {fault.point.shape.process}"
+        for fault in plan
+    )
+
+
+def describe_actor(name: str) -> str:
+    return f"the {name}" if name in ("command", "test") else name
+
+
+def describe_request(request: Request) -> str:
+    """Return a request in brief, such as "UPDATE orders"."""
+    names = request.message.resources[: RESOURCES_SHOWN + 1]
+    # A bucket is also listed beside its object.
+    exact = [name for name in names if not any(other.startswith(f"{name}/") for other in names)]
+    return shorten(" ".join([request.message.operation, *exact[:RESOURCES_SHOWN]]), SUMMARY_CHARACTERS_MAX)
+
+
+def describe_call(request: Request) -> str:
+    """Return a call as in "the third UpdateItem of the command (dynamodb: id=order)"."""
+    operation = request.message.operation
+    if 1 <= request.number <= len(ORDINALS):
+        name = f"the {ORDINALS[request.number - 1]} {operation}"
+    else:
+        name = f"{operation} number {request.number:,}"
+    details = ": ".join(filter(None, (request.message.protocol, shorten(request.text, SUMMARY_CHARACTERS_MAX))))
+    sender = f"at {request.call_site}" if request.call_site else f"of {describe_actor(request.actor)}"
+    return f"{name} {sender} ({details})"
+
+
+def fault_clause(fault: PlannedFault, request: Request) -> str:
+    """Return what a fault did to a request, as a clause that can follow "when"."""
+    if fault.action.kind == GateFault.LOSE_REQUEST or (request.attempt > 1 and request.status is Status.DROPPED):
+        return "its connection breaks before it runs"
+    if fault.action in request.offered:
+        return request.rule_for(fault.action).clause
+    if fault.action.kind in CRASHES:
+        return f"its sender is killed just {fault.action.kind.removeprefix('crash-')} it"
+    return "it arrives late"
+
+
+def describe_condition(fault: PlannedFault, trace: Trace) -> str:
+    """Like `fault_clause`, but for the whole call."""
+    clause = fault_clause(fault, trace.hits[fault])
+    return f"{clause} and its retries fail too" if fault.fails_retries and fault in trace.retries else clause

@@ -1,0 +1,80 @@
+"""Bring a cluster into the state from which each run of an experiment starts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+from tenfold.chaos.programs.explore.sources import mentioned_protocols
+from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
+from tenfold.cluster.protocols import PROTOCOLS
+
+WARM_UP_S_MAX = 20.0
+"""A protocol starts within a second or two. One that does not is left to the program's own first connection."""
+WARM_UP_POLL_S = 0.02
+SEQUENCE_SHIFT = 1000
+"""Far more than a test draws, so that no shifted id equals one of an ordinary run."""
+SHIFT_SEQUENCES = f"select nextval(oid) from pg_class, generate_series(1, {SEQUENCE_SHIFT}) where relkind = 'S'"
+
+
+class StartingData:
+    """Empties the cluster before a run, or restores what the setup has left in it and in the folder `scratch`."""
+
+    def __init__(self, experiment: Experiment, cluster: LocalCluster, scratch: Path) -> None:
+        self._experiment = experiment
+        self._cluster = cluster
+        self._scratch = scratch
+        self._is_used = False
+        self._snapshot: Snapshot | None = None
+
+    async def prepare(self, *, may_restore: bool) -> bool:
+        """Return True if the data is that after the setup, and False if the setup has to run."""
+        if not self._is_used:
+            self._is_used = True
+            await warm_up(self._cluster, mentioned_protocols(self._experiment))
+            return False
+        if may_restore and self._snapshot is not None:
+            try:
+                await self._cluster.restore(self._snapshot)
+                return True
+            except SnapshotRefused:
+                self._snapshot = None
+        await self._cluster.reset()
+        return False
+
+    async def save(self) -> None:
+        """Keep the data that the setup has just left, if it can be restored faithfully."""
+        if self._experiment.setup is not None:
+            with suppress(SnapshotRefused):
+                self._snapshot = await self._cluster.snapshot(self._scratch)
+
+    async def shift_sequences(self) -> None:
+        """Make the sequences of Postgres skip numbers, as transactions that roll back do."""
+        import psycopg  # Only a few searches get here, and it takes long to import.
+
+        with suppress(psycopg.Error):  # The run is then an ordinary one.
+            url = self._cluster.env()["DATABASE_URL"]
+            async with await psycopg.AsyncConnection.connect(url, autocommit=True) as connection:
+                await connection.execute(SHIFT_SEQUENCES)
+
+
+async def warm_up(cluster: LocalCluster, protocols: Iterable[str]) -> None:
+    """Start the protocols that a program seems to use, so that its first requests are as fast as later ones."""
+    addresses, _ = cluster.endpoints()
+    wanted = addresses.keys() & protocols
+    with suppress(OSError, TimeoutError):
+        async with asyncio.timeout(WARM_UP_S_MAX):
+            for name in wanted:
+                host, _, port = addresses[name].rpartition(":")
+                _, writer = await asyncio.open_connection(host, int(port))
+                writer.close()
+            while not wanted <= started_protocols(cluster):
+                await asyncio.sleep(WARM_UP_POLL_S)
+
+
+def started_protocols(cluster: LocalCluster) -> set[str]:
+    return {name for name in PROTOCOLS if cluster.layout.has_used_protocol(name)}

@@ -1,0 +1,177 @@
+"""Connect a scheduler to a real run: report what the gates and the processes do, and carry out its commands."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager
+from typing import assert_never
+
+from tenfold.chaos.programs.gating import events
+from tenfold.chaos.programs.gating.actors import Actor, Actors, Gate
+from tenfold.chaos.programs.gating.events import Command, Input, Sender
+from tenfold.chaos.programs.gating.pacing import Pacing
+from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.chaos.programs.gating.scheduler import Scheduler
+from tenfold.client.core.tasks import LoopClock
+from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
+
+TICK_S = 0.02
+"""Well below the shortest silence that the scheduler waits for, and long enough that sampling /proc costs little."""
+INSPECTIONS_PER_OPERATION = 2
+"""Looking for a sender's threads is slow, so it is done only at its first writes of each kind."""
+
+Observer = Callable[[float, Input, Sequence[Command]], None]
+"""Is given each event with its time and the commands that it caused, from which a run can be replayed."""
+
+
+class _EventClock:
+    """Stands still while the scheduler handles an event, so that a replay reads the same times."""
+
+    def __init__(self) -> None:
+        self._source = LoopClock()
+        self._start_s = self._source.monotonic()
+        self._now_s = 0.0
+
+    def advance(self) -> None:
+        self._now_s = round(self._source.monotonic() - self._start_s, 4)
+
+    def monotonic(self) -> float:
+        return self._now_s
+
+    def wall_ms(self) -> int:
+        return self._source.wall_ms()
+
+
+class Driver:
+    """Receives the events of the gates while `running` is entered. It must be created in the event loop."""
+
+    def __init__(self, plan: Plan, actors: Actors, pacing: Pacing, observer: Observer | None = None) -> None:
+        self._clock = _EventClock()
+        self.scheduler = Scheduler(plan, pacing, self._clock)
+        self.trace = self.scheduler.trace
+        self._actors = actors
+        self._observer = observer
+        self._gates: list[Gate] = []
+        self._senders: dict[Actor, Sender] = {}
+        self._watched: dict[Sender, Actor] = {}  # those whose end has not been reported
+        self._inspections: Counter[tuple[Sender, str]] = Counter()
+        self._may_restart: dict[Sender, asyncio.Event] = {}
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def delay_s(self) -> float:
+        """For how long the faults have kept the program waiting, which does not count against its timeout."""
+        return self.scheduler.delay_s
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Watch the program during the block. Raises the error of a step that failed in the background."""
+        watcher = asyncio.create_task(self._watch())
+        try:
+            yield
+        finally:
+            for task in (watcher, *self._tasks):
+                task.cancel()
+            results = await asyncio.gather(watcher, *self._tasks, return_exceptions=True)
+        for result in results:
+            if isinstance(result, Exception):
+                raise result
+
+    def note_start(self) -> None:
+        """Measure idleness from now on, since the setup and the preloading may have taken long."""
+        self._step(events.Started())
+
+    def note_end(self) -> None:
+        """Inject no further fault, and count the writes that still follow."""
+        self._step(events.Ended())
+
+    async def finish_faults(self) -> None:
+        """Wait until no crash, hold or expiry is under way."""
+        self._report_deaths()
+        while self.scheduler.has_fault_under_way or not all(task.done() for task in self._tasks):
+            await asyncio.sleep(TICK_S)
+
+    async def wait_until_quiet(self, extra_s: float = 0.0) -> None:
+        """Wait until the background processes seem to have nothing left to do. The caller sets a timeout."""
+        self._step(events.Settling(extra_s))
+        await self.finish_faults()
+        while not self.scheduler.is_quiet:
+            await asyncio.sleep(TICK_S)
+
+    # -- events --------------------------------------------------------------------------------------------------------
+
+    def on_request(self, gate: Gate, message: TracedRequest) -> None:
+        actor = self._actors.sender_of(message)
+        if actor is None:
+            gate.decide(GateDecision(id=message.id))
+            return
+        if actor not in self._senders:
+            self._senders[actor] = Sender(len(self._senders), actor.name, actor.process)
+            self._watched[self._senders[actor]] = actor
+        sender = self._senders[actor]
+        has_tasks = self._should_inspect(sender, message) and actor.is_concurrent()
+        self._step(events.Arrived(self._number_of(gate), message, sender, self._actors.is_ready, has_tasks))
+
+    def on_reply(self, gate: Gate, reply: TracedReply) -> None:
+        self._step(events.Replied(self._number_of(gate), reply))
+
+    def _should_inspect(self, sender: Sender, message: TracedRequest) -> bool:
+        if not message.is_write or message.is_housekeeping or sender.name in self.trace.concurrent_actors:
+            return False
+        self._inspections[sender, message.operation] += 1
+        return self._inspections[sender, message.operation] <= INSPECTIONS_PER_OPERATION
+
+    def _number_of(self, gate: Gate) -> int:
+        if not any(known is gate for known in self._gates):
+            self._gates.append(gate)
+        return next(number for number, known in enumerate(self._gates) if known is gate)
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(TICK_S)
+            self._report_deaths()
+            self._step(events.Tick(self._actors.is_busy()))
+
+    def _report_deaths(self) -> None:
+        for sender, actor in list(self._watched.items()):
+            if ending := actor.failure:
+                del self._watched[sender]
+                self._step(events.Died(sender, ending))
+
+    # -- commands ------------------------------------------------------------------------------------------------------
+
+    def _step(self, event: Input) -> None:
+        self._clock.advance()
+        commands = self.scheduler.step(event)
+        if self._observer is not None:
+            self._observer(self._clock.monotonic(), event, commands)
+        for command in commands:
+            match command:
+                case events.Decide():
+                    self._gates[command.gate].decide(command.decision)
+                case events.Kill():
+                    self._spawn(self._kill(command.sender, self._watched.pop(command.sender)))
+                case events.Restart():
+                    self._may_restart[command.sender].set()
+                case events.Expire():
+                    self._spawn(self._expire(command))
+                case _:
+                    assert_never(command)
+
+    def _spawn(self, work: Coroutine[object, object, None]) -> None:
+        self._tasks.append(asyncio.create_task(work))
+
+    async def _kill(self, sender: Sender, actor: Actor) -> None:
+        may_restart = self._may_restart[sender] = asyncio.Event()
+        async with actor.killed():
+            self._step(events.Killed(sender))
+            await may_restart.wait()
+
+    async def _expire(self, command: events.Expire) -> None:
+        holdings: Sequence[str] = ()
+        try:
+            holdings = await self._gates[command.gate].expire(command.request_ids)
+        finally:  # After an error, which `running` raises, the run must still come to its end.
+            self._step(events.Expired(command.number, tuple(holdings)))

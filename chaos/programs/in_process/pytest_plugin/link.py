@@ -1,0 +1,125 @@
+"""Start the explorer's process from pytest's, and talk to it.
+
+Tests replace sockets and threads, as gevent does, so this uses bare file descriptors and a thread of the system.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from os import read, write
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from .messages import Launch, Origin, Probe, encode, parse
+from .stacks import TimedOut
+
+if TYPE_CHECKING:
+    from .observer import Observer
+
+EXPLORER_MODULE = "tenfold.chaos.programs.pytest_explore.explorer"
+INTERRUPT_SIGNAL = signal.SIGRTMIN + 3
+"""Job queues and pytest-timeout already use SIGALRM."""
+LOG_BYTES_MAX = 4000
+READ_BYTES = 1 << 16
+
+
+class _Connection:
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+        self._buffer = bytearray()
+
+    def send(self, message: object) -> None:
+        data = encode(message)
+        while data:
+            data = data[write(self.descriptor, data) :]
+
+    def receive(self) -> Any:
+        """Raises EOFError."""
+        while (end := self._buffer.find(b"\n")) < 0:
+            data = read(self.descriptor, READ_BYTES)
+            if not data:
+                raise EOFError
+            self._buffer += data
+        message_class, fields = parse(bytes(self._buffer[:end]))
+        del self._buffer[: end + 1]
+        return message_class(**fields)
+
+
+class ExplorerLink:
+    """The connections to an explorer, which deletes its cluster and exits when they close."""
+
+    def __init__(self, launch: Launch) -> None:
+        self.observer: Observer | None = None
+        """That of the current run."""
+        self._is_waiting = False
+        self._log = tempfile.TemporaryFile()  # noqa: SIM115 - `close` closes it.
+        own_control, control = socket.socketpair()
+        own_probe, probe = socket.socketpair()
+        with control, probe:
+            descriptors = (control.fileno(), probe.fileno())
+            self._process = subprocess.Popen(
+                [launch.python, "-Pm", EXPLORER_MODULE, *map(str, descriptors)],
+                env={**os.environ, "PYTHONPATH": launch.python_path},
+                stdin=subprocess.DEVNULL,
+                stdout=self._log,
+                stderr=self._log,
+                pass_fds=descriptors,
+                start_new_session=True,
+            )
+        self._control, self._probe = _Connection(own_control.detach()), _Connection(own_probe.detach())
+        os.set_blocking(self._control.descriptor, True)
+        os.set_blocking(self._probe.descriptor, True)
+        with suppress(ValueError):  # Only the main thread can be interrupted.
+            signal.signal(INTERRUPT_SIGNAL, self._interrupt)
+        self._main_thread = _unpatched("get_ident")()
+        _unpatched("start_new_thread")(self._answer_probes, ())
+
+    def exchange(self, message: object | None) -> Any:
+        """Send a message, if any, and return the explorer's next one. If the explorer has failed, the session ends."""
+        self._is_waiting = True
+        try:
+            if message is not None:
+                self._control.send(message)
+            return self._control.receive()
+        except (EOFError, OSError):
+            self._process.wait()
+            self._log.seek(0)
+            log = self._log.read()[-LOG_BYTES_MAX:].decode(errors="replace")
+            pytest.exit(f"Tenfold's explorer has failed:\n{log}", pytest.ExitCode.INTERNAL_ERROR)
+        finally:
+            self._is_waiting = False
+
+    def _interrupt(self, *_: object) -> None:
+        if not self._is_waiting:
+            raise TimedOut
+
+    def _answer_probes(self) -> None:
+        with suppress(EOFError, OSError):
+            while True:
+                message = self._probe.receive()
+                observer = self.observer
+                if isinstance(message, Probe):
+                    self._probe.send(observer.note_request(message) if observer else Origin(number=message.number))
+                elif signal.getsignal(INTERRUPT_SIGNAL) == self._interrupt:
+                    signal.pthread_kill(self._main_thread, INTERRUPT_SIGNAL)
+        os.close(self._probe.descriptor)
+
+    def close(self) -> None:
+        """Wait until the explorer has deleted its cluster."""
+        self._process.terminate()  # A forked child of a test may keep the connection open.
+        self._process.wait()
+        os.close(self._control.descriptor)
+        self._log.close()
+
+
+def _unpatched(name: str) -> Any:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey.get_original("_thread", name) if monkey else getattr(_thread, name)

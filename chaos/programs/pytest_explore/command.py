@@ -1,0 +1,50 @@
+"""`tenfold pytest`: run a project's own pytest with Tenfold's plugin, which is not installed there."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from tenfold.client.cli.command import command
+
+app = typer.Typer()
+
+
+@command(app, "pytest")
+def explore_suite(
+    arguments: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="[-- PYTEST ARGUMENTS]", help="Pass these to pytest, also the --tenfold-* options."),
+    ] = None,
+    python: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="PATH",
+            help="Run the pytest of this interpreter. Default: that of the active virtual environment, or of ./.venv.",
+        ),
+    ] = None,
+    setup: Annotated[
+        str | None,
+        typer.Option(metavar="CMD", help="Run this shell command once before the tests, as for migrations."),
+    ] = None,
+    budget: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Start no further plan after this long. Default: 10m.")
+    ] = None,
+    aws_fallback: Annotated[
+        str | None,
+        typer.Option(metavar="URL", help="Forward the AWS services that Tenfold lacks to this local emulator."),
+    ] = None,
+) -> int:
+    """Find retry bugs with the pytest suite that you already have.
+
+    This runs your project's own pytest against a fresh cluster, and installs nothing. It then runs tests again with
+    lost replies, errors and races at their requests.
+
+    The exit code is pytest's: 0 if nothing was found, 1 if a test fails or has a finding, and 2 if no plan was judged.
+    """
+    from tenfold.chaos.programs.pytest_explore.project import run_pytest
+
+    options = {"setup": setup, "budget": budget, "aws-fallback": aws_fallback}
+    return run_pytest(python, {name: value for name, value in options.items() if value is not None}, arguments or [])

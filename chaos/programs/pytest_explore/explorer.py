@@ -1,0 +1,159 @@
+"""The explorer's process, which pytest starts. It owns the cluster and answers pytest's requests.
+
+It is a process of its own because Tenfold need not be installed beside pytest, and because tests freeze the clock,
+patch modules and call clients that keep the GIL.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from contextlib import suppress
+from dataclasses import asdict
+
+import msgspec
+
+from tenfold.chaos.programs.explore.starting_data import WARM_UP_S_MAX, started_protocols, warm_up
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
+    Case,
+    CheckFaults,
+    Cluster,
+    Done,
+    Explore,
+    Leave,
+    Refused,
+    WarmUp,
+)
+from tenfold.chaos.programs.pytest_explore.fixture_data import FixtureData
+from tenfold.chaos.programs.pytest_explore.options import Options, check_faults, parse_options
+from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess, Stopped
+from tenfold.chaos.programs.pytest_explore.runner import Bench
+from tenfold.chaos.programs.pytest_explore.suite_search import SuiteSearch
+from tenfold.client.clusters import create_client
+from tenfold.client.testing.cluster import ClusterFixture
+from tenfold.client.testing.environment import program_environment
+from tenfold.cluster.errors import InvalidArgument, TenfoldError
+from tenfold.cluster.local.aws_fallback import empty_fallback
+from tenfold.cluster.local.free_ports import is_free
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.protocols import PROTOCOLS, STANDARD_PORTS, USER
+from tenfold.cluster.security.addresses import split_address
+from tenfold.cluster.wire.core_settings import add_core_settings, without_core_settings
+
+
+class SuiteCluster(ClusterFixture):
+    """A cluster without a password, since suites bring dummy ones. It refuses the other users of the host instead."""
+
+    def __init__(self, options: Options) -> None:
+        super().__init__(
+            nodes=1,
+            shards=1,
+            auth=False,
+            deduplicate_retries=False,
+            standard_ports=options.standard_ports,
+            aws_fallback=options.aws_fallback,
+        )
+        launcher = self._facade.launcher
+        choose_settings = launcher.choose_settings
+        launcher.choose_settings = lambda stored: msgspec.structs.replace(choose_settings(stored), own_user_only=True)
+
+
+def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Cluster:
+    own, program = without_core_settings(os.environ), program_environment(cluster)
+    # Applications require a login in these URLs, and their servers accept any.
+    for name in program.keys() & {"DATABASE_URL", "ELASTICSEARCH_URL", "REDIS_URL", "REDIS_CACHE_URL"}:
+        program[name] = program[name].replace("://", f"://{USER}:{USER}@")
+    program["PGPASSWORD"] = USER
+    ports = {protocol: split_address(address)[1] for protocol, address in cluster.endpoints()[0].items()}
+    notes += [
+        f"the host's own server listens on port {port} ({name}). Clients in pytest's process are led to the cluster "
+        "instead, but a subprocess or a setup with that fixed address would reach it"
+        for name, port in STANDARD_PORTS.items()
+        if port != ports.get(name) and not is_free(port)
+    ]
+    return Cluster(
+        notes=notes,
+        directory=str(cluster.directory),
+        variables={name: program.get(name) for name in {*own, *program} if own.get(name) != program.get(name)},
+        ports=ports,
+        standard_ports=dict(STANDARD_PORTS),
+        own_ports=[*ports.values(), *(split_address(address)[1] for address in cluster.addresses.values())],
+        aws_services=[*PROTOCOLS["aws"].serves],
+        replayed_test=options.replay.test if options.replay else None,
+    )
+
+
+async def _wait_for_postgres(cluster: LocalCluster) -> None:
+    """Wait for its primary, without which the first snapshot would be refused."""
+    import psycopg  # It takes long to import.
+
+    with suppress(psycopg.Error):  # The tests will show the error.
+        url = cluster.env()["DATABASE_URL"]
+        await (await psycopg.AsyncConnection.connect(url, connect_timeout=int(WARM_UP_S_MAX))).close()
+
+
+async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | Refused:
+    match request:
+        case CheckFaults():
+            try:
+                check_faults(request.faults)
+            except InvalidArgument as error:
+                return Refused(error.message)
+        case WarmUp():
+            await warm_up(bench.cluster, request.protocols)
+            if "postgres" in started_protocols(bench.cluster):
+                await _wait_for_postgres(bench.cluster)
+        case Case():
+            result = await suite.run_once(request)
+            return Done(result and asdict(result))
+        case Leave():
+            await bench.fixtures.prepare(None, is_fresh=True)
+            bench.fixtures.note_unwatched_run()
+        case Explore():
+            return Done([asdict(result) for result in await suite.explore(has_time=request.has_time)])
+    return Done()
+
+
+async def _serve(process: PytestProcess, cluster: LocalCluster, options: Options, notes: list[str]) -> None:
+    async with create_client(cluster) as client:
+        bench = Bench(process, cluster, client, FixtureData(process, cluster), options.timeout_s)
+        suite = SuiteSearch(options, bench)
+        answer: Done | Refused = Done(asdict(_describe(cluster, options, notes)))
+        while True:
+            process.send(answer)
+            request = None
+            while request is None:
+                with suppress(Stopped):  # It has crossed the results.
+                    request = await process.receive()
+            answer = await _answer(request, suite, bench)
+
+
+async def main(control_descriptor: int, probe_descriptor: int) -> None:
+    task = asyncio.current_task()
+    assert task is not None
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    process = await PytestProcess.connect(control_descriptor, probe_descriptor)
+    try:
+        options = parse_options(await process.receive())
+        notes = [await empty_fallback(options.aws_fallback)] if options.aws_fallback else []
+        cluster = SuiteCluster(options)
+    except TenfoldError as error:
+        await process.exchange(Refused(error.message))
+        return
+    try:
+        try:
+            cluster.launch()
+        except TenfoldError as error:
+            await process.exchange(Refused(f"cannot start Tenfold: {error.message}"))
+        else:
+            await _serve(process, LocalCluster.at(cluster.layout.root), options, notes)
+    finally:
+        cluster.discard()
+
+
+if __name__ == "__main__":
+    add_core_settings(os.environ)
+    with suppress(EOFError, ConnectionError, asyncio.CancelledError):  # pytest has ended.
+        asyncio.run(main(int(sys.argv[1]), int(sys.argv[2])))

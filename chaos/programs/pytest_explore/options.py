@@ -1,0 +1,56 @@
+"""Validate the options of a suite's exploration."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from tenfold.chaos.programs.explore.accepted import read_accepted
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Start
+from tenfold.chaos.programs.pytest_explore.recording import PROCESS
+from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile, read_replay
+from tenfold.chaos.programs.runtime.options import parse_duration_option
+from tenfold.chaos.programs.runtime.selection import CRASH, parse_selection
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.local.aws_fallback import parse_aws_fallback
+
+DEFAULT_BUDGET_S = 600.0
+DEFAULT_TIMEOUT_S = 30.0
+
+
+@dataclass(frozen=True)
+class Options:
+    budget_s: float
+    timeout_s: float
+    accepted: frozenset[str]
+    replay: ReplayFile | None
+    standard_ports: bool
+    aws_fallback: str | None
+    pytest_command: Sequence[str]
+
+    def replay_command(self, path: Path) -> list[str]:
+        return [*self.pytest_command, f"--tenfold-replay={path}"]
+
+
+def parse_options(start: Start) -> Options:
+    """Raises InvalidArgument."""
+    replay = read_replay(Path(start.replay)) if start.replay else None
+    standard_ports = start.standard_ports or (replay is not None and replay.standard_ports)
+    if standard_ports and start.has_workers:
+        raise invalid("--tenfold-standard-ports", "the workers of xdist cannot share ports; add -n 0")
+    check_faults(start.faults)
+    return Options(
+        budget_s=parse_duration_option("--tenfold-budget", start.budget) or DEFAULT_BUDGET_S,
+        timeout_s=parse_duration_option("--tenfold-timeout", start.timeout) or DEFAULT_TIMEOUT_S,
+        accepted=read_accepted(Path(start.accepted) if start.accepted else None),
+        replay=replay,
+        standard_ports=standard_ports,
+        aws_fallback=None if start.aws_fallback is None else parse_aws_fallback(start.aws_fallback),
+        pytest_command=start.pytest_command,
+    )
+
+
+def check_faults(text: str | None) -> None:
+    if any(choice.name == CRASH for choice in parse_selection(text, (), [PROCESS]).choices):
+        raise invalid("faults", "a test cannot be crashed; use `tenfold chaos explore` for that")

@@ -1,0 +1,45 @@
+"""All that was observed in one run of a test, by the gate and inside pytest's process."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from tenfold.chaos.programs.explore.evidence import has_failed_for_caller
+from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault
+from tenfold.chaos.programs.gating.trace import Request, Status, Trace
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Ending, Origin
+
+PROCESS = "test"
+"""The name of the only process in a test's plans."""
+
+
+@dataclass(frozen=True)
+class Recording:
+    trace: Trace
+    ending: Ending
+    origins: Mapping[int, Origin]
+    """By the id of the request."""
+    enclosed: frozenset[int] = field(default_factory=frozenset)
+    """The ids of the requests within a transaction that began before the test's body and was never committed."""
+    hidden_commits: Mapping[int, int] = field(default_factory=dict)
+    """For those, the id of the request that would have committed each. One that was rolled back has none."""
+
+    def origin_of(self, request: Request) -> Origin:
+        return self.origins.get(request.message.id, Origin())
+
+    def has_failed_for_good(self, fault: PlannedFault) -> bool:
+        """Return whether the client saw the last attempt of a disturbed call fail, so that it had to give up."""
+        is_refused = fault.action.kind not in HOLDS and self.trace.attempts(fault)[-1].status is not Status.OK
+        return is_refused or has_failed_for_caller(fault, self.trace)
+
+    def requests_of(self, step: int) -> list[Request]:
+        return [request for request in self.trace.requests if self.origin_of(request).step == step]
+
+    def lasting_writes(self, step: int) -> list[Request]:
+        """Return the writes of a step of the test that took effect and that no rollback can undo."""
+        return list(filter(has_lasted, self.requests_of(step)))
+
+
+def has_lasted(request: Request) -> bool:
+    return request.has_changed_data and not request.message.in_transaction

@@ -1,0 +1,42 @@
+"""The file that `pytest --tenfold-replay` reads: a test, relative to the file, and a plan."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+import yaml
+
+from tenfold.chaos.programs.gating.plan import CRASHES, Plan
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case
+from tenfold.chaos.programs.pytest_explore.recording import PROCESS
+from tenfold.chaos.programs.runtime.plan_file import planned_fault_document, read_planned_fault
+from tenfold.chaos.programs.runtime.yaml_fields import read_yaml
+
+
+class ReplayFile(NamedTuple):
+    test: str
+    """As an argument for pytest."""
+    plan: Plan
+    standard_ports: bool
+
+
+def write_replay(path: Path, case: Case, plan: Plan, *, standard_ports: bool) -> None:
+    test = f"{os.path.relpath(case.path, path.parent)}::{case.node_id.partition('::')[2]}"
+    document = {"test": test, "standard_ports": standard_ports, "plan": list(map(planned_fault_document, plan))}
+    path.write_text(yaml.safe_dump(document, sort_keys=False), encoding="utf-8")
+
+
+def read_replay(path: Path) -> ReplayFile:
+    """Raises InvalidArgument."""
+    document = read_yaml(path)
+    if not {"test", "plan"} <= document.entries().keys():
+        raise document.error("needs the keys `test` and `plan`; replay an experiment with `tenfold chaos test`")
+    fields = document.fields("a test's finding", ("test", "plan", "standard_ports"))
+    plan = tuple(read_planned_fault(entry, [PROCESS]) for entry in fields["plan"].items())
+    if not plan or any(fault.action.kind in CRASHES for fault in plan):
+        raise fields["plan"].error("needs at least one fault, and cannot crash a test")
+    file, _, name = fields["test"].text().partition("::")
+    standard_ports = "standard_ports" in fields and fields["standard_ports"].boolean()
+    return ReplayFile(f"{os.path.abspath(path.parent / file)}::{name}", plan, standard_ports)

@@ -1,0 +1,74 @@
+"""The cluster on which an experiment runs: a temporary one of its own, or a running one that it borrows."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.client.cli.output import note
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.aws_fallback import empty_fallback
+from tenfold.cluster.local.janitor import CleanupAction, janitor
+from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.process import descendants, is_alive
+
+
+@asynccontextmanager
+async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator[LocalCluster]:
+    """Run a fresh cluster during the block. Afterwards, copy its nodes' logs to `logs` and delete it."""
+    cluster = LocalCluster(
+        experiment.nodes,
+        experiment.replicas,
+        experiment.shards,
+        zones=experiment.zones,
+        deduplicate_retries=False,
+        standard_ports=experiment.standard_ports,
+        aws_fallback=experiment.aws_fallback,
+    )
+    if experiment.aws_fallback:
+        note(f"{await empty_fallback(experiment.aws_fallback)}; only your own checks see its data")
+    with janitor(CleanupAction.DELETE, cluster.layout.root):
+        async with cluster:
+            try:
+                yield cluster
+            finally:
+                await _kill_nodes(cluster)
+                _copy_node_logs(cluster, logs)
+
+
+async def _kill_nodes(cluster: LocalCluster) -> None:
+    """Kill the nodes, which is faster than stopping them, and wait until their Postgres servers have exited too."""
+    nodes = cluster.launcher.processes(cluster.nodes)
+    children = [child for node in nodes.values() for child in descendants(node)]
+    await cluster.kill(*nodes)
+    with suppress(TenfoldError):
+        # The error of a timeout is dropped, so it needs no message.
+        await poll_until(lambda: not any(map(is_alive, children)), KILL_GRACE_S, "")
+
+
+def _copy_node_logs(cluster: LocalCluster, logs: Path) -> None:
+    logs.mkdir(parents=True, exist_ok=True)
+    for node in cluster.nodes:
+        with suppress(FileNotFoundError):
+            shutil.copyfile(cluster.layout.log_path(node), logs / f"{node}.log")
+
+
+@asynccontextmanager
+async def borrowed_cluster(cluster: ClusterHandle) -> AsyncIterator[None]:
+    """Use a running cluster during the block, and leave it healed however the block ends."""
+    async with AsyncExitStack() as stack:
+        # If this process is killed, a janitor process heals a local cluster. In a remote one, the faults expire.
+        if isinstance(cluster, LocalCluster):
+            stack.enter_context(janitor(CleanupAction.HEAL, cluster.layout.root))
+        await stack.enter_async_context(with_stable_endpoints(cluster))
+        try:
+            yield
+        finally:
+            await cluster.faults.heal()
+            await cluster.wait_ready()

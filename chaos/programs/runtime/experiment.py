@@ -1,0 +1,373 @@
+"""The description of one run of `tenfold chaos test`, called an experiment, and the checks that it is valid.
+
+An experiment consists of the user's commands and the faults to inject, whether they came from options or from a file.
+The entries of `faults` are injected at random, as the seed decides, and those of `timeline` at fixed times.
+
+A fault aims at a node, at one of the user's long-running processes, or at a service such as SQS or S3. A fault of a
+service is called an endpoint fault, and affects the client requests to that service. Every fault other than a kill or
+a pause is injected as a `Rule`, which the cluster applies until the rule is removed or expires.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from pathlib import Path
+from types import MappingProxyType
+
+from tenfold.chaos.programs.dependencies.dependency import CATALOGUE, TCP_KINDS, TCP_OPERATION, Dependency
+from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.faults.commands import TEST, describe_other_commands
+from tenfold.cluster.faults.durations import to_seconds
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
+from tenfold.cluster.faults.parameters import REQUEST_CHOICE, REQUEST_FILTER, Parameter
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.faults.targets import TARGETS, operations_for
+from tenfold.cluster.ring.zones import ZONE_PREFIX
+
+Command = str | tuple[str, ...]
+"""Text for the shell, or words that are executed without one."""
+Dependencies = Mapping[str, Dependency]
+NO_DEPENDENCIES: Dependencies = MappingProxyType({})
+
+KILL = "kill"
+PAUSE = "pause"
+FAULT_NAMES = (KILL, PAUSE, *(kind.value for kind in Kind))
+
+DEFAULT_NODES = 3
+DEFAULT_SHARDS = 3
+DEFAULT_DURATION_S = 30.0
+DEFAULT_TIMEOUT_S = 60.0
+DURATION_S_MAX = 12 * 3600.0
+
+NAME_LENGTH_MAX = 60
+NODE_NAME = re.compile(r"n[1-9][0-9]*")
+
+
+class NodeChoice(StrEnum):
+    """A target that stands for a node, which is chosen when the fault starts."""
+
+    RANDOM = "random"
+    LEADER = "leader"
+    """The node that leads the most shards."""
+    BUSIEST = "busiest"
+    """The node to which the user's commands have the most TCP connections."""
+
+
+class Scope(StrEnum):
+    """What kind of thing a fault aims at."""
+
+    NODE = "node"
+    PROCESS = "process"
+    SERVICE = "service"
+
+
+class StopCondition(StrEnum):
+    """What ends the faults while long-running processes are alive."""
+
+    COMMAND = "command"
+    """The faults end once the command and the processes with `wait` have exited."""
+    DURATION = "duration"
+    """The faults continue while any process runs, up to the experiment's duration."""
+
+
+@dataclass(frozen=True)
+class Fault:
+    """An entry of `faults` or `timeline`. docs/experiment-files.md describes the fields."""
+
+    kind: str
+    target: str = ""
+    """A node, a `NodeChoice`, a process, one copy of a process, or a service. If empty, any node or every service."""
+    at_s: float = 0.0
+    for_s: float | None = None
+    """How long the fault lasts. With None, the seed decides, or a timeline entry lasts until the faults end."""
+    every_s: float | None = None
+    """The interval at which a timeline entry repeats, or None if it happens once."""
+    peers: tuple[str, ...] = ()
+    """The nodes on the other side of a network fault. If empty, all other nodes."""
+    direction: Direction = Direction.BOTH
+    amount_s: float | None = None
+    """The delay, staleness or clock skew, which a file gives as `by` or `skew`. None selects the default."""
+    jitter_s: float = 0.0
+    op: str = ""
+    """The operation that an endpoint fault matches, such as SendMessage. If empty, any operation."""
+    resource: str = ""
+    """The table, queue or other resource that an endpoint fault matches. If empty, any resource."""
+    rate: float = 1.0
+    """The fraction of the matching requests that get the fault."""
+    first: int | None = None
+    """The most requests that get the fault, or None for no limit."""
+    skip: int = 0
+    """The number of matching requests that pass before any gets the fault."""
+    positions: tuple[int, ...] = ()
+    """Exactly which requests of each operation get the fault, counted from 1. Replaces `rate`, `first` and `skip`."""
+    writes_only: bool = False
+    clock_rate: float = 1.0
+    code: str = ""
+    applied: bool = False
+    mode: str = ""
+
+    @property
+    def scope(self) -> Scope:
+        """What the fault aims at. A kill or a pause aims at a process if its target does not name a node."""
+        if self.kind in ENDPOINT_KINDS:
+            return Scope.SERVICE
+        is_node = not self.target or is_node_target(self.target)
+        if self.kind in (KILL, PAUSE) and not is_node:
+            return Scope.PROCESS
+        return Scope.NODE
+
+    @property
+    def effective_amount_s(self) -> float:
+        """`amount_s`, or else the default for this kind of fault. It is 0 for a kind that has no amount."""
+        amounts = [parameter for parameter in parameters_of(self.kind) if parameter.field == "amount_s"]
+        if self.amount_s is None and amounts:
+            return to_seconds(amounts[0].name, amounts[0].typical)
+        return self.amount_s or 0.0
+
+    @property
+    def restarts_at_once(self) -> bool:
+        """Whether this kills a process without keeping it down."""
+        return self.kind == KILL and self.scope is Scope.PROCESS and self.for_s is None
+
+    @property
+    def label(self) -> str:
+        """The fault as `--faults` names it, followed by its operation and resource."""
+        name = f"{self.kind}:{self.target}" if self.target else self.kind
+        return " ".join(filter(None, (name, self.op, self.resource)))
+
+    def services(self, dependencies: Dependencies = NO_DEPENDENCIES) -> list[str]:
+        """Return the services that an endpoint fault aims at. Without a target, those are all that support it."""
+        if self.target:
+            return [self.target]
+        return [service for service in (*TARGETS, *dependencies) if self._is_supported_by(service, dependencies)]
+
+    def _is_supported_by(self, service: str, dependencies: Dependencies) -> bool:
+        """Return whether the fault's kind and request filter are valid for `service`."""
+        try:
+            target = Fault(self.kind, op=self.op, resource=self.resource, writes_only=self.writes_only)
+            target = replace(target, code=self.code, applied=self.applied, mode=self.mode)
+            target.to_service_rule(service, dependencies, DEFAULT_DURATION_S)
+        except TenfoldError:
+            return False
+        return True
+
+    def to_service_rule(self, service: str, dependencies: Dependencies, duration_s: float, seed: int = 0) -> Rule:
+        """Like `to_rule`, for a service of the cluster or for a dependency."""
+        if service not in dependencies:
+            return self.to_rule(service, duration_s, seed)
+        is_http = dependencies[service].is_http
+        kinds = [kind for kind in Kind if operations_for(kind, CATALOGUE)] if is_http else TCP_KINDS
+        if self.kind not in kinds:
+            raise invalid("fault", describe_unknown(self.kind, f"a fault of {service}", kinds))
+        if not is_http and (self.resource or self.op.upper() not in ("", TCP_OPERATION)):
+            raise invalid("fault", f"{service} is a TCP dependency, with no resources and only the op {TCP_OPERATION}")
+        return (self if is_http else replace(self, op="")).to_rule(CATALOGUE, duration_s, seed)
+
+    def to_rule(self, target: str, duration_s: float, seed: int = 0) -> Rule:
+        """Return the rule that applies this fault to one node or service. Raises InvalidArgument.
+
+        The rule expires after `duration_s`. `seed` selects the requests to hit if `rate` is below 1.
+        """
+        kind = Kind(self.kind)
+        is_endpoint = kind in ENDPOINT_KINDS
+        settings = {parameter.field: getattr(self, parameter.field) for parameter in parameters_of(kind)}
+        settings["amount_s"] = self.effective_amount_s
+        return Rule(
+            kind,
+            nodes=() if is_endpoint else (target,),
+            protocol=target if is_endpoint else "",
+            positions=self.positions,
+            seed=seed if self.rate < 1 else None,
+            duration_s=duration_s,
+            **settings,
+        )
+
+
+@dataclass(frozen=True)
+class Process:
+    """A long-running process, such as a worker."""
+
+    command: Command
+    replicas: int = 1
+    """How many copies of the process run."""
+    env: Mapping[str, str] = field(default_factory=dict)
+    ready: Command | None = None
+    """A readiness probe: a command that is repeated until it succeeds, before anything else is started."""
+    wait: bool = False
+    """Whether the process must exit by itself before the check runs."""
+
+
+@dataclass(frozen=True)
+class ExploreRules:
+    """The settings of `chaos explore`, which also apply to the replays of its findings."""
+
+    rerun: bool = False
+    """Whether running the command again is its recovery."""
+    strict: bool = False
+    """Whether it is a finding if the command exits with an error."""
+    ignore: tuple[str, ...] = ()
+    """Patterns for the data that is not compared with that of the clean runs."""
+    faults: str | None = None
+    """The faults to try, in the form of `--faults`. None selects the default ones."""
+    preload: tuple[str, ...] = ()
+    """The Python modules that are imported once for all runs, besides those that the commands are seen to import."""
+    thorough: bool = False
+    """Whether every plan runs by itself and with the real back-off, instead of being assumed to behave like another."""
+    no_preload: bool = False
+
+
+@dataclass(frozen=True)
+class Experiment:
+    """Everything that determines a run. docs/experiment-files.md describes the fields.
+
+    `setup` runs first, without faults. Then `processes` and `command` run under faults. After the faults have ended,
+    `drain` waits for the processes to finish their work, and `check` verifies the data.
+    """
+
+    name: str
+    directory: Path
+    seed: int
+    nodes: int = DEFAULT_NODES
+    zones: tuple[str, ...] = ()
+    shards: int = DEFAULT_SHARDS
+    replicas: int | None = None
+    """The replication factor of a fresh cluster, or None for the default."""
+    env: Mapping[str, str] = field(default_factory=dict)
+    arguments: tuple[str, ...] = ()
+    """The positional parameters of the shell commands."""
+    setup: Command | None = None
+    processes: Mapping[str, Process] = field(default_factory=dict)
+    command: Command | None = None
+    drain: Command | None = None
+    check: Command | None = None
+    invariant: Command | None = None
+    """Like `check`, but it must hold however the command ends."""
+    faults: tuple[Fault, ...] = ()
+    faults_are_optional: bool = False
+    """Set for the default faults, which the user did not ask for by name. Only one of them must then take effect."""
+    timeline: tuple[Fault, ...] = ()
+    duration_s: float = DEFAULT_DURATION_S
+    until: StopCondition = StopCondition.DURATION
+    timeout_s: float = DEFAULT_TIMEOUT_S
+    explore: ExploreRules = field(default_factory=ExploreRules)
+    plan: Plan = ()
+    """The faults of a finding, which `chaos test` replays."""
+    standard_ports: bool = False
+    aws_fallback: str = ""
+    dependencies: Dependencies = field(default_factory=dict)
+
+    @property
+    def node_names(self) -> list[str]:
+        """The nodes of a fresh cluster."""
+        return [f"n{number}" for number in range(1, self.nodes + 1)]
+
+    @property
+    def file_name(self) -> str:
+        """The name in a form that can be part of a path."""
+        return re.sub(r"[^\w.-]+", "-", self.name)[:NAME_LENGTH_MAX]
+
+    def commands(self) -> list[Command]:
+        """Return all the commands that the experiment may run."""
+        commands = [self.setup, self.command, self.drain, self.invariant, self.check]
+        for process in self.processes.values():
+            commands += [process.command, process.ready]
+        return [command for command in commands if command is not None]
+
+    def with_timeline(self, timeline: Iterable[Fault]) -> Experiment:
+        """Return this experiment with no faults but those of `timeline`."""
+        return replace(self, faults=(), faults_are_optional=False, timeline=tuple(timeline), plan=())
+
+
+def parameters_of(kind: str) -> tuple[Parameter, ...]:
+    """Return the settings that an experiment can give a kind of fault. A kill and a pause have none."""
+    if kind not in tuple(Kind):
+        return ()
+    spec = Kind(kind).spec
+    return (*spec.parameters, *REQUEST_FILTER, *REQUEST_CHOICE) if spec.at_endpoint else spec.parameters
+
+
+def is_node_target(target: str) -> bool:
+    """Return whether a target is a node's name, such as `n2`, a zone or a `NodeChoice`."""
+    return target in tuple(NodeChoice) or target.startswith(ZONE_PREFIX) or NODE_NAME.fullmatch(target) is not None
+
+
+def describe_unknown(word: str, expected: str, choices: Iterable[str]) -> str:
+    """Return a message about a word that is not among `choices`, with the closest choice if there is one."""
+    names = list(choices)
+    closest = difflib.get_close_matches(word.lower(), names, n=1)
+    suggestion = f" (did you mean {closest[0]}?)" if closest else ""
+    return f"{word!r} is not {expected}{suggestion}; choose from {', '.join(names)}"
+
+
+def parse_fault_name(text: str) -> Fault:
+    """Parse `NAME` or `NAME:TARGET`. Raises InvalidArgument."""
+    kind, _, target = text.strip().partition(":")
+    if kind not in FAULT_NAMES:
+        raise invalid("fault", describe_other_commands(kind, TEST) or describe_unknown(kind, "a fault", FAULT_NAMES))
+    return Fault(kind, target.strip())
+
+
+def check_fault(
+    fault: Fault,
+    nodes: list[str],
+    processes: Mapping[str, Process],
+    dependencies: Dependencies = NO_DEPENDENCIES,
+    zones: Iterable[str] = (),
+) -> None:
+    """Raise InvalidArgument unless the fault can be injected with these nodes, processes and zones."""
+    if fault.scope is Scope.SERVICE:
+        _check_endpoint_fault(fault, dependencies)
+        return
+    _check_target_and_peers(fault, [*nodes, *(ZONE_PREFIX + zone for zone in dict.fromkeys(zones))], processes)
+    if fault.kind not in (KILL, PAUSE):  # These two are signals, and all others are rules.
+        _check_node_rule(fault, nodes)
+
+
+def _check_endpoint_fault(fault: Fault, dependencies: Dependencies) -> None:
+    """Raise InvalidArgument unless the fault applies to a service, and its rule for each service is valid."""
+    if not fault.services(dependencies):
+        raise invalid("op", f"no service has a {fault.kind} fault for {fault.op!r}; add a target to learn why")
+    for service in fault.services(dependencies):
+        fault.to_service_rule(service, dependencies, DEFAULT_DURATION_S)  # A rule validates itself.
+
+
+def _check_target_and_peers(fault: Fault, nodes: list[str], processes: Mapping[str, Process]) -> None:
+    """Raise InvalidArgument unless the target and the peers exist. Only a kill or a pause may aim at a process."""
+    targets = [*nodes, *NodeChoice]
+    if fault.kind in (KILL, PAUSE):
+        for name, process in processes.items():
+            targets += [name, *(f"{name}.{number}" for number in range(1, process.replicas + 1))]
+    if fault.target and fault.target not in targets:
+        raise invalid("target", describe_unknown(fault.target, f"a target of {fault.kind}", targets))
+    if unknown := [peer for peer in fault.peers if peer not in nodes]:
+        raise invalid("peers", describe_unknown(unknown[0], "a node", nodes))
+
+
+def _check_node_rule(fault: Fault, nodes: list[str]) -> None:
+    """Raise InvalidArgument unless the cluster has enough nodes for the fault, and its rule is valid."""
+    other_nodes = [node for node in nodes if node not in fault.peers]
+    needs_two_nodes = fault.kind in (Kind.PARTITION, Kind.LATENCY)
+    if not other_nodes or (needs_two_nodes and len(nodes) == 1):
+        raise invalid("fault", f"{fault.kind} needs a node on each side, and the cluster has too few")
+    example_target = fault.target if fault.target in nodes else other_nodes[0]
+    fault.to_rule(example_target, DEFAULT_DURATION_S)  # A rule validates itself.
+
+
+def check_duration(name: str, seconds: float) -> float:
+    """Return `seconds` if it is a usable length of time. Raises InvalidArgument for the field `name`."""
+    if not 0 < seconds <= DURATION_S_MAX:
+        raise invalid(name, f"{seconds:g} s, must be above 0 and at most {DURATION_S_MAX / 3600:g} hours")
+    return seconds
+
+
+def check_variable(name: str, value: str) -> None:
+    """Raise InvalidArgument unless this can be an environment variable."""
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", name):
+        raise invalid("env", f"{name!r} is not the name of a variable; use letters, digits and underscores")
+    if "\0" in value:
+        raise invalid("env", f"the value of {name} contains a NUL character")

@@ -1,0 +1,111 @@
+"""Read and write the keys of an experiment file that belong to exploration: `explore` and `plan`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+from tenfold.chaos.programs.gating.plan import CRASHES, Action, GateFault, PlannedFault, Point, Shape
+from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
+from tenfold.chaos.programs.runtime.selection import parse_selection
+from tenfold.chaos.programs.runtime.yaml_fields import Value
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS
+from tenfold.cluster.faults.rule import INTEGER_MAX
+
+REQUIRED_KEYS = ("process", "protocol", "op")
+POINT_KEYS = (*REQUIRED_KEYS, "resource", "shape", "occurrence")
+PLAN_KEYS = ("fault", *POINT_KEYS, "code", "applied", "mode", "all_retries", "order")
+PLANNED_FAULTS = (*sorted(ENDPOINT_KINDS), *(fault for fault in GateFault if fault is not GateFault.LATE_START))
+
+
+def read_exploration(fields: Mapping[str, Value], experiment: Experiment) -> Experiment:
+    """Return the experiment with the file's `explore` and `plan`. Raises InvalidArgument."""
+    if "explore" in fields:
+        experiment = replace(experiment, explore=_read_rules(fields["explore"]))
+        senders = [*experiment.processes, "command"]
+        with fields["explore"].locating_errors():  # An option may still allow crashes of the command.
+            parse_selection(experiment.explore.faults, senders, senders, experiment.dependencies)
+    if "plan" not in fields:
+        return experiment
+    if others := [key for key in ("faults", "timeline") if key in fields]:
+        raise fields["plan"].error(f"cannot be combined with `{others[0]}`")
+    processes = [*experiment.processes, *(["command"] if experiment.command else [])]
+    plan = []
+    for entry in fields["plan"].items():
+        fault = read_planned_fault(entry, processes)
+        if fault.action.kind in CRASHES and fault.point.shape.process not in crashable_processes(experiment):
+            raise entry.error("a crash of the command needs an `invariant`, or `explore: {rerun: true}`")
+        plan.append(fault)
+    return replace(experiment, plan=tuple(plan))
+
+
+def crashable_processes(experiment: Experiment) -> set[str]:
+    """Return the processes, and also the command if something can be said about a run in which it is killed."""
+    may_kill_command = experiment.command and (experiment.explore.rerun or experiment.invariant)
+    return {*experiment.processes, *(["command"] if may_kill_command else [])}
+
+
+def _read_rules(value: Value) -> ExploreRules:
+    fields = value.fields("`explore`", ("rerun", "strict", "ignore", "faults", "preload", "thorough", "no_preload"))
+
+    def words(key: str) -> tuple[str, ...]:
+        return tuple(word.text() for word in fields[key].words()) if key in fields else ()
+
+    return ExploreRules(
+        rerun="rerun" in fields and fields["rerun"].boolean(),
+        strict="strict" in fields and fields["strict"].boolean(),
+        ignore=words("ignore"),
+        faults=",".join(words("faults")) if "faults" in fields else None,
+        preload=words("preload"),
+        thorough="thorough" in fields and fields["thorough"].boolean(),
+        no_preload="no_preload" in fields and fields["no_preload"].boolean(),
+    )
+
+
+def read_planned_fault(value: Value, processes: Collection[str]) -> PlannedFault:
+    """Read one entry of `plan`, which must aim at one of `processes`."""
+    fields = value.fields("a planned fault", PLAN_KEYS)
+    if "fault" not in fields:
+        raise value.error("the entry needs the key `fault`")
+    point = _read_point(value, fields, processes)
+
+    def flag(key: str) -> bool:
+        return key in fields and fields[key].boolean()
+
+    kind = fields["fault"].choice("a fault", PLANNED_FAULTS)
+    action = Action(kind, _text(fields, "code"), flag("applied"), _text(fields, "mode"))
+    calls = fields["order"].items() if "order" in fields else ()
+    order = tuple(_read_point(call, call.fields("a call of `order`", POINT_KEYS), processes) for call in calls)
+    return PlannedFault(point, action, flag("all_retries"), order)
+
+
+def _read_point(value: Value, fields: Mapping[str, Value], processes: Collection[str]) -> Point:
+    if missing := [key for key in REQUIRED_KEYS if key not in fields]:
+        raise value.error(f"the entry needs the key `{missing[0]}`")
+    process = fields["process"].choice("a process", processes)
+    shape = Shape(process, *(_text(fields, key) for key in ("protocol", "op", "resource", "shape")))
+    return Point(shape, fields["occurrence"].integer(1, INTEGER_MAX) if "occurrence" in fields else 1)
+
+
+def _text(fields: Mapping[str, Value], key: str) -> str:
+    return fields[key].text() if key in fields else ""
+
+
+def planned_fault_document(fault: PlannedFault) -> dict[str, Any]:
+    """Return an entry of `plan`, without its empty fields."""
+    document = {
+        "fault": str(fault.action.kind),
+        "code": fault.action.code,
+        "applied": fault.action.applied,
+        "mode": fault.action.mode,
+        "all_retries": fault.fails_retries,
+        **_point_document(fault.point),
+        "order": list(map(_point_document, fault.order)),
+    }
+    return {key: value for key, value in document.items() if value}
+
+
+def _point_document(point: Point) -> dict[str, object]:
+    values = (*point.shape, point.occurrence)
+    return {key: value for key, value in zip(POINT_KEYS, values, strict=True) if value}

@@ -1,0 +1,127 @@
+"""Check that an experiment did what was requested: every kind of fault ran, and the cluster was healed.
+
+An experiment runs client workloads against a cluster while it injects faults. At the end it heals the cluster: it
+undoes all faults and waits for the nodes to recover. A checker that finds no violation says nothing about a fault that
+was never injected, so the findings of this module turn a pass into the verdict `unknown`.
+
+The input is the history, the record of the experiment. Its header holds the options, among them `faults` (the requested
+kinds), `loads` (the workloads) and `skipped` (the kinds that could not be injected, each with the reason). In an event,
+`f` is the name of a fault or another step, and `type` is `ok` if the step succeeded and `fail` if it did not.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from itertools import takewhile
+from types import MappingProxyType
+
+from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, SECOND_NS, Excuses
+from tenfold.chaos.selftest.checkers.leaders import was_starved
+from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+
+EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {
+        **FAULTS_BY_KIND,
+        "holder": ("kill-holder",),  # kills a client process that holds a lock
+        "members": ("drain",),  # moves the replicas off a node that is to leave the cluster
+        "rolling": ("roll",),  # restarts a node cleanly
+        "disk": ("refill",),  # a node with an empty disk rebuilds its replicas
+        "zone": ("outage",),  # every shard has a leader while a zone is down
+        "replicas": ("replicas",),  # changes the replication factor
+        "damage": ("rot-chunks",),  # corrupts a node's object files
+        "standby": ("lag",),  # makes a Postgres standby fall behind
+    }
+)
+"""For each kind that `--faults` accepts, the names of its steps. The kind has run if one of these has succeeded."""
+
+SETTLED_AFTER_NS = 5 * SECOND_NS
+"""How long after a node's recovery every service should work again."""
+UNEXPLAINED_ERRORS_MIN = 10
+
+
+def faults_not_run(history: History) -> dict[str, str]:
+    """Return the requested kinds of faults that were never injected, each with the reason.
+
+    There is one exception, for histories written by version 0.2.0, which skipped the clock fault on some machines.
+    A skipped clock fault is not reported if `lock` was the only workload, so that those histories keep their verdict.
+    """
+    options = history.header.options
+    injected = {event.f for event in history.faults if event.type == "ok"}
+    if options.get("lying_clocks"):  # the nodes started with skewed clocks
+        injected.update(FAULTS_BY_KIND["clock"])
+    skipped = options.get("skipped", {})
+    not_run = {}
+    for kind in options.get("faults", ()):
+        has_run = not injected.isdisjoint(EVIDENCE.get(kind, (kind,)))
+        is_exempt = kind == "clock" and kind in skipped and options.get("loads") == ["lock"]
+        if not has_run and not is_exempt:
+            not_run[kind] = skipped.get(kind) or _likely_reason(kind)
+    return not_run
+
+
+def _likely_reason(kind: str) -> str:
+    """Return advice for a kind of fault that never ran."""
+    if kind == "holder":
+        return "it needs `--workload lock` and a --duration of a few seconds"
+    if kind in FAULTS_BY_KIND:
+        return "raise --duration, and use at least three nodes and replicas so that one node can fail"
+    # The remaining kinds are not scheduled. They run in rounds, which are fixed sequences of steps.
+    return "the run ended before a round was complete"
+
+
+def recovery_problems(history: History) -> list[str]:
+    """Return why an experiment did not end with a healthy cluster, or an empty list if it did.
+
+    The list is also empty for a history that no experiment wrote.
+    """
+    if "faults" not in history.header.options:  # not written by an experiment
+        return []
+    if failures := [event for event in history.faults if event.type == "fail"]:
+        return [f"the cluster was not healed: {failures[0].error}{_busy_hint(history)}"]
+    if not any(event.f == "healed" for event in history.faults):
+        return ["the history ends before the cluster was healed"]
+    return []
+
+
+def unexplained_errors(history: History) -> list[str]:
+    """Return a line for each kind of request that mostly failed, or stopped working, while no node had a fault.
+
+    A request that fails breaks no safety guarantee, so a service that refused nearly everything would pass its checker.
+    """
+    excuses = Excuses(history, SETTLED_AFTER_NS)
+    requests: dict[str, list[Operation]] = defaultdict(list)
+    for operation in history.operations:
+        if excuses.has_node_fault(DISRUPTIONS, operation.invoked_ns, operation.done_ns):
+            continue
+        shard = f" to shard {operation.shard}" if operation.shard else ""
+        kind = f"{operation.workload} {operation.f} requests{shard}".strip()
+        requests[kind].append(operation)
+    lines = []
+    for kind, operations in requests.items():
+        count = sum(map(_is_service_error, operations))
+        is_mostly_errors = count >= UNEXPLAINED_ERRORS_MIN and 2 * count > len(operations)
+        if is_mostly_errors or _ends_in_outage(operations, excuses):
+            lines.append(f"{count} of {len(operations)} {kind} ended in an error while no node had a fault")
+    return [line + _busy_hint(history) for line in lines]
+
+
+def _busy_hint(history: History) -> str:
+    """Return a clause on the likely cause of timeouts if the observer lagged for most of the run, or else nothing."""
+    return "; this machine was too busy for most of the run" if was_starved(history, 0, history.end_ns) else ""
+
+
+def _is_service_error(operation: Operation) -> bool:
+    may_be_contention = operation.lock_request.wait_ms > 0  # A wait for a lock may run into its deadline.
+    return operation.error in SERVICE_ERRORS and not may_be_contention
+
+
+def _ends_in_outage(operations: list[Operation], excuses: Excuses) -> bool:
+    """Return whether the last requests all failed. Timeouts are slow, so earlier successes easily outnumber them."""
+    newest_first = (operation for operation in reversed(operations) if operation.done_ns != NEVER_NS)
+    errors = list(takewhile(_is_service_error, newest_first))
+    if len(errors) < UNEXPLAINED_ERRORS_MIN:
+        return False
+    return errors[0].invoked_ns > excuses.deadline_ns(errors[-1].invoked_ns, SETTLED_AFTER_NS)

@@ -1,0 +1,126 @@
+"""The checker of register workloads: every key is linearizable, and no acknowledged write is lost.
+
+In a register workload, clients run put, get and compare-and-set on a set of keys while faults are injected. After the
+cluster is healed (all faults are undone), each key is read once more; this is its final read. `register_model` checks
+the recorded operations of each key. This module turns its findings into the result and the sections of the report.
+
+A counterexample is a small subset of a key's operations that is still not linearizable. A `Witness` is the form in
+which every checker reports a violation: one line of text, and the operations that show it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import replace
+from functools import cache
+from itertools import chain
+from pathlib import Path
+
+from tenfold.chaos.selftest.checkers import register_model as model
+from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, Excuses, blame_machine
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import (
+    CheckResult,
+    Witness,
+    build_result,
+    markdown_table,
+    markdown_text,
+    one_line,
+)
+from tenfold.chaos.selftest.history import History, HistoryError, line_of_event
+
+COUNTEREXAMPLES_MAX = 10
+"""The report has a counterexample for at most this many keys, because shrinking one is slow."""
+LOST_WRITES_SHOWN_MAX = 50
+DURABLE_CLAIM = "every key is linearizable, and no acknowledged write was lost"
+CACHE_CLAIM = "every key is linearizable, and none was lost without a crash, a pause or a partition"
+
+
+def check_registers(
+    history: History, path: Path, *, missing_keys: Collection[str] | None = None, faults_abort_cas: bool = False
+) -> CheckResult:
+    """Check linearizability and durability of every key. Raises HistoryError if it is not a register history.
+
+    A key without a successful final read makes the verdict `unknown`, unless it is among `missing_keys`. Those are
+    the keys that a cache no longer holds. `faults_abort_cas` allows a service to refuse any compare-and-set during a
+    fault, as Redis aborts a transaction whose WATCH it can no longer vouch for.
+
+    `path` is the file of the history. It is only named in the result.
+    """
+    try:
+        by_key = model.group_by_key(history.operations)
+        findings = [model.check_key(operations) for operations in by_key.values()]
+    except model.UncheckableHistory as error:
+        raise HistoryError(line_of_event(error.event), str(error)) from None
+    violations = [finding for finding in findings if finding.verdict is Verdict.VIOLATION]
+    undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
+    durability = model.check_durability(by_key)
+    unread = [key for key in durability.unread if key not in (missing_keys or ())]
+    excuses = Excuses(history)
+    refusals = []
+    present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
+    for cas in chain.from_iterable(map(model.find_wrong_refusals, present)):
+        text = f"key {cas.key}: refused although its version was current: {model.describe(cas)}"
+        if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns)):
+            refusals.append(Witness(text, [cas]))
+        elif not excuses.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns):
+            undecided.append(blame_machine(text))
+    linearizable: bool | None
+    if violations or refusals:
+        linearizable = False
+    elif by_key and not undecided:
+        linearizable = True
+    else:
+        linearizable = None
+    losses = [
+        Witness(f"lost: {model.describe(write)}", (write, final_read), headline="An acknowledged write was lost")
+        for write, final_read in durability.lost
+    ]
+
+    @cache
+    def counterexamples() -> list[model.KeyFinding]:
+        """Shrink the first violations. This is slow, so it happens only if a report is written."""
+        return [model.shrink_violation(by_key[finding.key], finding) for finding in violations[:COUNTEREXAMPLES_MAX]]
+
+    check = build_result(
+        history,
+        path,
+        DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
+        acknowledged=durability.acknowledged,
+        lost=len(durability.lost),
+        keys=len(by_key),
+        linearizable=linearizable,
+        violations=[*(Witness(f"key {finding.key}: {finding.reason}") for finding in violations), *losses, *refusals],
+        undecided=[*undecided, *(f"{key}: no final read was answered" for key in unread)],
+        proofs=chain(
+            _counterexample_sections(counterexamples),
+            _lost_writes_section(durability.lost[:LOST_WRITES_SHOWN_MAX]),
+        ),
+    )
+    return replace(check, witnesses=lambda: [*map(_to_witness, counterexamples()), *losses, *refusals])
+
+
+def _to_witness(counterexample: model.KeyFinding) -> Witness:
+    """Convert a counterexample to a witness, whose last operation is the one that no order explains."""
+    proof = counterexample.operations
+    # Shrinking keeps only the set of operations. Checking that set again tells which of them are to blame.
+    culprits = model.check_key(proof).operations
+    others = [operation for operation in proof if operation not in culprits]
+    return Witness(counterexample.reason, [*others, *culprits], f"Key {counterexample.key} is not linearizable")
+
+
+def _counterexample_sections(counterexamples: Callable[[], list[model.KeyFinding]]) -> Iterator[str]:
+    """Yield a section of the report for each counterexample. They are computed only once iteration begins."""
+    for finding in counterexamples():
+        yield from ["", f"## Key {markdown_text(finding.key)} is not linearizable", ""]
+        yield from [f"{markdown_text(finding.reason)}.", ""]
+        yield "These operations prove the violation. Times count from the start of the run."
+        yield from ["", "```text", *map(one_line, model.timeline(finding)), "```"]
+
+
+def _lost_writes_section(lost: list[model.LostWrite]) -> Iterator[str]:
+    """Yield a section of the report that lists the lost writes, if there are any."""
+    if lost:
+        yield from ["", "## Lost writes", ""]
+        rows = [(write.key, model.describe(write), model.describe(final_read)) for write, final_read in lost]
+        yield from markdown_table(["key", "acknowledged", "read after healing"], rows)

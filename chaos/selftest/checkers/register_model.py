@@ -1,0 +1,402 @@
+"""The model of one key: a register in which every write gets a version, and versions only grow.
+
+A put returns its version. A get returns the value and its version (0 if the key is absent). A compare-and-set returns
+the new version, or the version that it found instead, which is an observation too. Values are unique, so a value
+identifies its write, and the observations together reveal the version of most writes with an unknown outcome.
+
+`check_key` checks that this object is linearizable, with versions that increase strictly in the order of the writes
+(a version is a log index). The versions fix the order of all observed writes in advance, so the search hardly branches.
+
+A write with an unknown outcome that was never observed is dropped before the search. This is sound because values are
+unique: an order that contains the write is still valid without it. The exception is an orphan, a version that was
+observed without its value. Any unknown write may have produced it, so all of them are kept then.
+
+`check_durability` checks that no acknowledged write is missing from the final read after healing.
+
+The operations come from a history, the record of a chaos run. Healing is the end of the run, when all faults are
+undone. A mismatch is a compare-and-set (`cas`) that was refused because it found another version than `expected`.
+
+`invoked` and `completed` are the indexes of an operation's two events in the history.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, Verdict, find_linearization
+from tenfold.chaos.selftest.history import Operation
+from tenfold.cluster.errors import Code
+
+OPERATIONS = frozenset({"put", "get", "cas"})
+SHRINK_STEPS_MAX = 50_000
+"""The step limit for one attempt to remove operations from a counterexample. An attempt that exceeds it is dropped."""
+
+ABSENT_VERSION = 0
+"""The version of a key that was never written."""
+
+
+class UncheckableHistory(ValueError):
+    """The history breaks an assumption of this checker. `event` is the index of the bad event, or 0 if unknown."""
+
+    def __init__(self, event: int | None, problem: str) -> None:
+        super().__init__(problem)
+        self.event = event or 0
+
+
+class _Contradiction(Exception):
+    """Responses that no order can explain. The message describes the last of the `culprits`."""
+
+    def __init__(self, reason: str, *culprits: Operation) -> None:
+        super().__init__(f"{reason}: {describe(culprits[-1])}")
+        self.culprits = list(culprits)
+
+
+class State(NamedTuple):
+    """The state of the register during the search."""
+
+    value: str | None
+    version: int | None
+    """None after a write whose version is unknown."""
+    last_known_version: int
+    """The next write must have a higher version."""
+
+
+INITIAL = State(value=None, version=ABSENT_VERSION, last_known_version=ABSENT_VERSION)
+
+
+class KeyFinding(NamedTuple):
+    """The verdict on one key."""
+
+    key: str
+    verdict: Verdict
+    reason: str
+    operations: list[Operation]
+    """On a violation, the operations that the reason refers to."""
+
+
+def group_by_key(operations: Iterable[Operation]) -> dict[str, list[Operation]]:
+    """Group operations by key, keeping their order. Raises UncheckableHistory for a non-register operation."""
+    by_key: dict[str, list[Operation]] = defaultdict(list)
+    for operation in operations:
+        if operation.f not in OPERATIONS:
+            raise UncheckableHistory(operation.invoked, f"{operation.f!r} is not a register operation")
+        by_key[operation.key].append(operation)
+    return dict(by_key)
+
+
+def check_key(operations: list[Operation], steps_max: int = STEPS_MAX) -> KeyFinding:
+    """Check that the operations of one key are linearizable. There must be at least one.
+
+    The verdict is `unknown` if the search needs more than `steps_max` steps. Raises UncheckableHistory if an operation
+    lacks a required field, or if two writes have the same value.
+    """
+    key = operations[0].key
+    try:
+        register = _Register(operations)
+    except _Contradiction as contradiction:
+        return KeyFinding(key, Verdict.VIOLATION, str(contradiction), contradiction.culprits)
+    outcome = find_linearization(register.intervals, register.step, INITIAL, steps_max)
+    if outcome.verdict is Verdict.VIOLATION:
+        assert outcome.blocked is not None
+        culprit = register.operations[outcome.blocked]
+        return KeyFinding(key, Verdict.VIOLATION, f"no order of the operations explains {describe(culprit)}", [culprit])
+    reason = f"the checker gave up after {outcome.steps} steps" if outcome.verdict is Verdict.UNKNOWN else ""
+    return KeyFinding(key, outcome.verdict, reason, [])
+
+
+def find_wrong_refusals(operations: list[Operation]) -> Iterator[Operation]:
+    """Yield the compare-and-sets of one key that were refused although it had the expected version throughout.
+
+    This covers services such as S3, whose refusal does not report the version and so takes no part in the search.
+    """
+    successes = [operation for operation in operations if operation.type == "ok"]
+    version_by_value = {success.value: success.version or ABSENT_VERSION for success in successes}
+    writes = [operation for operation in operations if operation.is_write and operation.type != "fail"]
+    for cas in operations:
+        if cas.f != "cas" or cas.error != Code.CONDITION_FAILED.name:
+            continue
+        expected = cas.expected or ABSENT_VERSION
+        sightings = [success for success in successes if success.version == expected]
+        was_current = expected == ABSENT_VERSION or any(seen.done_ns < cas.invoked_ns for seen in sightings)
+        stayed_current = any(seen.invoked_ns > cas.done_ns for seen in sightings) or all(
+            write.value in version_by_value and version_by_value[write.value] <= expected
+            for write in writes
+            if write.invoked_ns <= cas.done_ns
+        )
+        if was_current and stayed_current:
+            yield cas
+
+
+def describe(operation: Operation) -> str:
+    """Describe an operation and its response in one line."""
+    request = f"{operation.f} by process {operation.process}"
+    if operation.f == "get":
+        if operation.type != "ok":
+            return f"{request}: {operation.error or 'no answer'}"
+        return f"{request}: {operation.value if operation.version else 'absent'} (version {operation.version})"
+    if operation.f == "cas":
+        request += f" of {operation.value} on version {operation.expected}"
+    elif operation.value is not None:
+        request += f" of {operation.value}"
+    if operation.type == "ok":
+        return f"{request}: ok" + (f" (version {operation.version})" if operation.version is not None else "")
+    if operation.is_mismatch:
+        return f"{request}: refused, version {operation.version} found"
+    outcome = "failed" if operation.type == "fail" else "outcome unknown"
+    return f"{request}: {outcome} ({operation.error or 'no answer'})"
+
+
+class _Register:
+    """The input of the linearizability search for one key.
+
+    `operations` are the operations that the search must consider, and `intervals` are their calls and returns. `step`
+    applies one of them to a state, using what all responses together reveal about the versions of the writes.
+    """
+
+    def __init__(self, operations: list[Operation]) -> None:
+        """Index the writes by what the responses reveal.
+
+        Raises _Contradiction if no order can explain the responses, and UncheckableHistory if they are malformed.
+        """
+        self._write_by_value = _index_writes(operations)
+        self._version_by_value: dict[str, int] = {}
+        self._first_seen_by_version: dict[int, Operation] = {}
+        """For each version, the first operation that showed it together with its value."""
+        for operation in operations:
+            self._learn_from_response(operation)
+        proved_versions = self._versions_proved_by_cas(operations)
+        self._orphans = proved_versions - self._first_seen_by_version.keys() - {ABSENT_VERSION}
+        """The versions whose value was never seen. Writes with an unknown outcome must have produced them."""
+        self._versions = sorted(self._first_seen_by_version.keys() | self._orphans)
+        self._previous_version = dict(zip(self._versions, [ABSENT_VERSION, *self._versions], strict=False))
+        """For each observed version, the next lower one. The lowest maps to `ABSENT_VERSION`."""
+        self.operations = [operation for operation in operations if self._is_relevant(operation)]
+        self.intervals = [
+            Interval(operation.invoked, None if operation.type == "info" else operation.completed)
+            for operation in self.operations
+        ]
+
+    def _learn_from_response(self, operation: Operation) -> None:
+        """Note the value and version in an operation's response. Raises _Contradiction or UncheckableHistory."""
+        if operation.f == "cas" and operation.expected is None:
+            raise UncheckableHistory(operation.invoked, "a compare-and-set without an expected version")
+        if operation.type != "ok" and not operation.is_mismatch:
+            return
+        if operation.version is None:
+            raise UncheckableHistory(operation.completed, f"the response to a {operation.f} has no version")
+        if not operation.is_mismatch:
+            self._bind_version(operation, operation.value, operation.version)
+        elif operation.version == operation.expected:
+            raise _Contradiction("a compare-and-set was refused although it found the expected version", operation)
+
+    def _bind_version(self, operation: Operation, value: str | None, version: int) -> None:
+        """Note that `value` and `version` belong to the same write. Raises _Contradiction if they cannot.
+
+        `operation` is the operation that showed them. `value` is None if it is a read that found the key absent.
+        """
+        if value is None:
+            if version != ABSENT_VERSION:
+                raise _Contradiction("a read found the key absent but returned a version", operation)
+            return
+        write = self._write_by_value.get(value)
+        if write is None:
+            raise _Contradiction("a read returned a value that was never written", operation)
+        if write.type == "fail":
+            raise _Contradiction("a read returned the value of a failed write", write, operation)
+        if version == ABSENT_VERSION:
+            raise _Contradiction("a value was returned without a version", operation)
+        first_version = self._version_by_value.setdefault(value, version)
+        if first_version != version:
+            reason = f"one write took effect twice, as versions {first_version} and {version}"
+            raise _Contradiction(reason, self._first_seen_by_version[first_version], operation, write)
+        earlier = self._first_seen_by_version.setdefault(version, operation)
+        if earlier.value != value:
+            raise _Contradiction(f"version {version} belongs to two writes: {describe(earlier)}", earlier, operation)
+
+    def _versions_proved_by_cas(self, operations: list[Operation]) -> set[int]:
+        """Return the versions that the register must have had, according to the compare-and-sets."""
+        versions = set()
+        for operation in operations:
+            if operation.is_mismatch:
+                versions.add(operation.version or ABSENT_VERSION)
+            elif operation.f == "cas" and operation.value in self._version_by_value:
+                # It took effect, even if its caller never learned that.
+                versions.add(operation.expected or ABSENT_VERSION)
+        return versions
+
+    def _is_relevant(self, operation: Operation) -> bool:
+        """Return whether the operation observed something or may have had an effect that was observed."""
+        if operation.type == "ok" or operation.is_mismatch:
+            return True
+        if operation.type == "fail" or operation.f == "get":
+            return False
+        return bool(self._orphans) or operation.value in self._version_by_value
+
+    def step(self, state: Hashable, index: int) -> State | None:
+        """Return the state after `self.operations[index]`, or None if its response contradicts `state`."""
+        assert isinstance(state, State)
+        operation = self.operations[index]
+        if operation.f == "get":
+            return state if state.value == operation.value and state.version == operation.version else None
+        if operation.f == "put":
+            return self._write(state, operation.value)
+        if operation.type == "fail":  # a refused compare-and-set, which observed a version
+            return self._match_version(state, operation.version or ABSENT_VERSION)
+        matched = self._match_version(state, operation.expected or ABSENT_VERSION)
+        return None if matched is None else self._write(matched, operation.value)
+
+    def _write(self, state: State, value: str | None) -> State | None:
+        """Return the state after a write of `value`, or None if that write cannot come next."""
+        last_version = state.last_known_version
+        version = self._version_by_value.get(value or "")
+        if version is None:
+            # An unobserved write matters only if the next version is an orphan. Otherwise it would be overwritten
+            # unobserved, which is the same as never taking effect.
+            position = bisect_right(self._versions, last_version)
+            next_is_orphan = position < len(self._versions) and self._versions[position] in self._orphans
+            return State(value, version=None, last_known_version=last_version) if next_is_orphan else None
+        # Versions grow, so every lower version that was observed must come first.
+        is_next_version = self._previous_version[version] <= last_version < version
+        return State(value, version, last_known_version=version) if is_next_version else None
+
+    def _match_version(self, state: State, version: int) -> State | None:
+        """Return the state if it has this version, and otherwise None.
+
+        If the state's version is unknown and the order of the observed versions allows `version` to come next, return
+        a copy of the state with that version.
+        """
+        if state.version is not None:
+            return state if state.version == version else None
+        if self._previous_version.get(version, ABSENT_VERSION) <= state.last_known_version < version:
+            return State(state.value, version, last_known_version=version)
+        return None
+
+
+def _index_writes(operations: list[Operation]) -> dict[str, Operation]:
+    """Return the writes by value. Raises UncheckableHistory unless every write has a unique value."""
+    writes: dict[str, Operation] = {}
+    for operation in operations:
+        if not operation.is_write:
+            continue
+        value = operation.value
+        if value is None:
+            raise UncheckableHistory(operation.invoked, f"a {operation.f} without a value")
+        if value in writes:
+            raise UncheckableHistory(operation.invoked, f"value {value!r} is written twice; values must be unique")
+        writes[value] = operation
+    return writes
+
+
+# -- counterexamples ---------------------------------------------------------------------------------------------------
+
+
+def shrink_violation(
+    operations: list[Operation], finding: KeyFinding, check: Callable[[list[Operation], int], KeyFinding] = check_key
+) -> KeyFinding:
+    """Return the violation with a small set of operations that proves it.
+
+    `operations` are all operations of one key, and `finding` is the violation that `check` found in them.
+
+    As in delta debugging, ever smaller chunks are removed as long as the rest is still a violation. A chunk may be
+    removed only if no remaining operation refers to a value or version that it wrote. Such a removal never turns a
+    linearizable history into a violation, so what remains is a proof about the original.
+    """
+    assert finding.verdict is Verdict.VIOLATION
+    # Chunks are removed from the end first. Reads and refused writes are sorted there, because nothing refers to them.
+    proof = sorted(operations, key=lambda op: (_has_no_effect(op), op.invoked))
+    chunk_size = len(proof)
+    while chunk_size:
+        length_before = len(proof)
+        for end in range(length_before, 0, -chunk_size):
+            start = max(0, end - chunk_size)
+            rest = proof[:start] + proof[end:]
+            if not rest or _is_referenced(proof[start:end], rest):
+                continue
+            attempt = check(rest, SHRINK_STEPS_MAX)
+            if attempt.verdict is Verdict.VIOLATION:
+                proof = rest
+                finding = attempt
+        if chunk_size > 1 or len(proof) == length_before:  # repeat size 1 until it removes nothing
+            chunk_size //= 2
+    return finding._replace(operations=proof)
+
+
+def _has_no_effect(operation: Operation) -> bool:
+    """Return whether this is a read or a refused compare-and-set."""
+    return operation.is_mismatch or not operation.is_write
+
+
+def _compared_version(cas: Operation) -> int:
+    """Return the version that a compare-and-set found if it was refused, or else the one that it expected."""
+    version = cas.version if cas.is_mismatch else cas.expected
+    return version or ABSENT_VERSION
+
+
+def _is_referenced(removed: list[Operation], rest: list[Operation]) -> bool:
+    """Return whether an operation in `rest` refers to a value or a version that one in `removed` wrote."""
+    removed_values = {op.value for op in removed if not _has_no_effect(op)}
+    value_by_version = {op.version: op.value for op in (*removed, *rest) if op.type == "ok" and op.version}
+    compared_versions = {_compared_version(op) for op in rest if op.f == "cas"} - {ABSENT_VERSION}
+    read_values = {op.value for op in rest if op.f == "get" and op.type == "ok"}
+    compared_values = {value_by_version.get(version) for version in compared_versions}
+    if removed_values & (read_values | compared_values):
+        return True
+    # A version without a known value may belong to any write of unknown outcome.
+    unobserved_values = removed_values - set(value_by_version.values())
+    removes_unknown_write = any(op.type == "info" and op.value in unobserved_values for op in removed)
+    return removes_unknown_write and bool(compared_versions - value_by_version.keys())
+
+
+def timeline(finding: KeyFinding) -> list[str]:
+    """Return one line per operation of a finding, by invocation. Times are seconds since the start of the run."""
+    lines = []
+    for operation in sorted(finding.operations, key=lambda operation: operation.invoked):
+        end = "…" if operation.completed_ns is None else f"{operation.completed_ns / 1e9:.4f}"
+        lines.append(f"{operation.invoked_ns / 1e9:10.4f} – {end:<10} s  {describe(operation)}")
+    return lines
+
+
+# -- durability --------------------------------------------------------------------------------------------------------
+
+
+class LostWrite(NamedTuple):
+    """An acknowledged write, and the final read that does not reflect it."""
+
+    write: Operation
+    final_read: Operation
+
+
+class Durability(NamedTuple):
+    """What became of the acknowledged writes."""
+
+    acknowledged: int
+    lost: list[LostWrite]
+    unread: list[str]
+    """The keys without a successful final read. Nothing is known about their writes."""
+
+
+def check_durability(operations_by_key: Mapping[str, list[Operation]]) -> Durability:
+    """Find lost writes. A write survived if the last final read of its key returned it or a later version."""
+    acknowledged = 0
+    lost: list[LostWrite] = []
+    unread = []
+    for key, operations in operations_by_key.items():
+        writes = [operation for operation in operations if operation.is_write and operation.type == "ok"]
+        acknowledged += len(writes)
+        final_reads = [operation for operation in operations if operation.final and operation.type == "ok"]
+        if final_reads:
+            lost += [LostWrite(write, final_reads[-1]) for write in writes if _is_lost(write, final_reads[-1])]
+        else:
+            unread.append(key)
+    return Durability(acknowledged, lost, unread)
+
+
+def _is_lost(write: Operation, final_read: Operation) -> bool:
+    """Return whether the final read shows an older version than the write, or another value at its version."""
+    assert write.version is not None and final_read.version is not None
+    if final_read.version == write.version:
+        return final_read.value != write.value
+    return final_read.version < write.version

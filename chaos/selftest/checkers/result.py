@@ -1,0 +1,293 @@
+"""The result that every checker returns: figures for `--json`, and findings for the summary and the report.
+
+A checker reads the history of a chaos run, which records every client operation and fault, and decides whether the
+guarantees of one workload held. The summary is the text that the command prints, and the report is the longer document
+that it writes to disk. This module also has the helpers with which checkers write their sections of that report.
+
+An operation's `type` is `ok` if it took effect, `fail` if it certainly did not, and `info` if its outcome is unknown.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import groupby
+from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.selftest.checkers.availability import Outage, find_outages, injected_faults
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.statistics import percentile
+from tenfold.chaos.selftest.history import MISMATCH, History, Operation
+from tenfold.cluster.errors import Code
+
+# A run outside these limits could hardly have found a violation, so its result has low confidence.
+UNKNOWN_SHARE_MAX = 0.02
+OPERATIONS_MIN = 500
+OPERATIONS_PER_KEY_MIN = 50
+
+SERVICE_ERRORS = frozenset(
+    code.name for code in Code if code >= Code.NOT_LEADER or Code.OK < code <= Code.PERMISSION_DENIED
+)
+"""The errors that are no answer to a workload's request: the service was unavailable, or refused a valid request."""
+
+LONG_OUTAGE_MS = 500
+"""The report lists the shards that were unavailable for at least this long."""
+
+MARKDOWN_SYNTAX = re.compile(r"[\\`*~|]|(?<=\])[(\[:]|(?<!\w)_|^[#>+-]")
+"""The characters that start Markdown markup.
+
+The alternatives are: a character that is special anywhere; the start of a link's target after `]` (brackets alone are
+harmless); an underscore at the start of a word; and the mark of a heading, quote or list at the start of the text.
+"""
+
+Progress = Callable[[str], None]
+"""Reports one line of progress to the user."""
+Sections = Callable[[Path, Progress], Iterable[str]]
+"""Returns further lines of the report, as Markdown. It may write plots into the directory that it is given."""
+
+
+class Witness(NamedTuple):
+    """A violation in one line, and the few operations that show it. The last of them contradicts the others."""
+
+    text: str
+    operations: Sequence[Operation] = ()
+    headline: str = ""
+    """What went wrong in plain words, if `text` is too technical to open a report."""
+    story: Sequence[str] = ()
+    """How it came about, as one sentence for each step."""
+    senders: Mapping[int, str] = MappingProxyType({})
+    """The names that the story uses, by process number."""
+
+    def with_prefix(self, prefix: str) -> Witness:
+        return self._replace(text=f"{prefix}: {self.text}")
+
+
+class Result(msgspec.Struct):
+    """The figures that `--json` prints."""
+
+    verdict: Verdict
+    operations: int
+    """The number of invocations."""
+    acknowledged: int
+    """The writes that completed with `ok`."""
+    unknown: int
+    """The operations whose outcome is unknown."""
+    failed: int
+    """The operations that certainly had no effect, except those whose condition or expected version did not match."""
+    acknowledged_lost: int
+    """The acknowledged writes that were missing at the end of the run."""
+    linearizable: bool | None
+    """None if it is undecided or the workload does not check it."""
+    keys_checked: int
+    faults: int
+    """The number of faults that were injected into nodes."""
+    max_unavailable_ms: float
+    """The longest outage over all pairs of a kill (or a clean restart) and a data shard."""
+    unavailable_p99_ms: float
+    """The 99th percentile of the same outages."""
+    seed: int
+    history: str
+    """The path of the history file."""
+    weak: bool
+    """Whether the result has low confidence: no faults, too few operations, or too many unknown outcomes."""
+
+
+@dataclass(frozen=True)
+class CheckResult:
+    """Everything that a checker found. Each finding is one line of text."""
+
+    result: Result
+    promise: str
+    """The guarantee that held if the verdict is ok."""
+    figures: Sequence[tuple[str, object]]
+    """The labels and values for the summary and the report."""
+    violations: Sequence[str] = ()
+    undecided: Sequence[str] = ()
+    """The questions that the history cannot answer."""
+    low_confidence_reasons: Sequence[str] = ()
+    sections: Sections = lambda directory, progress: ()
+    """Returns the checker's own sections of the report. By default there are none."""
+    faults_not_run: Sequence[str] = ()
+    """Kinds of faults that were requested and never injected."""
+    witnesses: Callable[[], Iterable[Witness]] = lambda: ()
+    """Returns the violations with their operations. Only a report calls it, because it may be slow."""
+
+    def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
+        """Return the result with further violations, open questions and lost writes."""
+        violations = [*self.violations, *(witness.text for witness in witnesses)]
+        undecided = [*self.undecided, *undecided]
+        result = msgspec.structs.replace(
+            self.result,
+            verdict=verdict_for(violations, undecided),
+            acknowledged_lost=self.result.acknowledged_lost + lost,
+        )
+        return replace(
+            self,
+            result=result,
+            figures=list((dict(self.figures) | dict(summary_figures(result))).items()),
+            violations=violations,
+            undecided=undecided,
+            witnesses=lambda: [*self.witnesses(), *witnesses],
+        )
+
+
+def verdict_for(violations: Sequence[str], undecided: Sequence[str]) -> Verdict:
+    """Return the verdict that follows from the findings. A violation outweighs an open question."""
+    if violations:
+        return Verdict.VIOLATION
+    return Verdict.UNKNOWN if undecided else Verdict.OK
+
+
+def build_result(
+    history: History,
+    path: Path,
+    promise: str,
+    *,
+    acknowledged: int,
+    lost: int,
+    keys: int,
+    violations: Sequence[Witness],
+    undecided: Sequence[str],
+    linearizable: bool | None = None,
+    proofs: Iterable[str] = (),
+) -> CheckResult:
+    """Combine a checker's findings with the figures that all workloads share.
+
+    `path` is the file of the history, and `promise` is the guarantee that was checked. `acknowledged` and `lost` count
+    writes, and `keys` counts the keys, accounts or queues that were checked. `linearizable` is None if linearizability
+    is undecided or was not checked.
+
+    `violations` and `undecided`, the questions that the history cannot answer, determine the verdict. A history without
+    a key or without an acknowledged write is undecided too.
+
+    `proofs` are lines of Markdown for the report. They are iterated only when a report is written, so a generator can
+    defer expensive work.
+    """
+    operations = history.operations
+    unknown = sum(operation.type == "info" for operation in operations)
+    outages = find_outages(operations, history.faults, history.end_ns)
+    outages_ms = [outage.milliseconds for outage in outages]
+    faults = len(injected_faults(history.faults))
+    if not keys or not acknowledged:
+        undecided = [*undecided, "no write was acknowledged, so there was nothing to check"]
+    low_confidence_reasons = list(_low_confidence_reasons(len(operations), unknown, faults, keys))
+    texts = [violation.text for violation in violations]
+    result = Result(
+        verdict=verdict_for(texts, undecided),
+        operations=len(operations),
+        acknowledged=acknowledged,
+        unknown=unknown,
+        failed=sum(map(counts_as_failed, operations)),
+        acknowledged_lost=lost,
+        linearizable=linearizable,
+        keys_checked=keys,
+        faults=faults,
+        max_unavailable_ms=round(max(outages_ms, default=0.0), 1),
+        unavailable_p99_ms=round(percentile(outages_ms, 0.99), 1),
+        seed=history.header.seed,
+        history=str(path),
+        weak=bool(low_confidence_reasons),
+    )
+
+    def sections(directory: Path, progress: Progress) -> list[str]:
+        return [*proofs, *_outage_section(outages)]
+
+    return CheckResult(
+        result=result,
+        promise=promise,
+        figures=summary_figures(result),
+        violations=texts,
+        undecided=undecided,
+        low_confidence_reasons=low_confidence_reasons,
+        sections=sections,
+        witnesses=lambda: violations,
+    )
+
+
+def counts_as_failed(operation: Operation) -> bool:
+    """Return whether an operation definitely failed for a reason other than an unmet condition."""
+    has_condition = operation.f not in ("get", "put")
+    is_refusal = has_condition and operation.error in (MISMATCH, Code.CONDITION_FAILED.name)
+    return operation.type == "fail" and not is_refusal
+
+
+def _low_confidence_reasons(operations: int, unknown: int, faults: int, keys: int) -> Iterator[str]:
+    """Yield the reasons why a run with these counts proves little."""
+    if unknown > UNKNOWN_SHARE_MAX * operations:
+        yield f"{unknown} of {operations} operations have an unknown outcome, over {UNKNOWN_SHARE_MAX:.0%}"
+    if not faults:
+        yield "no fault was injected into a node"
+    if operations < max(OPERATIONS_MIN, OPERATIONS_PER_KEY_MIN * keys):
+        yield f"only {operations} operations on {keys} keys"
+
+
+def summary_figures(result: Result) -> list[tuple[str, object]]:
+    """Return the labels and values that the summary shows for every workload."""
+    longest_outage = f"{result.max_unavailable_ms:.0f} ms (p99 {result.unavailable_p99_ms:.0f} ms)"
+    return [
+        ("operations", result.operations),
+        ("acknowledged writes", f"{result.acknowledged}, {result.acknowledged_lost} lost"),
+        ("unknown outcomes", result.unknown),
+        ("failed", result.failed),
+        ("keys checked", result.keys_checked),
+        ("faults", result.faults),
+        ("longest outage", longest_outage if result.max_unavailable_ms else "measured after kills only"),
+        ("seed", result.seed),
+    ]
+
+
+def one_line(text: str) -> str:
+    """Return `text` with its line breaks and other unprintable characters written as Python escapes."""
+    # The slice removes the quotes that `repr` adds.
+    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+
+
+def markdown_text(text: str) -> str:
+    """Return Markdown that shows `text` as it is, on one line: never as HTML, a link, code or a new table cell."""
+    escaped = MARKDOWN_SYNTAX.sub(r"\\\g<0>", one_line(text))
+    return escaped.replace("&", "&amp;").replace("<", "&lt;")
+
+
+def markdown_code(text: str) -> str:
+    """Return an inline code span, delimited by more backticks than `text` has in a row."""
+    if "`" not in text:
+        return f"`{one_line(text)}`"
+    delimiter = "`" * (1 + max(map(len, re.findall("`+", text))))
+    return f"{delimiter} {one_line(text)} {delimiter}"
+
+
+def markdown_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Iterable[str]:
+    """Yield the lines of a Markdown table."""
+    yield f"| {' | '.join(columns)} |"
+    yield "|" + "---|" * len(columns)
+    for row in rows:
+        cells = [markdown_text(str(cell)) for cell in row]
+        yield f"| {' | '.join(cells)} |"
+
+
+def _outage_section(outages: list[Outage]) -> Iterable[str]:
+    """Yield a section of the report with one row per kill, if any: the longest outage and the shards affected."""
+    if not outages:
+        return
+    yield from ["", "## Outages", ""]
+    yield "An outage lasts from a shard's last success before a kill to the first success of a later request."
+    yield ""
+    rows = []
+    by_kill_then_length = sorted(outages, key=lambda outage: (outage.killed_ns, -outage.milliseconds))
+    for killed_ns, group in groupby(by_kill_then_length, lambda outage: outage.killed_ns):
+        longest_first = list(group)
+        longest = longest_first[0]
+        affected = [
+            f"shard {outage.shard} ({outage.milliseconds:.0f} ms)"
+            for outage in longest_first
+            if outage.milliseconds >= LONG_OUTAGE_MS
+        ]
+        shards = ", ".join(affected) or "none"
+        rows.append([f"{killed_ns / 1e9:.2f}", longest.node, f"{longest.milliseconds:.0f}", shards])
+    columns = ["killed at (s)", "node", "longest (ms)", f"shards unavailable for {LONG_OUTAGE_MS} ms or more"]
+    yield from markdown_table(columns, rows)

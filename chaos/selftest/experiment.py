@@ -1,0 +1,434 @@
+"""Run one chaos experiment: start a cluster, run workloads under faults, heal it, read back, and check the history.
+
+A workload is a set of clients that use one service. The history is the record of their operations and of the faults.
+To heal the cluster is to undo all faults, which is also done after an error or an interruption. To read back is to
+record the final state of the data for the checkers, which then give their verdict from the history alone.
+
+Most faults follow a random schedule. The others run in rounds, which are fixed sequences of steps, such as a restart of
+every node in turn.
+
+The results go to one directory:
+
+OUT/options.json    the options, including the seed
+OUT/history.jsonl   every operation and every fault
+OUT/report.html     the verdict for people, with charts
+OUT/report.md       the verdict as text, with its plots beside it
+OUT/logs/           the nodes' logs
+OUT/cluster/        the nodes' directories; deleted if the verdict is ok
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+import time
+from collections.abc import Coroutine, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.report.page import HTML_REPORT
+from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
+from tenfold.chaos.selftest.faults.chunks import ChunkDamage, ChunkInspector
+from tenfold.chaos.selftest.faults.clocks import ClockFaults
+from tenfold.chaos.selftest.faults.injector import FaultInjector, PausableWorkers
+from tenfold.chaos.selftest.faults.rounds import CLUSTER_ROUNDS, FaultRounds
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, plan_faults
+from tenfold.chaos.selftest.history import Header, Recorder, make_header, merge_worker_histories, read_history
+from tenfold.chaos.selftest.report import summary
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
+from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
+from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.renamed import standard_fault_name
+
+HISTORY = "history.jsonl"
+REPORT = "report.md"
+
+ROUNDS: dict[str, type[FaultRounds]] = {
+    "damage": ChunkDamage,
+    **CLUSTER_ROUNDS,
+    **{name: rounds for module in load_modules("rounds").values() for name, rounds in module.ROUNDS.items()},
+}
+"""The faults that run in rounds, by name. A workload can add its own in a module `rounds`."""
+FAULTS = (*FAULTS_BY_KIND, *ROUNDS)
+"""The names that `--faults` accepts. The faults in `ROUNDS` run after the others, one kind at a time."""
+
+REPAIR_AFTER_S = 3.0
+"""With membership changes, how long a node may be away before its replicas are rebuilt elsewhere."""
+REPAIR_AFTER_S_WITH_OTHER_FAULTS = 20.0
+"""The same delay if other faults run too. It is longer, so that a temporary fault does not start a repair."""
+CLIENTS = 4
+RATE_PER_S = 800.0
+"""Operations per second of all workloads together."""
+FULL_RATE_WORKLOADS_MAX = 4
+REDUCED_INTENSITY = 0.1
+"""With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
+HEAL_TIMEOUT_S = 60.0
+READ_BACK_TIMEOUT_S = 600.0
+"""The limit for one workload's final reads. It is generous, because a long run leaves many keys to read."""
+PROGRESS_INTERVAL_S = 5.0
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The options of `chaos run`, as stored in `options.json` and in the header of the history."""
+
+    nodes: int = 5
+    replicas: int = 3
+    shards: int = 12
+    duration_s: float = 60.0
+    seed: int = 0
+    """The seed fixes the workloads and the fault schedule. How they interleave depends on the machine."""
+    rounds: int = 0
+    """The number of rounds of each fault in `ROUNDS`. 0 runs as many as start within its share of the duration."""
+    fencing: bool = True
+    """Whether writes under a lock carry its fencing token."""
+    faults: tuple[str, ...] = ("kill",)
+    workloads: tuple[str, ...] = msgspec.field(default=(DEFAULT_WORKLOAD,), name="loads")
+    zones: tuple[str, ...] = ()
+    """Assigned to the nodes in turn."""
+
+
+class Outcome(NamedTuple):
+    """How an experiment ended."""
+
+    check: CheckResult
+    recovery_error: str
+    """Why the cluster did not recover, or "" if it did."""
+
+
+def draw_seed() -> int:
+    """Return a random seed that is short enough to type."""
+    return secrets.randbelow(1_000_000)
+
+
+async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
+    """Run an experiment on a new cluster in `directory`, and write its results there.
+
+    The nodes' data is deleted if the verdict is ok and the cluster healed. Raises TenfoldError if it cannot start.
+    """
+    _write_options(options, directory)
+    size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
+    progress(f"starting {size}; seed {options.seed}")
+    recovery_error = ""
+    timeline = ClusterTimeline()
+    cluster_directory = directory / "cluster"
+    cluster = LocalCluster(
+        options.nodes,
+        options.replicas,
+        options.shards,
+        cluster_directory,
+        zones=options.zones,
+        repair_after_s=_repair_after_s(options),
+    )
+    try:
+        async with cluster:
+            try:
+                await _Experiment(cluster, options, directory, progress).record_history(timeline)
+            except RecoveryError as error:
+                recovery_error = str(error)
+            progress("stopping the nodes")
+    finally:
+        keep_logs(cluster_directory, directory / "logs")  # also after an error, which the logs may explain
+    check = check_run(directory, progress, timeline)
+    if check.result.verdict is Verdict.OK and not recovery_error:
+        shutil.rmtree(cluster_directory)
+    return Outcome(check, recovery_error)
+
+
+async def run_on(cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> Outcome:
+    """Run an experiment on an empty cluster that is running, and leave it healed, with the workloads' data in it.
+
+    The results go to `directory`. If the cluster does not recover, the outcome has a `recovery_error` and nothing is
+    raised for that.
+    """
+    _write_options(options, directory)
+    progress(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}")
+    recovery_error = ""
+    timeline = ClusterTimeline()
+    try:
+        async with with_stable_endpoints(cluster):
+            await _Experiment(cluster, options, directory, progress).record_history(timeline)
+    except RecoveryError as error:
+        recovery_error = str(error)
+    return Outcome(check_run(directory, progress, timeline), recovery_error)
+
+
+def _write_options(options: Options, directory: Path) -> None:
+    (directory / "options.json").write_bytes(msgspec.json.format(msgspec.json.encode(options)) + b"\n")
+
+
+def _repair_after_s(options: Options) -> float | None:
+    """Return how long a node may be away before its replicas are rebuilt elsewhere, or None to use the default."""
+    if "members" not in options.faults:
+        return None
+    return REPAIR_AFTER_S if options.faults == ("members",) else REPAIR_AFTER_S_WITH_OTHER_FAULTS
+
+
+class _Experiment:
+    """The part of an experiment in which the cluster is running."""
+
+    def __init__(self, cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> None:
+        self._cluster = cluster
+        self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
+        self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
+        self._options = options
+        self._progress = progress
+        self._history_path = directory / HISTORY
+        # Some workloads start worker processes. Each writes its own history here, in a folder named after the workload.
+        self._worker_histories = directory / "parts"
+        self._logs = directory / "logs"
+        self._start_ns = time.monotonic_ns()
+
+    async def record_history(self, timeline: ClusterTimeline) -> None:
+        """Run the workloads under faults and leave one merged history file. Raises RecoveryError.
+
+        Meanwhile, `timeline` is filled with the leaders and the events of the cluster. The histories of worker
+        processes are merged even if the run fails.
+        """
+        header = await self._make_header()
+        fault_names = ", ".join(map(standard_fault_name, self._options.faults)) or "none"
+        self._progress(f"workload: {', '.join(self._options.workloads)}; faults: {fault_names}")
+        try:
+            async with AsyncExitStack() as stack:
+                if self._clocks is not None:
+                    stack.push_async_callback(self._clocks.reset)  # in case the run fails before it can heal
+                    await self._clocks.start()
+                recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
+                stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
+                watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
+                await stack.enter_async_context(watching)
+                slots = await open_client_slots(stack, self._cluster)
+                workloads = [
+                    await self._open_workload(name, stack, recorder, slots) for name in self._options.workloads
+                ]
+                await self._run_workloads(workloads, recorder, slots[0].client)
+        finally:
+            files = sorted(self._worker_histories.glob("*/*.jsonl"))
+            merge_worker_histories(self._history_path, {file: file.parent.name for file in files})
+            shutil.rmtree(self._worker_histories, ignore_errors=True)
+
+    async def _make_header(self) -> Header:
+        """Return the history's header: the options and the cluster's layout."""
+        options = msgspec.to_builtins(self._options)
+        options["lying_clocks"] = self._clocks is not None  # whether the nodes' clocks are skewed throughout
+        return make_header(self._options.seed, options, await describe_cluster(self._cluster))
+
+    async def _open_workload(
+        self, name: str, stack: AsyncExitStack, recorder: Recorder, slots: Sequence[ClientSlot]
+    ) -> BaseWorkload:
+        """Create and open the workload `name`, with its share of the request rate. `stack` closes it."""
+        options = self._options
+        (self._worker_histories / name).mkdir(parents=True)
+        intensity = 1.0 if len(options.workloads) <= FULL_RATE_WORKLOADS_MAX else REDUCED_INTENSITY
+        processes = ProcessContext(
+            addresses=self._cluster.addresses,
+            history_directory=self._worker_histories / name,
+            start_ns=self._start_ns,
+            faults=options.faults,
+            fencing=options.fencing,
+            variables=self._cluster.env(),
+            logs=self._logs,
+            intensity=intensity,
+        )
+        rate_per_s = intensity * RATE_PER_S / len(options.workloads)
+        context = WorkloadContext(
+            recorder.for_workload(name), slots, options.shards, options.seed, rate_per_s, processes
+        )
+        workload: BaseWorkload = load_modules("workload")[name].WORKLOAD.create(context)
+        stack.push_async_callback(workload.close)
+        await workload.open()
+        return workload
+
+    async def _run_workloads(self, workloads: Sequence[BaseWorkload], recorder: Recorder, client: Client) -> None:
+        """Run the workloads under faults, then wait until all files of the object store are intact.
+
+        `client` lists the stored objects. Raises RecoveryError, after recording in the history that healing failed.
+        """
+        injector = FaultInjector(
+            self._cluster,
+            recorder,
+            clocks=self._clocks,
+            worker_pools=[workload for workload in workloads if isinstance(workload, PausableWorkers)],
+        )
+        faults = self._inject_faults(injector, recorder)
+        try:
+            await run_under_load(self._cluster, workloads, recorder, injector, faults, self._progress)
+            await ChunkInspector(self._layout, client).wait_until_intact()
+        except RecoveryError as error:  # recorded, because the verdict comes from the history alone
+            recorder.record_fault("fail", "healed", error=str(error))
+            raise
+
+    async def _inject_faults(self, injector: FaultInjector, recorder: Recorder) -> None:
+        """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration equally."""
+        options = self._options
+        scheduled_kinds = [kind for kind in options.faults if kind in FAULTS_BY_KIND]
+        round_kinds = [kind for kind in options.faults if kind in ROUNDS]
+        has_schedule = bool(scheduled_kinds) or not round_kinds  # Without any fault, an empty schedule takes the time.
+        phases = len(round_kinds) + (1 if has_schedule else 0)
+        phase_s = options.duration_s / phases
+        if has_schedule:
+            await injector.start()
+            await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds), phase_s)
+            await injector.settle()
+        for kind in round_kinds:
+            assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
+            keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
+            rounds = ROUNDS[kind](self._cluster, recorder, options.seed, self._progress, keep_node_log)
+            await rounds.run(phase_s, options.rounds)
+
+
+async def open_client_slots(stack: AsyncExitStack, cluster: ClusterHandle) -> list[ClientSlot]:
+    """Open `CLIENTS` clients, each with its own connections and session. `stack` closes them.
+
+    A slot is a client together with the function that starts the tasks that use it. All workloads share the slots.
+    """
+    return [ClientSlot(await stack.enter_async_context(create_client(cluster)), start_task) for _ in range(CLIENTS)]
+
+
+async def run_under_load(
+    cluster: ClusterHandle,
+    workloads: Sequence[BaseWorkload],
+    recorder: Recorder,
+    injector: FaultInjector,
+    faults: Coroutine[Any, Any, None],
+    progress: Progress,
+) -> None:
+    """Run the workloads until `faults` returns. Then heal the cluster, wait for it to converge, and read back.
+
+    Raises RecoveryError if the cluster does not recover. The history then ends without final reads.
+
+    `faults` is the coroutine that injects the faults, and `injector` undoes them, also after an error or a
+    cancellation. If a workload fails, the faults are stopped and its error is raised.
+    """
+    workload_task = start_task(run_together(workload.run() for workload in workloads), "loads")
+    fault_task = start_task(faults, "faults")
+    progress_task = start_task(_report_progress(workloads, injector, progress), "progress")
+    workload_task.add_done_callback(lambda _: fault_task.cancel())  # workloads end early only if they fail
+    try:
+        await fault_task
+    except asyncio.CancelledError:
+        if workload_task.done() and not workload_task.cancelled():
+            workload_task.result()  # raises the error that caused the cancellation
+        raise
+    finally:
+        fault_task.cancel()
+        progress_task.cancel()
+        for workload in workloads:
+            workload.stop()
+        # Healing comes first, because a client's last operation may be waiting for a node that is down. The workloads
+        # are awaited even if healing fails, so that none of them writes to the history after it is closed.
+        try:
+            await injector.heal()
+        finally:
+            await workload_task
+    progress("healing: all nodes are running; waiting for the replicas to catch up")
+    await wait_until_converged(cluster, HEAL_TIMEOUT_S)
+    recorder.record_fault("ok", "healed")
+    progress("the cluster is healthy; reading the data back")
+    for workload in workloads:
+        await _read_back(workload, progress)
+
+
+async def _read_back(workload: BaseWorkload, progress: Progress) -> None:
+    """Make a workload's final reads, and report it if they are slow. Raises RecoveryError if they do not end."""
+    name = workload.recorder.workload or DEFAULT_WORKLOAD
+
+    async def report_delay() -> None:
+        while True:
+            await asyncio.sleep(PROGRESS_INTERVAL_S)
+            progress(f"still reading back {name}")
+
+    progress_task = start_task(report_delay(), "progress")
+    try:
+        async with asyncio.timeout(READ_BACK_TIMEOUT_S):
+            await workload.read_back()
+    except TimeoutError:
+        raise RecoveryError(f"the final reads of {name} timed out") from None
+    finally:
+        progress_task.cancel()
+
+
+async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInjector, progress: Progress) -> None:
+    """Report the counts of operations and faults periodically, until cancelled."""
+    previous_operations = 0
+    while True:
+        await asyncio.sleep(PROGRESS_INTERVAL_S)
+        operations = sum(workload.operations for workload in workloads)
+        unknown = sum(workload.unknown for workload in workloads)
+        rate_per_s = (operations - previous_operations) / PROGRESS_INTERVAL_S
+        injected = sum((workload.injected for workload in workloads), injector.injected)
+        kinds = ", ".join(f"{standard_fault_name(fault)} {count}" for fault, count in sorted(injected.items()))
+        faults = f"{injected.total()} ({kinds})" if injected else "none yet"
+        progress(f"{operations} operations ({rate_per_s:.0f}/s), {unknown} unknown outcomes; faults: {faults}")
+        previous_operations = operations
+
+
+async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
+    """Return the nodes and the replicas of each shard, for the header of a history."""
+    shard_map = await cluster.shard_map()
+    replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}
+    data_shards = len(shard_map.shards) - 1  # without the metadata shard
+    return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas}
+
+
+def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:
+    """Check the history in `directory`, and write the reports beside it."""
+    path = directory / HISTORY
+    progress("checking the history")
+    history = read_history(path)
+    check = check_history(history, path)
+    summary.write_report(directory / REPORT, history, check, progress)
+    write_experiment_report(directory / HTML_REPORT, history, check, timeline)
+    return check
+
+
+def keep_logs(cluster_directory: Path, into: Path) -> None:
+    """Copy the logs of all nodes from the cluster's directory, if it exists, to the directory `into`."""
+    layout = Layout(cluster_directory)
+    if layout.exists():
+        for node in layout.read().names:
+            keep_log(layout, node, into)
+
+
+def keep_log(layout: Layout, node: str, into: Path) -> None:
+    """Copy the log of one node, and the logs of its child processes such as Postgres, to the directory `into`."""
+    into.mkdir(exist_ok=True)
+    if layout.log_path(node).exists():
+        shutil.copyfile(layout.log_path(node), into / f"{node}.log")
+    for log in layout.node_directory(node).glob("*/*.log"):
+        if log.stem == log.parent.name:  # a text log is named after its folder; other `.log` files are binary
+            shutil.copyfile(log, into / f"{node}-{log.name}")
+
+
+async def inject_kills(cluster: LocalCluster, duration_s: float, seed: int, path: Path, progress: Progress) -> int:
+    """Kill and restart nodes of a running cluster, and record that at `path`. Return the number of kills.
+
+    Raises RecoveryError if a node does not recover.
+    """
+    options = {"duration_s": duration_s, "only": "nemesis"}  # the history has only faults, and no workload
+    with Recorder(path, make_header(seed, options, await describe_cluster(cluster))) as recorder:
+        injector = FaultInjector(cluster, recorder, progress)
+        await injector.start()
+        try:
+            await injector.run(plan_faults(seed, duration_s), duration_s)
+            await injector.settle()
+        finally:
+            await injector.heal()
+        recorder.record_fault("ok", "healed")
+    return injector.injected["kill"]

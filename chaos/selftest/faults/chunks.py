@@ -1,0 +1,213 @@
+"""Faults that delete and corrupt the chunk files of a node, and the wait for their repair.
+
+The object store (the `blob` service) keeps the data of an object in one or more bodies. It splits a large body into
+chunks, and stores each chunk as a file on several nodes, or as erasure-coded fragments with one file each. The nodes
+that should have a file are its holders. A node repairs a missing or corrupt file once it notices it, either when the
+file is read or in a scrub, its periodic check of all files.
+
+The files of a local cluster are inspected on disk, because a node may be wrong about what it has. A fault is injected
+only while all files are intact, so that the other nodes can always restore them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from os import SEEK_END
+from pathlib import Path
+
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.selftest.faults.rounds import FaultRounds
+from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS
+from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
+from tenfold.client.blob.coding import ErasureCode
+from tenfold.client.blob.state import Object
+from tenfold.client.client import Client
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, fragment_names
+from tenfold.cluster.local.layout import Layout
+from tenfold.node.storage.chunks import ChunkFiles, Damaged
+from tenfold.node.storage.folder import RealFolder
+from tenfold.proto.gen.blob_pb2 import BlobBody, BlobQuery
+
+CORRUPTED_FILES = 100
+"""How many files of a node get a flipped bit."""
+POLL_S = 1.0
+REPAIR_TIMEOUT_S = 120.0
+BLOCKS_PER_READ = 16
+
+
+class _ReadOnlyFolder(RealFolder):
+    """The folder of a running node, opened for inspection."""
+
+    def remove(self, name: str) -> None:
+        """Do nothing. ChunkFiles removes temporary files when it is created, but the node is still writing them."""
+
+
+class ChunkInspector:
+    """Inspects the chunk files of a cluster: on disk if it has a local `layout`, and otherwise through its nodes."""
+
+    def __init__(self, layout: Layout | None, client: Client) -> None:
+        self._layout = layout
+        self._blob = client.blob
+
+    def folder(self, node: str) -> Path:
+        """Return the directory of a node's chunk files. The cluster must be local."""
+        assert self._layout is not None, "only a local cluster has its folders on this host"
+        return self._layout.node_directory(node) / "chunks"
+
+    async def wait_until_intact(self) -> None:
+        """Wait until every file that an object refers to now is intact on all its holders, or no longer referenced.
+
+        Raises RecoveryError after REPAIR_TIMEOUT_S.
+        """
+        names = await self._unrepaired(await self._referenced_files())
+        try:
+            async with asyncio.timeout(REPAIR_TIMEOUT_S):
+                while names:
+                    await asyncio.sleep(POLL_S)
+                    names = await self._unrepaired(names & await self._referenced_files())
+        except TimeoutError:
+            problem = f"{len(names)} blob files are missing or corrupt, for example {min(names)}"
+            raise RecoveryError(f"after {REPAIR_TIMEOUT_S:g} s {problem}") from None
+
+    async def _referenced_files(self) -> set[str]:
+        """Return the chunk files of all versions of all objects."""
+        names: set[str] = set()
+        for bucket in await self._blob.buckets():
+            versions = [version async for version in self._blob.scan(bucket.name, versions=True)]
+            for files in await asyncio.gather(*(self._files_of_version(bucket.name, version) for version in versions)):
+                names.update(files)
+        return names
+
+    async def _files_of_version(self, bucket: str, version: Object) -> list[str]:
+        """Return the chunk files of one version. A small body is stored inline and has none."""
+        try:
+            answer = await self._blob.run_query(BlobQuery.GET, bucket, key=version.key, version=version.version)
+        except TenfoldError:  # it has been deleted
+            return []
+        return [name for body in answer.object.bodies if not body.small for name in _files_of_body(body)]
+
+    async def _unrepaired(self, names: set[str]) -> set[str]:
+        """Return those of the files that are missing or corrupt on at least one node."""
+        return {name for name in names if not await self._is_intact(name)}
+
+    async def _is_intact(self, name: str) -> bool:
+        """Return whether every node that should have the file has it, with valid checksums.
+
+        As a side effect, a bad copy is requested from its node, so that the node notices it and starts the repair.
+        """
+        holders = self._blob.bodies.stores.holders(name)
+        if self._layout is None:
+            # Every holder is asked, even after one has failed, so that all bad copies are noticed.
+            can_serve = [await self._can_serve(node, name) for node in holders]
+            return all(can_serve)
+        for node in holders:
+            await asyncio.sleep(0)  # reading the file blocks, so let other tasks run
+            if not self._is_intact_on_disk(node, name):
+                await self._can_serve(node, name)  # makes the node notice now, instead of in its next scrub
+                return False
+        return True
+
+    def _is_intact_on_disk(self, node: str, name: str) -> bool:
+        """Read a whole file from a local node's folder, and return whether it exists and has valid checksums."""
+        files = ChunkFiles(_ReadOnlyFolder(self.folder(node)))
+        block_number = 0
+        try:
+            while blocks := files.read_blocks(name, block_number, BLOCKS_PER_READ):
+                block_number += len(blocks)
+        except (FileNotFoundError, Damaged):
+            return False
+        return True
+
+    async def _can_serve(self, node: str, name: str) -> bool:
+        """Return whether a node delivers a whole file, whose checksums it verifies as it reads."""
+        try:
+            async for _ in self._blob.bodies.stores.for_node(node).read_range(name, 0, CHUNK_BYTES):
+                pass
+        except CHUNK_STORE_ERRORS:
+            return False
+        return True
+
+
+def _files_of_body(body: BlobBody) -> Iterator[str]:
+    """Yield the names of a body's chunk files."""
+    chunk_bytes = ErasureCode(body.coding).chunk_bytes if body.coding else CHUNK_BYTES
+    for number in range(math.ceil(body.size / chunk_bytes)):
+        chunk = f"{body.name}.{number}"
+        if body.coding:  # An erasure-coded chunk is stored as several fragments.
+            yield from fragment_names(chunk, body.coding)
+        else:
+            yield chunk
+
+
+class ChunkDamage(FaultRounds):
+    """Alternately deletes a node's chunk folder and corrupts another node's files.
+
+    The base class repeats `run_round`. Its `_steps` runs a step and records it in the history of the run.
+    """
+
+    async def run(self, duration_s: float, rounds: int = 0) -> None:
+        """Wait until every node has enough files to corrupt, for at most half of the time, then run the rounds.
+
+        The rounds get the other half of `duration_s`. If `rounds` is not 0, exactly that many run, however long they
+        take.
+        """
+        async with Client(list(self._cluster.addresses.values())) as client:
+            self._chunks = ChunkInspector(self._cluster.layout, client)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(duration_s / 2):
+                    while min(len(self._file_names(node)) for node in self._cluster.nodes) < CORRUPTED_FILES:
+                        await asyncio.sleep(POLL_S)
+            await super().run(duration_s / 2, rounds)
+
+    def _file_names(self, node: str) -> list[str]:
+        """Return the names of the chunk files on a node's disk."""
+        folder = self._chunks.folder(node)
+        if not folder.exists():
+            return []
+        return sorted(path.name for path in folder.iterdir() if FILE_NAME.fullmatch(path.name))
+
+    async def run_round(self) -> None:
+        """Delete one node's folder, wait for the repair, then corrupt files of another node.
+
+        Raises RecoveryError if a chosen node has no files, or if the files are not repaired in time.
+        """
+        lose_chunks, rot_chunks = CHUNK_FAULTS
+        first_victim, second_victim = self._random.sample(self._cluster.nodes, 2)
+        await self._damage_and_wait(first_victim, lose_chunks, self._remove_folder)
+        await self._damage_and_wait(second_victim, rot_chunks, self._flip_bits)
+
+    async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], None]) -> None:
+        """Once all files are intact, apply `fault` to the node and wait for the repair. Raises RecoveryError.
+
+        The history records the fault as `fault_name`, and the wait for the repair as `make-whole`.
+        """
+        if not self._file_names(node):
+            raise RecoveryError(f"{node} has no blob files to damage; use --workload blob or s3")
+        await self._chunks.wait_until_intact()
+        await self._steps.run(fault_name, node, self._inject(node, fault))
+        await self._steps.run("make-whole", node, self._chunks.wait_until_intact())
+
+    async def _inject(self, node: str, fault: Callable[[str], None]) -> None:
+        """Call `fault` for the node. This wrapper exists because `_steps.run` takes an awaitable."""
+        fault(node)
+
+    def _remove_folder(self, node: str) -> None:
+        """Delete a node's chunk folder. It is renamed first, so that the running node loses all files at once."""
+        folder = self._chunks.folder(node)
+        shutil.rmtree(folder.rename(folder.with_name("lost")))
+
+    def _flip_bits(self, node: str) -> None:
+        """Flip one random bit in each of up to CORRUPTED_FILES files."""
+        names = self._file_names(node)
+        for name in self._random.sample(names, min(CORRUPTED_FILES, len(names))):
+            with suppress(FileNotFoundError), (self._chunks.folder(node) / name).open("r+b") as file:
+                size = file.seek(0, SEEK_END)
+                offset = file.seek(self._random.randrange(size))
+                (byte,) = file.read(1)
+                file.seek(offset)
+                file.write(bytes([byte ^ (1 << self._random.randrange(8))]))

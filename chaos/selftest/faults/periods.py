@@ -1,0 +1,86 @@
+"""Pairs the fault events of a history into periods, from the injection of each fault until it was undone.
+
+The history is the record of a chaos run. It records each step, such as a kill or the restart that undoes it, as two
+events: one of the `type` `invoke` when the step begins, and another when it ends. An event's `f` is the step's name,
+and its `node` is the step's target. The reports draw the periods, and the checkers decide from them which failures a
+fault explains.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import chain
+
+from tenfold.chaos.base.report.fault_meanings import explain_fault
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.selftest.history import History
+from tenfold.cluster.renamed import standard_fault_name
+
+CLOCK_JUMP = "jump"
+LASTING_FAULTS = frozenset(chain.from_iterable(FAULTS_BY_KIND.values())) - {CLOCK_JUMP}
+"""The faults that last until a later step on the same node, such as a restart, has undone them.
+
+Any other fault, such as a clock jump, ends when the step that injects it ends.
+"""
+
+
+@dataclass(slots=True)
+class FaultPeriod:
+    """One fault and the time for which it was active, in nanoseconds since the start of the run.
+
+    `kind` is the name that reports show, `target` is a node or a workload's worker process, and `note` has the details
+    that were recorded with the fault.
+    """
+
+    kind: str
+    target: str
+    note: str
+    start_ns: int
+    end_ns: int
+    recovered_ns: int = 0
+    """When the node had caught up again, or 0 if the history does not say."""
+
+    @property
+    def label(self) -> str:
+        """The kind and the target. The kind `pause-holder` with the target `holder-3` gives `pause holder-3`."""
+        role, _, _ = self.target.partition("-")  # `holder` in `holder-3`
+        kind = self.kind.removesuffix(f"-{role}")
+        return f"{kind} {self.target}"
+
+    @property
+    def meaning(self) -> str:
+        """The explanation of the fault. A fault of a worker process, such as `kill-holder`, goes by its first word."""
+        first_word, _, _ = self.kind.partition("-")
+        return explain_fault(self.kind) or explain_fault(first_word, on_process=True)
+
+
+def find_fault_periods(history: History) -> list[FaultPeriod]:
+    """Return the faults in order. One that was never undone lasts until the end of the history."""
+    periods = []
+    lasting: dict[str, FaultPeriod] = {}  # by node: the faults that no step has begun to undo yet
+    # The periods that end when a running step ends, by the name and the node of that step.
+    by_final_step: dict[tuple[str, str], FaultPeriod] = {}
+    recovering: dict[str, FaultPeriod] = {}  # by node: its last lasting fault, until it has caught up
+    for event in history.faults:
+        if event.node is None:  # an event of the whole cluster, such as `healed`
+            continue
+        step = (event.f, event.node)
+        is_scheduled_fault = event.f == CLOCK_JUMP or event.f in LASTING_FAULTS
+        if event.f == "recovered":
+            if event.node in recovering:
+                recovering.pop(event.node).recovered_ns = event.time
+            if event.node in lasting:
+                lasting.pop(event.node).end_ns = event.time
+        elif event.type != "invoke":  # A step has ended.
+            if step in by_final_step:
+                by_final_step.pop(step).end_ns = event.time
+        elif event.node in lasting and not is_scheduled_fault:  # This step undoes the node's fault.
+            by_final_step[step] = lasting.pop(event.node)
+        else:
+            period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
+            periods.append(period)
+            if event.f in LASTING_FAULTS:
+                lasting[event.node] = recovering[event.node] = period
+            else:
+                by_final_step[step] = period
+    return periods

@@ -1,0 +1,263 @@
+"""Write the HTML report of `tenfold chaos run`: the verdict, its proof, charts of the run, and how to repeat it.
+
+The inputs are the history, which is the record of all client operations and faults, and the `CheckResult` with the
+checkers' findings about that history. A witness is one violation together with the few operations that prove it.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from pathlib import Path
+
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, leaders_section
+from tenfold.chaos.base.report.markup import (
+    Content,
+    Html,
+    details,
+    element,
+    format_count,
+    format_duration,
+    format_time,
+    omission,
+    section,
+    shorten,
+    table,
+)
+from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import LONG_OUTAGE_MS, CheckResult, Result, Witness, counts_as_failed
+from tenfold.chaos.selftest.checkers.statistics import percentile
+from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.selftest.history import Header, History, Operation
+from tenfold.chaos.selftest.report.operation_series import (
+    FaultOutage,
+    completed_requests,
+    find_fault_outages,
+    throughput_and_latency,
+)
+from tenfold.chaos.selftest.report.witnesses import draw_witness
+from tenfold.chaos.selftest.verdict import workload_names
+from tenfold.cluster.renamed import standard_fault_name
+
+# These limits keep the page small, however long the run was and however many violations it had.
+WITNESSES_MAX = 3
+WITNESSES_SEARCHED_MAX = 2000
+"""Only this many witnesses are examined in the search for ones of different kinds."""
+FINDINGS_MAX = 100
+NOTES_MAX = 5
+ERRORS_MAX = 4
+ERROR_CHARACTERS_MAX = 60
+FAULT_ROWS_MAX = 500
+FINDING_CHARACTERS_MAX = 400
+SENTENCE_CHARACTERS_MAX = 220
+
+
+def write_experiment_report(path: Path, history: History, check: CheckResult, timeline: ClusterTimeline) -> None:
+    """Write the report of a checked history to `path`. `timeline` has the shards' leaders and the cluster's events."""
+    faults = find_fault_periods(history)
+    requests = completed_requests(history)
+    outages = find_fault_outages(requests, faults, history.end_ns)
+    throughput, latency = throughput_and_latency(requests, history.end_ns)
+    page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
+    witnesses = _one_of_each_kind(check.witnesses())
+    sections = [
+        _violations_section(page, check, witnesses, faults),
+        section(
+            "Throughput and latency",
+            "As the clients saw them. A shaded band is a fault.",
+            element("h3", "Requests per second"),
+            page.chart(LineChart("Requests per second", throughput)),
+            _explain_failures(requests),
+            element("h3", "Latency"),
+            page.chart(LineChart("Latency", latency, is_latency=True)),
+        ),
+        leaders_section(page, timeline),
+        _outages_section(outages),
+        _run_section(history.header, check),
+    ]
+    page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
+
+
+def _explain_failures(requests: Sequence[Operation]) -> Html | None:
+    """Return the most common errors of the failed requests, or None if no request failed."""
+    errors = Counter(request.error or "no error code" for request in requests if counts_as_failed(request))
+    if not errors:
+        return None
+    counts = (f"{shorten(error, ERROR_CHARACTERS_MAX)} ({count:,})" for error, count in errors.most_common(ERRORS_MAX))
+    return element(
+        "p.muted",
+        f"A failed request had no effect. The most common errors were {', '.join(counts)}. Workloads provoke some on "
+        "purpose, for example by competing for a lock or by writing with an old token.",
+    )
+
+
+def _heading(
+    history: History,
+    check: CheckResult,
+    witnesses: Sequence[Witness],
+    timeline: ClusterTimeline,
+    outages: Sequence[FaultOutage],
+) -> Heading:
+    """Return the top of the report: the verdict, the sentence that explains it, and the main figures."""
+    result = check.result
+    cluster = history.header.cluster
+    subject = (
+        f"Tenfold under faults · workload {', '.join(workload_names(history.header))} · "
+        f"{format_count(len(cluster.get('nodes', ())), 'node')} · {format_duration(history.end_ns / 1e9)} · "
+        f"seed {result.seed}"
+    )
+    figures = _main_figures(result, timeline, outages)
+    notes = [f"Low confidence: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]]
+    notes += [f"Undecided: {shorten(reason, FINDING_CHARACTERS_MAX)}." for reason in check.undecided[:NOTES_MAX]]
+    if result.verdict is Verdict.OK:
+        sentence = f"{check.promise[:1].upper()}{check.promise[1:]}."  # `capitalize` would lower-case the rest
+        return Heading(subject, "Passed", "good", sentence, notes, figures)
+    if result.verdict is Verdict.UNKNOWN:
+        sentence = "No violation was found, but the run does not show that the guarantees held."
+        return Heading(subject, "Inconclusive", "warning", sentence, notes, figures)
+    first = witnesses[0] if witnesses else Witness(check.violations[0])
+    sentence = shorten(first.headline or f"A guarantee was broken: {first.text}", SENTENCE_CHARACTERS_MAX) + "."
+    violation_count = ("Violations", f"{len(check.violations):,}")
+    return Heading(subject, "Violation", "bad", sentence, notes, [violation_count, *figures])
+
+
+def _main_figures(result: Result, timeline: ClusterTimeline, outages: Sequence[FaultOutage]) -> list[tuple[str, str]]:
+    """Return the labels and values that the heading shows for any verdict. `outages` has one entry for each fault."""
+    figures = [
+        ("Operations", f"{result.operations:,}"),
+        ("Acknowledged writes", f"{result.acknowledged:,}"),
+        ("Lost", f"{result.acknowledged_lost:,}"),
+        ("Unknown outcomes", f"{result.unknown:,}"),
+        ("Faults", f"{len(outages):,}"),
+    ]
+    if timeline.leaderships:
+        figures.append(("Elections", f"{timeline.elections:,}"))
+    if outages:
+        figures.append(("Longest outage", format_duration(max(outage.longest_s for outage in outages))))
+    return figures
+
+
+def _violations_section(
+    page: Page, check: CheckResult, witnesses: Sequence[Witness], faults: Sequence[FaultPeriod]
+) -> Html | None:
+    """Return a chart for each witness and the list of all violations, or None if there is no violation."""
+    if not check.violations:
+        return None
+    findings = [element("li", shorten(line, FINDING_CHARACTERS_MAX)) for line in check.violations[:FINDINGS_MAX]]
+    introduction = (
+        "Each bar is an operation, from its request to its response. The axis keeps the order of events, but is not to "
+        "scale."
+    )
+    return section(
+        "The proof",
+        introduction if witnesses else "",
+        [draw_witness(page, witness, faults) for witness in witnesses],
+        details(
+            format_count(len(check.violations), "violation") + " in all",
+            element("ul", findings),
+            omission(len(findings), len(check.violations), "violations"),
+            is_open=not witnesses,
+        ),
+    )
+
+
+def _one_of_each_kind(witnesses: Iterable[Witness]) -> list[Witness]:
+    """Return up to `WITNESSES_MAX` witnesses that have operations, each the first of its kind.
+
+    Two witnesses are of the same kind if their texts differ only in words that contain a digit.
+    """
+    by_wording: dict[str, Witness] = {}
+    for witness in islice(witnesses, WITNESSES_SEARCHED_MAX):
+        if witness.operations:
+            by_wording.setdefault(_without_numbered_words(witness.headline or witness.text), witness)
+        if len(by_wording) == WITNESSES_MAX:
+            break
+    return list(by_wording.values())
+
+
+def _without_numbered_words(text: str) -> str:
+    """Return `text` without the words that contain a digit, such as `n3`, `key-7` and `12`."""
+    return " ".join(word for word in text.split() if not re.search(r"\d", word))
+
+
+def _outages_section(outages: Sequence[FaultOutage]) -> Html:
+    """Return a table of the outages by kind of fault, followed by a collapsed table of the individual faults."""
+    if not outages:
+        return section("Outages", "No fault was injected.")
+    by_kind: defaultdict[str, list[FaultOutage]] = defaultdict(list)
+    for outage in outages:
+        by_kind[outage.fault.kind].append(outage)
+    scale_s = max(1.0, *(outage.longest_s for outage in outages))  # the outage that fills a whole bar
+    kind_rows: list[list[Content]] = []
+    for kind, group in by_kind.items():
+        lengths_s = [outage.longest_s for outage in group]
+        meter = element("span.meter", element("span", style=f"width: {max(lengths_s) / scale_s:.0%}"))
+        median, longest = format_duration(percentile(lengths_s, 0.5)), format_duration(max(lengths_s))
+        meaning = element("span.muted", group[0].fault.meaning)
+        kind_rows.append([element("strong", kind), meaning, len(group), median, longest, meter])
+    longest_first = sorted(outages, key=lambda outage: -outage.longest_s)[:FAULT_ROWS_MAX]
+    shown = sorted(longest_first, key=lambda outage: outage.fault.start_ns)
+    columns = ["time", "fault", "note", "lasted", "outage", f"unavailable for {LONG_OUTAGE_MS} ms or more"]
+    number_columns = ("times", "median", "longest", "lasted", "outage")
+    return section(
+        "Outages",
+        "An outage is the longest time around a fault in which a shard had requests and answered none. Faults that "
+        "overlap share their outages.",
+        table(["fault", "meaning", "times", "median", "longest", ""], kind_rows, number_columns),
+        details(
+            "Every fault",
+            table(columns, map(_fault_row, shown), number_columns),
+            omission(len(shown), len(outages), "faults, those with the longest outages,"),
+        ),
+    )
+
+
+def _fault_row(outage: FaultOutage) -> list[Content]:
+    """Return the cells for one fault, ending with the shards or workloads that had a long outage."""
+    fault = outage.fault
+    parts = [part for part, seconds in outage.seconds_by_part.items() if seconds * 1000 >= LONG_OUTAGE_MS]
+    parts_in_order = sorted(parts, key=lambda part: (len(part), part))  # `shard 2` before `shard 10`
+    return [
+        format_time(fault.start_ns / 1e9),
+        fault.label,
+        shorten(fault.note, FINDING_CHARACTERS_MAX),
+        format_duration((fault.end_ns - fault.start_ns) / 1e9),
+        format_duration(outage.longest_s),
+        ", ".join(parts_in_order) or "none",
+    ]
+
+
+def _run_section(header: Header, check: CheckResult) -> Html:
+    """Return the commands that repeat the run and its check, and all figures of the checker."""
+    skipped = header.options.get("skipped", {})  # the kinds of fault that could not be injected, with the reasons
+    # The checker measures outages only after kills. This report has its own, for every fault.
+    rows = [(label, str(value)) for label, value in check.figures if label != "longest outage"]
+    rows += [(f"skipped: {standard_fault_name(kind)}", reason) for kind, reason in skipped.items()]
+    return section(
+        "Repeat this run",
+        "The seed fixes the workload and the schedule of faults. How they interleave depends on the machine.",
+        element("pre", _repeat_command(header)),
+        element("p.muted", "To check the recorded history again:"),
+        element("pre", shlex.join(["tenfold", "chaos", "check", check.result.history])),
+        details("All figures of the checker", table(["figure", "value"], rows)),
+    )
+
+
+def _repeat_command(header: Header) -> str:
+    """Return the `tenfold chaos run` command line for the options and the seed in a history's header."""
+    options = header.options
+    words = ["tenfold", "chaos", "run", "--workload", ",".join(workload_names(header))]
+    if options.get("faults"):
+        words += ["--faults", ",".join(map(standard_fault_name, options["faults"]))]
+    for name in ("nodes", "replicas", "shards", "rounds"):
+        if options.get(name):
+            words += [f"--{name}", str(options[name])]
+    if "duration_s" in options:
+        words += ["--duration", f"{options['duration_s']:g}s"]
+    if options.get("fencing") is False:
+        words.append("--no-fencing")
+    return shlex.join([*words, "--seed", str(header.seed)])

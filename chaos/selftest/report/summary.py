@@ -1,0 +1,102 @@
+"""Present the result of a run: a few lines for the terminal, and a Markdown report beside the history.
+
+The history is the record of all client operations and faults of a chaos run, and a `CheckResult` holds what the
+checkers found in it. There are three categories of findings: violations, questions that the history leaves undecided,
+and reasons to have low confidence in the verdict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from tenfold.chaos.base.report.page import HTML_REPORT
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
+from tenfold.chaos.selftest.history import Event, History
+from tenfold.cluster.renamed import standard_fault_name
+
+# How many findings of each category are shown.
+SUMMARY_FINDINGS_MAX = 10
+REPORT_FINDINGS_MAX = 50
+
+
+def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
+    """Return the verdict, its figures, the first findings and the paths of the result files, for the terminal.
+
+    `report_path` is the Markdown report, beside which the HTML report lies. It is None if no reports were written.
+    """
+    files = [("history", check.result.history)]
+    if report_path is not None:
+        files.append(("report", str(report_path)))
+        files.append(("report with charts", str(report_path.with_name(HTML_REPORT))))
+    return "\n".join(
+        [
+            f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
+            *(f"  {line}" for line in _story_lines(check)),
+            *(f"  {label:<23} {value}" for label, value in check.figures),
+            *(f"  {line}" for line in _finding_lines(check, SUMMARY_FINDINGS_MAX)),
+            *(f"  {label:<23} {path}" for label, path in files),
+        ]
+    )
+
+
+def write_report(path: Path, history: History, check: CheckResult, progress: Progress) -> None:
+    """Write the Markdown report to `path`, and any plots into the same directory."""
+    path.write_text("\n".join(_report_lines(path, history, check, progress)) + "\n", encoding="utf-8")
+
+
+def _explain_verdict(check: CheckResult) -> str:
+    """Return a clause that says what the verdict means."""
+    if check.result.verdict is Verdict.OK:
+        return check.promise
+    if check.result.verdict is Verdict.VIOLATION:
+        return "the history shows that a guarantee was broken"
+    return "no violation was found, but the run is inconclusive"
+
+
+def _story_lines(check: CheckResult) -> list[str]:
+    """Return the headline and the numbered steps of the first violation that has a story, if one has."""
+    witnesses = check.witnesses() if check.violations else ()
+    witness = next((witness for witness in witnesses if witness.story), None)
+    if witness is None:
+        return []
+    return [f"{witness.headline}:", *(f"  {number}. {step}" for number, step in enumerate(witness.story, 1))]
+
+
+def _finding_lines(check: CheckResult, limit: int) -> Iterator[str]:
+    """Yield at most `limit` findings of each category, and a count of the rest."""
+    by_prefix = {"low confidence: ": check.low_confidence_reasons, "": check.violations, "undecided: ": check.undecided}
+    for prefix, findings in by_prefix.items():
+        yield from (f"{prefix}{finding}" for finding in findings[:limit])
+        if len(findings) > limit:
+            yield f"{prefix}and {len(findings) - limit} more"
+
+
+def _report_lines(path: Path, history: History, check: CheckResult, progress: Progress) -> Iterator[str]:
+    """Yield the report: the verdict, its figures, the options, the findings, the checkers' sections and all faults.
+
+    `path` is where the report will be written. The checkers may write plots beside it, and report to `progress`.
+    """
+    yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
+    if story := _story_lines(check):
+        yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
+    yield from markdown_table(["figure", "value"], check.figures)
+    yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]
+    for kind, reason in history.header.options.get("skipped", {}).items():
+        yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
+    yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
+    yield from ["", "## Findings", ""]
+    findings = [f"* {markdown_text(line)}" for line in _finding_lines(check, REPORT_FINDINGS_MAX)]
+    yield from findings or ["None."]
+    yield from check.sections(path.parent, progress)
+    yield from ["", "## Faults", ""]
+    yield from markdown_table(["time (s)", "fault", "event", "node", "note"], map(_fault_row, history.faults))
+
+
+def _fault_row(event: Event) -> list[str]:
+    """Return the cells for one event of a fault. Its `f` is the fault's name, and its `type` is the phase."""
+    note = event.error or event.note or ""
+    return [f"{event.time / 1e9:.3f}", standard_fault_name(event.f), event.type, event.node or "", note]

@@ -1,0 +1,187 @@
+"""A case describes one run of the deterministic simulator: its options, faults, planted bug and expected outcome.
+
+The schedule of a run is its list of faults. If it is None, the faults are drawn from the seed. A planted bug is a
+deliberate mistake that is patched into the code, to check that the simulator detects it.
+
+`tenfold sim shrink` reduces a failing run to a small case and writes it to a file, which `tenfold sim run --case`
+replays exactly. Worker processes receive their work as cases too. The file is JSON with a format number, and any other
+format is rejected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, Fault, abbreviate_kinds
+from tenfold.chaos.selftest.sim.knobs import CLIENTS
+from tenfold.chaos.selftest.sim.run import Options, SeedResult, run_seed
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.renamed import standard_fault_name
+
+FORMAT = 1
+
+JsonObject = dict[str, Any]
+
+
+class ExpectedOutcome(msgspec.Struct, frozen=True):
+    """The outcome when the case was written. The same verdict with another hash means that the code has changed."""
+
+    verdict: str
+    reason: str = ""
+    trace_hash: str = ""
+    """A hash of everything that happened in the run. An exact replay has the same hash."""
+
+
+class Case(msgspec.Struct, frozen=True):
+    """One simulated run. `bug` names a planted bug that is injected only while the case runs, or is "" for none."""
+
+    options: Options
+    bug: str = ""
+    expected: ExpectedOutcome | None = None
+
+    def run(self, simulate: Callable[[Options], SeedResult] = run_seed) -> SeedResult:
+        """Run the case in this process with `simulate`, leaving no global state behind."""
+        with _bug_context(self.bug):
+            return simulate(self.options)
+
+
+def _bug_context(bug: str) -> AbstractContextManager[None]:
+    """Return a context in which the named bug, if any, is injected."""
+    if not bug:
+        return nullcontext()
+    # The catalogue imports most of the product, so it is loaded only when a bug is needed.
+    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+    from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
+
+    check_bug_name(bug)
+    return inject_bug(CATALOGUE[bug])
+
+
+def check_bug_name(bug: str) -> None:
+    """Raise InvalidArgument unless `bug` is empty or is in the catalogue."""
+    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+
+    if bug and bug not in CATALOGUE:
+        raise invalid("bug", f"{bug!r} is not one of {', '.join(sorted(CATALOGUE))}")
+
+
+def expected_from(result: SeedResult) -> ExpectedOutcome:
+    """Return a result as the expected outcome of a case. Only the first line of its first failure reason is kept."""
+    reason = result.reasons[0].splitlines()[0] if result.reasons else ""
+    return ExpectedOutcome(result.verdict, reason, result.trace_hash)
+
+
+class _CaseFile(msgspec.Struct, forbid_unknown_fields=True):
+    """The layout on disk, which has the seed and the faults at the top level for easy reading."""
+
+    format: int
+    seed: int
+    options: JsonObject
+    schedule: list[JsonObject] | None = None
+    bug: str = ""
+    expected: ExpectedOutcome | None = None
+
+
+def check_writable(path: Path, option: str = "out") -> None:
+    """Raise InvalidArgument, naming `option`, if `path` cannot be written. Creates missing directories, but no file."""
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        existed = path.exists()
+        path.open("ab").close()  # permissions alone would not reveal a read-only file system
+        if not existed:
+            path.unlink()
+    except OSError as error:
+        raise invalid(option, f"{error.filename}: {error.strerror}") from None
+
+
+def write(case: Case, path: Path) -> None:
+    """Write a case file. Raises OSError if that fails."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(msgspec.json.format(_encode(case), indent=2) + b"\n")
+
+
+def _encode(case: Case) -> bytes:
+    """Return the JSON of a case in the layout of `_CaseFile`."""
+    options = msgspec.to_builtins(case.options)
+    seed = options.pop("seed")
+    schedule = case.options.schedule
+    options.pop("schedule", None)
+    faults = None if schedule is None else [fault._asdict() for fault in schedule]
+    return msgspec.json.encode(_CaseFile(FORMAT, seed, options, faults, case.bug, case.expected))
+
+
+def read(path: Path) -> Case:
+    """Read a case file. Raises InvalidArgument if it is missing or malformed."""
+    try:
+        file = msgspec.json.decode(path.read_bytes(), type=_CaseFile)
+        if file.format != FORMAT:
+            raise invalid("case", f"{path}: format {file.format} is not supported; this version reads format {FORMAT}")
+        faults = None if file.schedule is None else tuple(_parse_fault(row) for row in file.schedule)
+        options = msgspec.convert({**file.options, "seed": file.seed}, type=Options)
+    except (OSError, TypeError, msgspec.MsgspecError) as error:
+        raise invalid("case", f"{path}: {error}") from None
+    return Case(msgspec.structs.replace(options, schedule=faults), file.bug, file.expected)
+
+
+def _parse_fault(row: JsonObject) -> Fault:
+    """Convert a row of the file's schedule. Raises TypeError or a msgspec error if it is not a known fault."""
+    # `Fault` is a named tuple, which msgspec converts from a list of values and not from an object.
+    fault = msgspec.convert([row.get(name) for name in Fault._fields], type=Fault)
+    if fault.kind not in ALL_KINDS or set(row) != set(Fault._fields):
+        raise TypeError(f"{row}: unknown fault")
+    return fault
+
+
+def format_fault(fault: Fault) -> str:
+    """Return one line with the fault's time, kind and duration."""
+    duration = f" for {fault.for_s:g} s" if fault.for_s else ""
+    return f"{fault.at_s:9.3f} s  {standard_fault_name(fault.kind)}{duration}"
+
+
+def reproduce_command(case: Case) -> str:
+    """Return the command that repeats a run whose schedule was drawn from its seed."""
+    options = case.options
+    arguments = [
+        "tenfold sim run",
+        f"--seed {options.seed}",
+        f"--minutes {options.duration_s / 60!r}",
+        f"--faults {abbreviate_kinds(options.kinds)}",
+    ]
+    if options.nodes:
+        arguments.append(f"--nodes {options.nodes}")
+    if options.workload != "kv":
+        arguments.append(f"--workload {options.workload}")
+    if options.shards:
+        arguments.append(f"--data-shards {options.shards}")
+    if options.clients != CLIENTS:
+        arguments.append(f"--clients {options.clients}")
+    if case.bug:
+        arguments.append(f"--bug {case.bug}")
+    return " ".join(arguments)
+
+
+def format_case(case: Case, path: Path) -> str:
+    """Describe a shrunk case for people: its outcome, its remaining faults, and how to replay it.
+
+    `path` is the case's file. The case must have a schedule and an expected outcome.
+    """
+    options = case.options
+    expected = case.expected
+    assert expected is not None and options.schedule is not None
+    lines = [f"{expected.verdict}: {expected.reason}"]
+    lines.append(
+        f"seed {options.seed}, {options.duration_s:g} s, {options.clients} clients, {len(options.schedule)} faults:"
+    )
+    lines += [format_fault(fault) for fault in options.schedule]
+    return "\n".join([*lines, f"reproduce with: tenfold sim run --case {path}"])
+
+
+def to_document(case: Case, path: Path, tries: int) -> JsonObject:
+    """Return the `--json` output for a shrunk case. `tries` is the number of runs that shrinking it took."""
+    fields: JsonObject = msgspec.json.decode(_encode(case))
+    return {**fields, "case": str(path), "tries": tries}

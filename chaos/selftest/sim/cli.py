@@ -1,0 +1,295 @@
+"""`tenfold sim`: test a whole cluster in a deterministic simulation.
+
+A seed determines a whole run: the cluster, the clients' requests and the schedule of faults. A case is the full
+description of one run, which can be saved to a file. `run` simulates seeds or replays a case, `shrink` reduces a
+failing seed to a small case, and `bugs` checks that the simulator finds deliberately injected bugs.
+
+The simulator is imported inside the commands so that `tenfold --help` starts quickly.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+import time
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tenfold.chaos.selftest.duration import parse_duration
+from tenfold.chaos.selftest.sim.commands.bugs import bugs
+from tenfold.chaos.selftest.sim.knobs import CLIENTS
+from tenfold.client.cli.command import command
+from tenfold.client.cli.output import Exit, Output, fail, note
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.commands import SIMULATE, describe_other_commands
+from tenfold.cluster.renamed import standard_fault_name
+
+if TYPE_CHECKING:
+    from tenfold.chaos.selftest.sim.case import Case
+    from tenfold.chaos.selftest.sim.commands.report import RunReport
+    from tenfold.chaos.selftest.sim.run import Options
+
+MINUTES_MIN = 0.05
+MINUTES_MAX = 600.0
+SEEDS_MAX = 1_000_000
+JOBS_MAX = 64
+NODES_MIN = 3
+"""Every shard has three replicas, each on a different node."""
+NODES_MAX = 9
+OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page"})
+"""The options that do not affect the run itself."""
+
+app = typer.Typer(no_args_is_help=True)
+command(app)(bugs)
+
+Minutes = Annotated[
+    float, typer.Option(parser=float, help="Inject faults for this many simulated minutes for each seed.")
+]
+Faults = Annotated[
+    str,
+    typer.Option(
+        help="Inject these comma-separated faults, such as kill,partition, or the groups all, usual, damage, "
+        "members or none. Default: usual, plus damage and members for two in five seeds each."
+    ),
+]
+Workload = Annotated[
+    str, typer.Option(help="Run this workload: kv, bank, blob, items, kafka, lock, queue, search, sql, stream or all.")
+]
+Nodes = Annotated[
+    int, typer.Option(help=f"Simulate this many nodes, from {NODES_MIN} to {NODES_MAX}. With 0, the seed decides.")
+]
+Shards = Annotated[
+    int, typer.Option("--data-shards", help="Simulate this many data shards. With 0, the seed decides.", min=0, max=15)
+]
+Clients = Annotated[
+    int, typer.Option(help="Simulate this many clients, in addition to two that send raw requests.", min=1, max=64)
+]
+Bug = Annotated[str, typer.Option(help="Inject this bug from the catalogue that `tenfold sim bugs` searches for.")]
+
+
+@app.callback()
+def group() -> None:
+    """Test a whole cluster in a deterministic simulation."""
+
+
+@command(app)
+def run(
+    context: typer.Context,
+    output: Output,
+    seed: Annotated[int | None, typer.Option(help="Run this seed. Default: a random seed.", min=0)] = None,
+    seeds: Annotated[str, typer.Option(help="Run this inclusive range of seeds, such as 1..40.")] = "",
+    minutes: Minutes = 2.0,
+    faults: Faults = "",
+    workload: Workload = "kv",
+    nodes: Nodes = 0,
+    data_shards: Shards = 0,
+    clients: Clients = CLIENTS,
+    jobs: Annotated[
+        int, typer.Option(help="Run this many seeds in parallel, each in its own process.", min=1, max=JOBS_MAX)
+    ] = 1,
+    budget: Annotated[
+        str, typer.Option("--for", help="Keep starting new seeds for this much real time, such as 60m.")
+    ] = "",
+    case: Annotated[
+        Path | None, typer.Option(help="Replay a case file from `tenfold sim shrink` instead of a seed.")
+    ] = None,
+    bug: Bug = "",
+    page: Annotated[
+        Path | None,
+        typer.Option(help="Write an HTML page that steps through the run's messages, terms and logs to this file."),
+    ] = None,
+) -> int:
+    """Simulate a cluster under faults and check its invariants.
+
+    The simulation runs in one process and in simulated time. The same seed always gives the same run.
+
+    The exit code is 0 if all seeds pass, 1 for a violation, 2 if a verdict is unknown or a fault in --faults never ran,
+    3 if the cluster did not recover, and 4 if the simulator crashed.
+    """
+    from tenfold.chaos.selftest.sim import case as cases
+    from tenfold.chaos.selftest.sim.commands.report import RunReport
+    from tenfold.chaos.selftest.sim.jobs import run_cases
+
+    if page is not None and (seeds or budget):
+        raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
+    if case is not None:
+        _reject_options_with_case(context)
+        to_run: Iterable[Case] = [cases.read(case)]
+    else:
+        cases.check_bug_name(bug)  # check now, because in a worker it would crash every seed
+        all_options = (
+            _build_options(
+                number,
+                minutes=minutes,
+                faults=faults,
+                workload=workload,
+                nodes=nodes,
+                shards=data_shards,
+                clients=clients,
+            )
+            for number in parse_seeds(seed, seeds, endless=bool(budget))
+        )
+        to_run = (cases.Case(options, bug) for options in all_options)
+    requested_faults = _fault_names(faults)
+    run_report = RunReport(str(case) if case is not None else "", quiet=bool(budget), requested_faults=requested_faults)
+    budget_s = parse_duration(budget, "for") if budget else None
+    if page is None:
+        run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report.add)
+    else:
+        _run_with_page(next(iter(to_run)), page, run_report)
+    output.result(run_report.document() | ({"page": str(page)} if page else {}), run_report.summary())
+    not_run = run_report.faults_not_run()
+    if not_run and run_report.worst_verdict() == "unknown":  # A failure ends a run before its later faults.
+        note(
+            f"error: requested faults never ran: {', '.join(map(standard_fault_name, not_run))}; "
+            "raise --minutes or run more --seeds"
+        )
+    return run_report.exit_code()
+
+
+def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
+    """Run and record one case in this process, add its result to `run_report`, and write its page to `path`."""
+    from tenfold.chaos.selftest.sim.case import check_writable
+    from tenfold.chaos.selftest.sim.replay.page import write_page
+    from tenfold.chaos.selftest.sim.replay.recorder import Recorder
+
+    check_writable(path, "page")
+    recorder = Recorder()
+    result = case.run(recorder.run)
+    run_report.add(case, result)
+    write_page(path, case, result, recorder, run_report.command_for(case))
+    note(f"wrote {path}; open it in a browser")
+
+
+@command(app)
+def shrink(
+    output: Output,
+    seed: Annotated[int, typer.Argument(help="The seed that fails.", min=0)],
+    minutes: Minutes = 2.0,
+    faults: Faults = "",
+    workload: Workload = "kv",
+    nodes: Nodes = 0,
+    data_shards: Shards = 0,
+    clients: Clients = CLIENTS,
+    out: Annotated[
+        Path | None, typer.Option(help="Write the case to this file. Default: build/sim/case-SEED.json.")
+    ] = None,
+    tries: Annotated[int, typer.Option(help="Run at most this many simulations.", min=1)] = 400,
+    bug: Bug = "",
+) -> None:
+    """Reduce a failing seed to a minimal case.
+
+    The command removes faults, clients and time for as long as the run fails in the same way. It writes a case file for
+    `tenfold sim run --case`. Pass the same options as for the failing run. The exit code is 64 if the seed passes.
+    """
+    from tenfold.chaos.selftest.sim import case as cases
+    from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
+
+    options = _build_options(
+        seed, minutes=minutes, faults=faults, workload=workload, nodes=nodes, shards=data_shards, clients=clients
+    )
+    path = out or Path("build/sim") / f"case-{seed}.json"
+    cases.check_writable(path)  # before the search, whose result would be lost
+    shrinker = Shrinker(cases.Case(options, bug), note, tries)
+    try:
+        smallest = shrinker.run()
+    except NothingToShrink:
+        fail(Exit.USAGE, f"seed {seed} passes, so there is nothing to shrink")
+    cases.write(smallest, path)
+    output.result(cases.to_document(smallest, path, shrinker.tries), cases.format_case(smallest, path))
+
+
+def _reject_options_with_case(context: typer.Context) -> None:
+    """Raise InvalidArgument if the command line has an option that the case file would override.
+
+    An option counts whenever the user typed it, even with its default value.
+    """
+    conflicting: list[str] = []
+    for parameter in context.command.params:
+        source = context.get_parameter_source(parameter.name or "")
+        is_on_command_line = source is not None and source.name == "COMMANDLINE"
+        if is_on_command_line and parameter.name not in OPTIONS_ALLOWED_WITH_CASE:
+            conflicting.append(parameter.opts[0])
+    if conflicting:
+        raise invalid("case", f"a case file has its own options and cannot be combined with {', '.join(conflicting)}")
+
+
+def parse_seeds(seed: int | None, seeds: str, *, endless: bool) -> Iterable[int]:
+    """Return the seeds to run. Raises InvalidArgument for a bad range, or if both `seed` and `seeds` are given.
+
+    `seeds` is a range such as `1..40`. Without it, the result is `seed` or else a random seed. If `endless`, the
+    following seeds come too, up to `SEEDS_MAX` in all, and the first is printed.
+    """
+    if not seeds:
+        first = seed if seed is not None else secrets.randbelow(SEEDS_MAX)
+        if not endless:
+            return range(first, first + 1)
+        note(f"starting at seed {first}")
+        return range(first, first + SEEDS_MAX)
+    if seed is not None:
+        raise invalid("seeds", "pass either --seed or --seeds")
+    matched = re.fullmatch(r"(\d+)\.\.(\d+)", seeds)
+    if matched is None:
+        raise invalid("seeds", f"{seeds!r} is not a range such as 1..40")
+    first, last = int(matched[1]), int(matched[2])
+    if not first <= last < first + SEEDS_MAX:
+        raise invalid("seeds", f"{seeds} must contain 1 to {SEEDS_MAX} seeds")
+    return range(first, last + 1)
+
+
+def _build_options(
+    seed: int, *, minutes: float, faults: str, workload: str, nodes: int, shards: int, clients: int
+) -> Options:
+    """Validate the command-line options and return the options of one run. Raises InvalidArgument.
+
+    An empty `faults` lets the seed choose the kinds of fault. Likewise, 0 for `nodes` or `shards` lets the seed choose
+    that number.
+    """
+    from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
+    from tenfold.chaos.selftest.sim.run import WORKLOADS, Options
+
+    if workload not in WORKLOADS:
+        raise invalid("workload", f"{workload!r} is not one of {', '.join(WORKLOADS)}")
+    check_minutes(minutes)
+    kinds = expand_groups(_fault_names(faults)) if faults else kinds_for_seed(seed)
+    if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
+        names = ", ".join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))
+        elsewhere = describe_other_commands(unknown[0], SIMULATE)
+        raise invalid("faults", elsewhere or f"{unknown[0]!r} is not one of {names}")
+    if nodes and not NODES_MIN <= nodes <= NODES_MAX:
+        raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {nodes}; use 0 to let the seed decide")
+    return Options(
+        seed,
+        duration_s=minutes * 60,
+        nodes=nodes,
+        shards=shards,
+        clients=clients,
+        kinds=kinds,
+        workload=workload,
+    )
+
+
+def _fault_names(faults: str) -> list[str]:
+    """Split a `--faults` value, and translate each name to the one that schedules store: `cut` for `partition`."""
+    from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
+
+    stored_names = {standard_fault_name(kind): kind for kind in ALL_KINDS}
+    return [stored_names.get(name, name) for name in faults.split(",")] if faults else []
+
+
+def check_minutes(minutes: float) -> None:
+    """Raise InvalidArgument if `--minutes` is out of range."""
+    if not MINUTES_MIN <= minutes <= MINUTES_MAX:
+        raise invalid("minutes", f"must be {MINUTES_MIN:g} to {MINUTES_MAX:g}, not {minutes:g}")
+
+
+def _until_budget_is_spent(cases: Iterable[Case], budget_s: float | None) -> Iterator[Case]:
+    """Yield cases until `budget_s` of real time has passed, but at least one. With None, yield all of them."""
+    started = time.monotonic()
+    for case in cases:
+        yield case
+        if budget_s is not None and time.monotonic() - started >= budget_s:
+            return

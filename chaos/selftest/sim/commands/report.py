@@ -1,0 +1,158 @@
+"""The output of `tenfold sim run`: progress, the details of each failing seed, and the overall verdict.
+
+A seed is one simulated run, named after the random seed that determines it. A case holds the options of such a run and,
+if it was saved to a file, the outcome that it is expected to have. The transcript is the log of a run's events, and
+the trace hash is a digest of the run, which is equal only if two runs behaved identically.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Sequence
+
+import msgspec
+
+from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
+from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
+from tenfold.chaos.selftest.sim.run import SeedResult
+from tenfold.client.cli.output import Exit, note
+
+TAIL_LINES = 60
+"""How many of the last lines of its transcript are printed for a failing seed."""
+REASON_LINES = 60
+"""How many of the first lines of its reasons are printed for a failing seed."""
+SUMMARY_INTERVAL_S = 60.0
+
+SEED_FIELDS = (
+    "seed",
+    "verdict",
+    "trace_hash",
+    "operations",
+    "faults",
+    "virtual_s",
+    "wall_s",
+    "unknown",
+    "reasons",
+)
+"""The fields of each `SeedResult` that `--json` prints."""
+
+EXIT_CODES = {
+    "crash": Exit.CRASH,
+    "violation": Exit.FAILED,
+    "never-converged": Exit.NEVER_HEALED,
+    "unknown": Exit.UNKNOWN,
+    "ok": Exit.OK,
+}
+"""The exit code of each verdict, worst first."""
+
+
+class RunReport:
+    """Collects and prints the results of seeds.
+
+    `case_file` is the file being replayed, if any. With `quiet`, passing seeds are only summarised once a minute.
+    `requested_faults` are the kinds of faults, and the groups of kinds, that `--faults` names.
+    """
+
+    def __init__(self, case_file: str = "", *, quiet: bool = False, requested_faults: Sequence[str] = ()) -> None:
+        self._requested_faults = requested_faults
+        self.results: list[SeedResult] = []
+        self._case_file = case_file
+        self._quiet = quiet
+        self._started = time.monotonic()
+        self._last_summary = self._started
+
+    def add(self, case: Case, result: SeedResult) -> None:
+        """Record one result and print it to stderr, with a remark if the case expected another outcome."""
+        self.results.append(msgspec.structs.replace(result, tail=[]))  # A tail is large and is printed only once.
+        self._print_progress(result)
+        if result.verdict != "ok":
+            self._print_failure(case, result)
+        if case.expected is not None:
+            _print_deviation(case.expected, result)
+
+    def _print_progress(self, result: SeedResult) -> None:
+        """Print one line for the seed. In quiet mode, a passing seed prints only the summary, and only if it is due."""
+        if not self._quiet or result.verdict != "ok":
+            note(
+                f"seed {result.seed}: {result.verdict}, {result.operations} operations, {result.faults} faults, "
+                f"{result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
+            )
+        elif time.monotonic() - self._last_summary >= SUMMARY_INTERVAL_S:
+            self._last_summary = time.monotonic()
+            note(f"{(self._last_summary - self._started) / 60:.0f} min: {self.summary()}")
+
+    def _print_failure(self, case: Case, result: SeedResult) -> None:
+        """Print the end of the transcript, the reasons, and the command that repeats the run."""
+        for line in _split_lines(result.tail)[-TAIL_LINES:] + _split_lines(result.reasons)[:REASON_LINES]:
+            note(f"  {line}")
+        note(f"  reproduce with: {self.command_for(case)}")
+
+    def command_for(self, case: Case) -> str:
+        """Return the command that repeats a run."""
+        return f"tenfold sim run --case {self._case_file}" if self._case_file else reproduce_command(case)
+
+    def document(self) -> JsonObject:
+        """Return the `--json` output."""
+        fields: JsonObject = {
+            "verdict": self.worst_verdict(),
+            "seeds": [{name: getattr(result, name) for name in SEED_FIELDS} for result in self.results],
+            "ratio": self._speedup(),
+        }
+        if len(self.results) == 1:
+            fields["trace_hash"] = self.results[0].trace_hash
+        if not_run := self.faults_not_run():
+            fields["faults_not_run"] = not_run
+        return fields
+
+    def faults_not_run(self) -> list[str]:
+        """Return the requested faults that no seed injected.
+
+        A requested group counts as injected if any one of its kinds was, because seeds choose among them at random.
+        """
+        injected = {kind for result in self.results for kind in result.fault_kinds}
+        requested = (name for name in dict.fromkeys(self._requested_faults) if name != "none")
+        return [name for name in requested if injected.isdisjoint(expand_groups([name]))]
+
+    def worst_verdict(self) -> str:
+        """Return the worst verdict of all seeds. A requested fault that never ran counts as "unknown"."""
+        verdicts = {result.verdict for result in self.results}
+        if self.faults_not_run():
+            verdicts.add("unknown")
+        return next(name for name in EXIT_CODES if name in verdicts)
+
+    def exit_code(self) -> int:
+        """Return the exit code of the worst verdict."""
+        return int(EXIT_CODES[self.worst_verdict()])
+
+    def summary(self) -> str:
+        """Return one line with the overall verdict and the totals."""
+        results = self.results
+        counts = Counter(result.verdict for result in results)
+        failing = [name for name in EXIT_CODES if name != "ok" and counts[name]]
+        failures = "".join(f", {counts[name]} {name}" for name in failing)
+        operations = sum(result.operations for result in results)
+        faults = sum(result.faults for result in results)
+        virtual_s = sum(result.virtual_s for result in results)
+        hours = f"{virtual_s / 3600:.1f} virtual hours, " if virtual_s >= 3600 else ""
+        return (
+            f"{self.worst_verdict()}: {counts['ok']} of {len(results)} seeds ok{failures}; "
+            f"{hours}{operations} operations, {faults} faults; {self._speedup():g} times real time"
+        )
+
+    def _speedup(self) -> float:
+        """Return the simulated seconds per real second of one process."""
+        wall_s = sum(result.wall_s for result in self.results)
+        return round(sum(result.virtual_s for result in self.results) / wall_s, 1) if wall_s else 0.0
+
+
+def _print_deviation(expected: ExpectedOutcome, result: SeedResult) -> None:
+    """Print a remark if the verdict or the trace differs from the one that the case file records."""
+    if expected.verdict != result.verdict:
+        note(f"  the case expects {expected.verdict}: {expected.reason}")
+    elif expected.trace_hash != result.trace_hash:
+        note("  the verdict is as expected, but the trace differs: the code has changed since the case was written")
+
+
+def _split_lines(texts: list[str]) -> list[str]:
+    return [line for text in texts for line in text.splitlines()]

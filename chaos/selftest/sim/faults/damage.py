@@ -1,0 +1,229 @@
+"""Faults that destroy data on disk, within a budget: only a minority of each shard's replicas is damaged at a time.
+
+A node counts as damaged from the moment of the fault, whether or not it has noticed. It is repaired once it has
+restarted and again holds every replica that the shard map and the voters' configurations expect of it.
+The shard map is the cluster's record of which node holds which replica. Blob files hold the data of S3-style objects,
+and are copied between nodes outside the Raft log.
+
+The end of the log is never damaged. After a power cut, damage there would look like a torn write, which
+recovery discards. The settled bytes of a log file are those before that end, which may be damaged.
+
+Each handler returns a description of the damage, or "" if it did none; see `toolkit.py`.
+
+`fault.draws` are three random numbers in [0, 1). The first selects the node, the second whether it is crashed after the
+damage, and the third how. `fault.for_s` is how long it then stays down. An incarnation is one run of a node's process.
+A sidecar is a service that runs beside a node and replicates its own data, such as a Postgres server.
+"""
+
+from __future__ import annotations
+
+import random
+
+from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
+from tenfold.chaos.selftest.sim.faults.schedule import Fault
+from tenfold.chaos.selftest.sim.faults.toolkit import FaultToolkit, NoTarget, pick, rng_for
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.disk import LOG_PREFIX
+from tenfold.node.replication.replica import Replica
+
+BLOCK_BYTES = (64, 512, 4096)
+"""The block sizes from which `lose_log_write` chooses."""
+BLOB_SHARE = 0.7
+"""How often a bit flip hits the blob files instead of the log, if the node has any."""
+CRASH_SHARE = 0.6
+"""How often a running node is crashed right after the damage."""
+POWER_CUT_SHARE = 0.5
+"""The share of those crashes that are power cuts instead of kills."""
+
+# -- the budget --------------------------------------------------------------------------------------------------------
+
+
+def unmark_repaired_nodes(cluster: SimCluster) -> None:
+    """Stop counting the nodes that have been repaired as damaged."""
+    for name, host in cluster.hosts.items():
+        if host.damaged_incarnation is not None and _is_repaired(cluster, name, host):
+            host.damaged_incarnation = None
+            cluster.oracles.damaged_hosts.remove(name)
+            cluster.transcript.note(name, "is whole again")
+
+
+def damaged_nodes(cluster: SimCluster) -> set[str]:
+    """Return the nodes that are marked as damaged or lost for good. Call `unmark_repaired_nodes` first."""
+    damaged = {name for name, host in cluster.hosts.items() if host.damaged_incarnation is not None}
+    return {*cluster.lost_nodes, *damaged}
+
+
+def _is_repaired(cluster: SimCluster, name: str, host: Host) -> bool:
+    """Return whether a damaged node has restarted and everything that it lost has been copied again."""
+    node = host.node
+    if node is None or host.damaged_incarnation is None or host.incarnation <= host.damaged_incarnation:
+        return False
+    # The node has a corrupt replica, has not rejoined after losing its data, or has a sidecar that still copies data.
+    if node.shards.quarantined or node.shards.lost or host.is_catching_up():
+        return False
+    copies = _intact_blob_copies(cluster)
+    # A blob with one copy is still being repaired. A blob with none was deleted.
+    if any(len(copies.get(path, ())) == 1 for path in host.blobs_at_damage):
+        return False
+    return all(
+        _has_expected_replica(cluster, name, shard, node.shards.replicas.get(shard))
+        for shard in range(cluster.shards + 1)
+    )
+
+
+def _has_expected_replica(cluster: SimCluster, name: str, shard: int, replica: Replica | None) -> bool:
+    """Return whether the node's replica, or its absence, is what the map and all active configurations expect.
+
+    `replica` is None if the node holds no replica of the shard. A replica that the map assigns to the node must also
+    be a voter in its own configuration.
+    """
+    assigned = {row.id for row in cluster.shard_placement(shard).replicas if row.node == name}
+    expected = set(assigned)
+    for voters in cluster.voters_in_force(shard):
+        expected.update(replica_id for replica_id, node in voters.items() if node == name)
+    if replica is None:
+        return not expected
+    if any(replica_id != replica.core.replica for replica_id in expected):
+        return False
+    return all(replica.core.configuration.votes(replica_id) for replica_id in assigned)
+
+
+def can_damage(cluster: SimCluster, candidate: str) -> bool:
+    """Return whether damaging `candidate` too leaves every majority intact, before and after any move in progress.
+
+    If more than one node would be damaged, every blob file must also have an intact copy on another node. The
+    voters of each sidecar must keep their majority too. Nodes that have been repaired are unmarked first.
+    """
+    unmark_repaired_nodes(cluster)
+    damaged = {*damaged_nodes(cluster), candidate}
+    if len(damaged) > 1 and any(holders <= damaged for holders in _intact_blob_copies(cluster).values()):
+        return False
+    for host in cluster.hosts.values():
+        voters = host.sidecar_voters()
+        if voters and 2 * len(voters & damaged) >= len(voters):
+            return False
+    healthy = set(cluster.hosts) - damaged
+    groups = (group for shard in range(cluster.shards + 1) for group in cluster.voter_groups(shard))
+    return all(group.has_majority_in(healthy) for group in groups)
+
+
+def _intact_blob_copies(cluster: SimCluster) -> dict[str, set[str]]:
+    """Return the nodes that hold an intact copy of each blob file."""
+    copies: dict[str, set[str]] = {}
+    for name, host in cluster.hosts.items():
+        for path in set(host.storage.blob_paths()) - host.storage.corrupted_blobs:
+            copies.setdefault(path, set()).add(name)
+    return copies
+
+
+def _pick_victim(toolkit: FaultToolkit, fault: Fault) -> Host:
+    """Choose a node that the budget allows to be damaged. Raises NoTarget if there is none."""
+    candidates = [name for name in toolkit.cluster.hosts if can_damage(toolkit.cluster, name)]
+    return toolkit.host(pick(candidates, fault.draws[0]))
+
+
+def _mark_damaged(toolkit: FaultToolkit, host: Host) -> None:
+    """Count the host against the budget, and tell the invariant checks that it may report corrupt replicas."""
+    host.damaged_incarnation = host.incarnation
+    host.blobs_at_damage = host.storage.blob_paths()
+    toolkit.cluster.oracles.damaged_hosts.add(host.name)
+
+
+# -- the faults --------------------------------------------------------------------------------------------------------
+
+
+def flip_data_bit(toolkit: FaultToolkit, fault: Fault) -> str:
+    """Flip one bit of the log, or one bit of every blob file."""
+    host = _pick_victim(toolkit, fault)
+    rng = rng_for(fault)
+    if (blobs := host.storage.blob_paths()) and rng.random() < BLOB_SHARE:
+        for path in blobs:
+            host.storage.disk.flip(path, rng.randrange(8 * len(host.storage.disk.names[path].data)))
+        host.storage.corrupted_blobs.update(blobs)
+        return _finish_damage(toolkit, fault, host, f"a bit of each of {len(blobs)} files is flipped")
+    path, offset = _pick_log_offset(host, rng, size=1)
+    return _flip_bit(toolkit, fault, host, path, 8 * offset + rng.randrange(8))
+
+
+def flip_metadata_bit(toolkit: FaultToolkit, fault: Fault) -> str:
+    """Flip one bit of one of the small checksummed files in the top directory, such as the cached shard map.
+
+    Nothing is done if there is no such file, or if the chosen node has never served.
+    """
+    host = _pick_victim(toolkit, fault)
+    rng = rng_for(fault)
+    names = host.storage.disk.names
+    paths = [path for path in sorted(names) if "/" not in path and names[path].data]
+    if not paths or not host.has_served:
+        return ""
+    path = rng.choice(paths)
+    return _flip_bit(toolkit, fault, host, path, rng.randrange(8 * len(names[path].data)))
+
+
+def _flip_bit(toolkit: FaultToolkit, fault: Fault, host: Host, path: str, bit: int) -> str:
+    """Flip one bit of a file, mark the host as damaged, usually crash it, and return a description."""
+    host.storage.disk.flip(path, bit)
+    return _finish_damage(toolkit, fault, host, f"bit {bit} of {path} is flipped")
+
+
+def lose_log_write(toolkit: FaultToolkit, fault: Fault) -> str:
+    """Zero the end of a block of the log, as if its last write had never reached the disk.
+
+    Nothing is done if the block reaches into the part of the log that a power cut could still tear, or if those bytes
+    are zeros already.
+    """
+    host = _pick_victim(toolkit, fault)
+    rng = rng_for(fault)
+    size = rng.choice(BLOCK_BYTES)
+    path, offset = _pick_log_offset(host, rng, size)
+    block_start = offset - offset % size
+    block_end = block_start + size
+    lost_from = block_start + rng.randrange(size)
+    if block_end > host.storage.settled_bytes(path):
+        return ""
+    has_changed = host.storage.zero_range(path, lost_from, block_end)
+    if not has_changed:
+        return ""
+    return _finish_damage(toolkit, fault, host, f"bytes {lost_from} to {block_end} of {path} were never written")
+
+
+def _pick_log_offset(host: Host, rng: random.Random, size: int) -> tuple[str, int]:
+    """Choose a log file and an offset with `size` bytes that may be damaged. Raises NoTarget if there is none."""
+    storage = host.storage
+    paths = [
+        path
+        for path in sorted(storage.disk.names)
+        if path.startswith(LOG_PREFIX) and storage.settled_bytes(path) >= size
+    ]
+    if not paths:
+        raise NoTarget
+    path = rng.choice(paths)
+    return path, rng.randrange(storage.settled_bytes(path) - size + 1)
+
+
+def _finish_damage(toolkit: FaultToolkit, fault: Fault, host: Host, description: str) -> str:
+    """Mark the host as damaged, and usually crash it so that it finds the damage now instead of at its next start.
+
+    Return `description`, extended with the host's name and any crash.
+    """
+    _mark_damaged(toolkit, host)
+    if host.process is not None and fault.draws[1] < CRASH_SHARE:
+        how = Termination.POWER if fault.draws[2] < POWER_CUT_SHARE else Termination.KILL
+        description += f"; {toolkit.crash(host.name, how, fault.for_s)}"
+    return f"{host.name}: {description}"
+
+
+def wipe_disk(toolkit: FaultToolkit, fault: Fault) -> str:
+    """Cut a node's power and replace its disk with an empty one. Nothing is done if the node has never served.
+
+    The node's configuration file still says that it has served before, so it can tell that it has lost its data.
+    """
+    host = _pick_victim(toolkit, fault)
+    if not host.has_served:
+        return ""
+    crash_description = "while it is down"
+    if host.process is not None:
+        crash_description = toolkit.crash(host.name, Termination.POWER, fault.for_s)
+    _mark_damaged(toolkit, host)
+    host.storage.wipe()
+    return f"the disk of {host.name} is wiped; {crash_description}"

@@ -1,0 +1,241 @@
+"""The fault schedule of a run: plain data, drawn from the seed before the run starts.
+
+A fault names its kind and carries its own random draws. Its target is chosen only when it is due, from the state of
+the cluster at that moment. Removing one fault therefore changes no other, which makes schedules shrinkable: a
+failing run can be reduced to the few faults that it needs.
+
+Each seed has a profile, which favours a few related kinds of faults (see `profiles.py`), and a mix, which is the set
+of kinds that may occur at all.
+
+To add a kind of fault, add a row here and a handler to `nemesis.HANDLERS`. The names of the kinds are stored in
+the case files that save a run, so they do not change. Each handler describes what its kind does.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+from types import MappingProxyType
+from typing import NamedTuple
+
+from tenfold.chaos.selftest.sim.faults.profiles import MIXED_SEEDS_PER_CYCLE, PROFILES, profile_for_seed
+
+
+class FaultKind(NamedTuple):
+    """A kind of fault, and its relative frequency."""
+
+    name: str
+    weight: float
+    duration_range_s: tuple[float, float]
+    """The range of how long the fault lasts, or how long a node stays down. It is (0, 0) if the handler needs none."""
+
+
+COMMON_KINDS = (
+    FaultKind("kill", 3.0, (0.05, 3.0)),
+    FaultKind("kill-leader", 3.0, (0.05, 3.0)),
+    FaultKind("power", 2.0, (0.05, 4.0)),
+    FaultKind("power-all", 0.5, (0.05, 1.0)),
+    FaultKind("stop", 2.0, (0.05, 1.0)),
+    FaultKind("pause", 2.0, (0.02, 5.0)),
+    FaultKind("pause-leader", 2.0, (0.02, 5.0)),
+    FaultKind("cut", 2.0, (0.1, 8.0)),
+    FaultKind("isolate", 1.5, (0.1, 8.0)),
+    FaultKind("deafen", 1.0, (0.1, 6.0)),
+    FaultKind("split", 1.0, (0.5, 6.0)),
+    FaultKind("client-cut", 1.0, (0.1, 4.0)),
+    FaultKind("reset", 3.0, (0.0, 0.0)),
+    FaultKind("linger", 2.0, (0.01, 2.0)),
+    FaultKind("clog", 1.5, (0.3, 5.0)),
+    FaultKind("slow-link", 1.5, (0.2, 5.0)),
+    FaultKind("slow-disk", 1.5, (0.2, 5.0)),
+    FaultKind("stall-disk", 1.5, (0.05, 4.0)),
+    FaultKind("stall-state", 1.0, (0.1, 3.0)),
+    FaultKind("full-disk", 0.7, (0.2, 3.0)),
+    FaultKind("failed-sync", 0.5, (0.05, 2.0)),
+    FaultKind("unreadable", 0.5, (0.05, 2.0)),
+    FaultKind("clock-jump", 0.5, (0.0, 0.0)),
+    FaultKind("clock-rate", 1.0, (0.0, 0.0)),
+    FaultKind("move", 0.7, (0.05, 2.0)),
+    FaultKind("at-election", 1.0, (0.05, 3.0)),
+    FaultKind("at-vote", 0.7, (0.05, 3.0)),
+    FaultKind("at-commit", 0.7, (0.05, 3.0)),
+    FaultKind("at-flush", 0.5, (0.05, 2.0)),
+    FaultKind("at-sync", 0.7, (0.05, 1.0)),
+    FaultKind("at-roll", 0.5, (0.05, 2.0)),
+    FaultKind("at-snapshot", 0.7, (0.05, 2.0)),
+    FaultKind("hunt", 0.4, (1.0, 6.0)),
+    FaultKind("seesaw", 0.4, (2.0, 8.0)),
+    FaultKind("strand", 1.0, (0.1, 5.0)),
+    FaultKind("old-leader", 0.7, (0.5, 6.0)),
+    FaultKind("slow-answers", 0.7, (0.1, 4.0)),
+    FaultKind("rival", 0.7, (0.6, 3.0)),
+    FaultKind("old-word", 0.7, (0.0, 0.0)),
+    FaultKind("client-away", 0.5, (0.0, 0.0)),
+    FaultKind("laggard", 0.7, (0.3, 2.5)),
+    FaultKind("lost-answers", 0.7, (0.5, 4.0)),
+)
+DAMAGE_KINDS = (
+    FaultKind("flip", 3.0, (0.05, 2.0)),
+    FaultKind("stale-block", 2.0, (0.05, 2.0)),
+    FaultKind("flip-sealed", 1.0, (0.05, 2.0)),
+    FaultKind("wipe", 2.0, (0.05, 3.0)),
+)
+"""Faults that destroy data; see `damage.py`."""
+MEMBERSHIP_KINDS = (
+    FaultKind("join", 3.0, (0.0, 0.0)),
+    FaultKind("drain", 2.0, (0.0, 0.0)),
+    FaultKind("bury", 1.0, (0.0, 0.0)),
+)
+"""Nodes that join and leave; see `membership.py`. Each operation lasts until it is done."""
+REPLICAS = FaultKind("replicas", 1.0, (0.0, 0.0))
+"""Changes the replication factor. It is in no group, so it runs only if it is named."""
+AT_CHANGE = FaultKind("at-change", 1.0, (0.8, 4.0))
+"""Attacks a shard while its voters change, so it is useful only with membership changes; see `reconfiguration.py`."""
+MOVE_ALL = FaultKind("move-all", 1.0, (0.05, 1.0))
+"""Restarts every node at a new address. It is rare because it ends whatever other faults have built up."""
+
+
+class RareFaults(NamedTuple):
+    """Kinds of faults that are drawn from a separate random stream, at their own pace."""
+
+    kinds: tuple[FaultKind, ...]
+    latest_first_s: float
+    """The latest time at which the first of these faults is due."""
+    mean_pause_s: float
+
+
+FIRST_FAULT_S = 1.0
+FIRST_RARE_FAULT_S_MIN = 2.0
+WEIGHT_FACTORS = (0.0, 0.3, 1.0, 1.0, 3.0)
+"""A run multiplies the weight of each kind by one of these."""
+PAUSE_EXPONENTS = (-0.4, 0.0)
+"""The mean time between faults is 10 to a power in this range: 0.4 to 1 s, before the profile scales it."""
+
+RARE_FAULTS = (
+    RareFaults(MEMBERSHIP_KINDS, latest_first_s=2.0, mean_pause_s=6.0),
+    RareFaults((AT_CHANGE,), latest_first_s=2.0, mean_pause_s=2.0),
+    RareFaults((REPLICAS,), latest_first_s=2.0, mean_pause_s=4.0),
+    RareFaults((MOVE_ALL,), latest_first_s=42.0, mean_pause_s=40.0),
+)
+USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
+GROUPS = MappingProxyType(
+    {
+        "all": (*USUAL_KINDS, *(kind.name for kind in (*DAMAGE_KINDS, *MEMBERSHIP_KINDS, AT_CHANGE))),
+        "usual": USUAL_KINDS,
+        "none": (),
+        "damage": tuple(kind.name for kind in DAMAGE_KINDS),
+        "members": (*(kind.name for kind in MEMBERSHIP_KINDS), AT_CHANGE.name),
+        "prompt": (
+            "kill",
+            "kill-leader",
+            "power",
+            "power-all",
+            "stop",
+            "reset",
+            "full-disk",
+            "failed-sync",
+            "unreadable",
+            "clock-jump",
+            "clock-rate",
+            "move",
+            "move-all",
+            "at-sync",
+            "stall-state",
+        ),
+    }
+)
+"""The groups of kinds that `--faults` accepts. "prompt" has the usual faults that delay no message."""
+NON_DELAYING_KINDS = frozenset({*GROUPS["prompt"], *GROUPS["damage"], *GROUPS["members"]} - {AT_CHANGE.name})
+"""Faults that never delay a message.
+
+The age of stale reads is checked only under these, because a replica measures it from when the leader's
+message arrives, not from when it was sent.
+"""
+MIXES = (("usual",), ("usual", "damage"), ("usual", "members"), ("all",), ("prompt",))
+"""The combinations of groups that seeds use in turn if `--faults` is not given."""
+ALL_KINDS = (*USUAL_KINDS, *GROUPS["damage"], *GROUPS["members"], REPLICAS.name)
+
+
+class Fault(NamedTuple):
+    """One fault, due `at_s` virtual seconds after the start. `draws` are in [0, 1) and choose its target."""
+
+    at_s: float
+    kind: str
+    for_s: float
+    """How long the fault lasts, or how long a node stays down."""
+    draws: tuple[float, float, float]
+
+
+def kinds_for_seed(seed: int) -> tuple[str, ...]:
+    """Return the kinds in the seed's mix. Every profile meets every mix within five cycles of the profiles."""
+    cycle, position = divmod(seed, len(PROFILES) + MIXED_SEEDS_PER_CYCLE)
+    return expand_groups(MIXES[(cycle + position) % len(MIXES)])
+
+
+def expand_groups(names: Iterable[str]) -> tuple[str, ...]:
+    """Replace each group name with its kinds. Other names are kept as they are."""
+    return tuple(kind for name in names for kind in GROUPS.get(name, (name,)))
+
+
+def abbreviate_kinds(kinds: tuple[str, ...]) -> str:
+    """Return a short `--faults` value for these kinds; the inverse of `expand_groups`."""
+    names: list[str] = []
+    covered: set[str] = set()
+    for name, group in GROUPS.items():
+        adds_kinds = not covered.issuperset(group)
+        if adds_kinds and set(group) <= set(kinds):
+            names.append(name)
+            covered.update(group)
+    return ",".join([*names, *(kind for kind in kinds if kind not in covered)]) or "none"
+
+
+def draw_schedule(seed: int, duration_s: float, kinds: tuple[str, ...] = USUAL_KINDS) -> list[Fault]:
+    """Draw the faults of a run, of the given `kinds` only, and return them in order of time.
+
+    The intervals between faults are exponentially distributed, with a mean of roughly half a second to a second.
+
+    The seed's profile weights the kinds, and each weight is then scaled at random, so that a run prefers some kinds and
+    omits others (swarm testing). Membership changes and the other `RARE_FAULTS` are added at their own pace.
+    """
+    rng = random.Random(f"{seed}/faults")
+    profile = profile_for_seed(seed)
+    weights = {
+        kind: profile.weight(kind.name, kind.weight) * rng.choice(WEIGHT_FACTORS)
+        for kind in (*COMMON_KINDS, *DAMAGE_KINDS)
+        if kind.name in kinds
+    }
+    if not any(weights.values()):  # The profile and the factors have omitted every requested kind.
+        weights = {kind: kind.weight for kind in weights}
+    mean_pause_s = profile.pause_factor * 10 ** rng.uniform(*PAUSE_EXPONENTS)
+    faults = _draw_faults(rng, weights, FIRST_FAULT_S, mean_pause_s, duration_s)
+    for rare in RARE_FAULTS:
+        faults += _draw_rare_faults(seed, rare, kinds, duration_s)
+    return sorted(faults)
+
+
+def _draw_rare_faults(seed: int, rare: RareFaults, kinds: tuple[str, ...], duration_s: float) -> list[Fault]:
+    """Draw the faults of `rare` that are among `kinds`, from a random stream that is named after its first kind."""
+    weights = {kind: kind.weight for kind in rare.kinds if kind.name in kinds}
+    rng = random.Random(f"{seed}/{rare.kinds[0].name}")
+    first_at_s = rng.uniform(FIRST_RARE_FAULT_S_MIN, rare.latest_first_s)
+    return _draw_faults(rng, weights, first_at_s, rare.mean_pause_s, duration_s)
+
+
+def _draw_faults(
+    rng: random.Random, weights: dict[FaultKind, float], at_s: float, mean_pause_s: float, duration_s: float
+) -> list[Fault]:
+    """Draw faults that are due from the time `at_s` until the end of the run, which is at `duration_s`.
+
+    Each kind is chosen by its weight, and each fault lasts a log-uniform time within the range of its kind.
+    """
+    faults: list[Fault] = []
+    while weights and at_s < duration_s:
+        kind = rng.choices(list(weights), list(weights.values()))[0]
+        low, high = kind.duration_range_s
+        for_s = 0.0  # for a kind without a duration
+        if low > 0:
+            for_s = low * (high / low) ** rng.random()
+        draws = (rng.random(), rng.random(), rng.random())
+        faults.append(Fault(round(at_s, 6), kind.name, round(for_s, 6), draws))
+        at_s += mean_pause_s * rng.expovariate(1.0)
+    return faults

@@ -1,0 +1,127 @@
+"""Runs cases one at a time or in parallel worker processes, and reports the results in the order of the cases.
+
+A case holds the seed and the options of one simulated run.
+
+A worker is `python -m tenfold.chaos.selftest.sim.jobs`. It reads one JSON case per line from stdin and writes one JSON
+result per line to stdout. It exits when stdin closes, so it outlives its parent by at most one case.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from tenfold.chaos.selftest.sim.case import Case
+from tenfold.chaos.selftest.sim.run import SeedResult
+
+WORKER_COMMAND = (sys.executable, "-m", "tenfold.chaos.selftest.sim.jobs")
+LINE_BYTES_MAX = 64 * 1024 * 1024
+
+ResultHandler = Callable[[Case, SeedResult], None]
+
+
+def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler) -> None:
+    """Run the cases, calling `on_result` for each as soon as all earlier ones have been reported.
+
+    `jobs` is the number of worker processes. With one job, the cases run in this process instead.
+
+    A case is taken from the iterator only when it can start immediately, so the iterator may end on a time limit.
+    """
+    if jobs > 1:
+        asyncio.run(_run_in_parallel(cases, jobs, on_result))
+        return
+    for case in cases:
+        on_result(case, case.run())
+
+
+def run_in_worker(case: Case) -> SeedResult:
+    """Run one case in a new worker and wait for it. Raises CalledProcessError if the worker dies."""
+    line = msgspec.json.encode(case) + b"\n"
+    output = subprocess.run(WORKER_COMMAND, input=line, stdout=subprocess.PIPE, check=True).stdout
+    return msgspec.json.decode(output, type=SeedResult)
+
+
+class _OrderedQueue:
+    """Hands out numbered cases, and buffers results so that they are reported in order."""
+
+    def __init__(self, cases: Iterator[Case], on_result: ResultHandler) -> None:
+        self._cases = enumerate(cases)
+        self._on_result = on_result
+        self._finished: dict[int, tuple[Case, SeedResult]] = {}
+        self._next_to_report = 0
+
+    def take(self) -> tuple[int, Case] | None:
+        """Return the next case with its number, or None if there are no more."""
+        return next(self._cases, None)
+
+    def put(self, number: int, case: Case, result: SeedResult) -> None:
+        """Store a result, and report every result that no earlier case is holding up."""
+        self._finished[number] = (case, result)
+        while self._next_to_report in self._finished:
+            self._on_result(*self._finished.pop(self._next_to_report))
+            self._next_to_report += 1
+
+
+async def _run_in_parallel(cases: Iterator[Case], jobs: int, on_result: ResultHandler) -> None:
+    queue = _OrderedQueue(cases, on_result)
+    await asyncio.gather(*(_feed_worker(queue) for _ in range(jobs)))
+
+
+async def _feed_worker(queue: _OrderedQueue) -> None:
+    """Feed cases to one worker until none are left. A worker that dies is replaced, and its case counts as a crash."""
+    process: asyncio.subprocess.Process | None = None
+    try:
+        while (job := queue.take()) is not None:
+            number, case = job
+            if process is None:
+                process = await _start_worker()
+            assert process.stdin is not None and process.stdout is not None
+            process.stdin.write(msgspec.json.encode(case) + b"\n")
+            line = await process.stdout.readline()
+            if line.endswith(b"\n"):
+                queue.put(number, case, msgspec.json.decode(line, type=SeedResult))
+            else:  # The output ended without a whole result, so the worker has died.
+                code = await process.wait()
+                process = None
+                reason = f"the worker process exited with code {code}"
+                queue.put(number, case, _crash_result(case, reason))
+    finally:
+        # A worker has nothing to save. It is idle now, or runs a case whose result nobody awaits any more.
+        if process is not None:
+            if process.returncode is None:
+                process.kill()
+            await process.wait()
+
+
+def _crash_result(case: Case, reason: str) -> SeedResult:
+    """Return the result of a case whose worker died before it could report anything."""
+    return SeedResult(
+        case.options.seed, "crash", trace_hash="", operations=0, faults=0, virtual_s=0.0, wall_s=0.0, reasons=[reason]
+    )
+
+
+async def _start_worker() -> asyncio.subprocess.Process:
+    pipe = asyncio.subprocess.PIPE
+    return await asyncio.create_subprocess_exec(*WORKER_COMMAND, stdin=pipe, stdout=pipe, limit=LINE_BYTES_MAX)
+
+
+def main() -> None:
+    """Run as a worker: answer each case on stdin with its result on stdout, until stdin closes."""
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Exit on Ctrl-C without printing a traceback.
+    with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as results:
+        # Send any other output to stderr, so that it cannot corrupt the results.
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+        for line in sys.stdin.buffer:
+            case = msgspec.json.decode(line, type=Case)
+            results.write(msgspec.json.encode(case.run()) + b"\n")
+            results.flush()
+
+
+if __name__ == "__main__":
+    main()

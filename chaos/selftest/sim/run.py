@@ -1,0 +1,387 @@
+"""Runs one simulation of a cluster, from drawing its parameters from a random seed to its verdict.
+
+A run has two phases. While faults are injected, only safety is checked. Then liveness is checked: a random minimal
+quorum is healed and must converge while the other nodes stay down, and after that all nodes must converge. Finally
+every key is read once more and the history is checked.
+
+The workload is the traffic of the simulated clients, and the history is the record of their operations, which checkers
+examine. Oracles check invariants on the internal state of the nodes. The nemesis injects the faults. The transcript is
+the log of a run's events, and the trace hash is a digest of the run, which is equal only if two runs behaved
+identically. The limits are the cluster's tunable sizes and timeouts. All times are simulated, except for `wall_s`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+import traceback
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
+from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
+from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
+from tenfold.chaos.selftest.sim.faults.profiles import profile_for_seed
+from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, Fault, draw_schedule
+from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
+from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
+from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.sim.workloads.combined import WORKLOAD_CLASSES, CombinedWorkload
+from tenfold.cluster.limits import DEFAULT
+
+CHECK_INTERVAL_S = 0.1
+THOROUGH_CHECK_EVERY = 20
+"""One in this many oracle checks also compares digests and runs `check_invariants`."""
+HISTORY_CHECK_EVERY = 40
+"""One in this many oracle checks also checks the history so far."""
+CONVERGE_TIMEOUT_S = 60.0
+SETTLE_POLL_S = 0.02
+WORKLOAD_TIMEOUT_S = 120.0
+"""How long the workload may take to start, to stop, or to make its final reads."""
+NODE_COUNTS = (3, 3, 5)
+"""A seed draws one of these. Repeated entries are more likely."""
+SHARD_COUNTS = (1, 2, 3)
+REPLICATION_FACTOR = 3
+SHUFFLED_CALLBACKS_SHARE = 0.85
+"""The share of seeds that run callbacks in random order. The others keep asyncio's order."""
+
+T = TypeVar("T")
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The parameters of a run, as stored in the case files that save a run.
+
+    Faults are injected for `duration_s`. `kinds` are the kinds of faults that may be drawn. `schedule`, if set,
+    replaces the faults drawn from the seed.
+    """
+
+    seed: int
+    duration_s: float = 60.0
+    nodes: int = 0  # 0: drawn from the seed
+    shards: int = 0  # 0: drawn from the seed
+    clients: int = CLIENTS
+    rate_per_s: int = 0  # 0: the workload's default
+    kinds: tuple[str, ...] = USUAL_KINDS
+    schedule: tuple[Fault, ...] | None = None
+    shipped_limits: bool = False  # use the production defaults instead of drawing limits
+    workload: str = "kv"  # a key of WORKLOADS
+
+
+WORKLOADS: Mapping[str, type[SimulatedWorkload] | type[CombinedWorkload]] = MappingProxyType(
+    {**WORKLOAD_CLASSES, "all": CombinedWorkload}
+)
+
+
+class SeedResult(msgspec.Struct):
+    """The outcome of a run.
+
+    `verdict` is "ok", "violation", "unknown" if the checkers could not decide, "never-converged", or "crash" if the
+    simulation or a checker raised an exception. The field `unknown` counts the operations whose outcome is unknown, and
+    `applied` the log entries applied by all replicas together. `tail` holds the last lines of the transcript if the run
+    failed. `faults` counts the injected faults, and `fault_kinds` lists their kinds.
+    """
+
+    seed: int
+    verdict: str
+    trace_hash: str
+    operations: int
+    faults: int
+    virtual_s: float
+    wall_s: float
+    unknown: int = 0
+    applied: int = 0
+    elections: int = 0
+    reasons: list[str] = []
+    tail: list[str] = []
+    fault_kinds: list[str] = []
+
+
+class _Assessment(NamedTuple):
+    """A verdict as in `SeedResult`, its reasons, and the number of operations whose outcome is unknown."""
+
+    verdict: str
+    reasons: list[str]
+    unknown_operations: int = 0
+
+
+class NeverConverged(Exception):
+    """The healed nodes did not converge in time."""
+
+
+class ViolationFound(Exception):
+    """Ends a run early because an oracle or a checker has found a violation."""
+
+
+class Run:
+    """One simulation. The constructor draws its parameters, and `execute` runs it."""
+
+    def __init__(self, options: Options) -> None:
+        self.options = options
+        self.rng = random.Random(f"{options.seed}/knobs")
+        profile = profile_for_seed(options.seed)
+        nodes = options.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
+        shards = options.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
+        workload_class = WORKLOADS[options.workload]
+        self.limits = DEFAULT
+        if not options.shipped_limits:
+            ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})
+            self.limits = draw_limits(self.rng, ranges=ranges)
+        self.loop = SimLoop(options.seed, permute=self.rng.random() < SHUFFLED_CALLBACKS_SHARE)
+        self.transcript = Transcript(lambda: self.loop.now)
+        self.cluster = SimCluster(
+            self.loop,
+            self.transcript,
+            options.seed,
+            self.limits,
+            nodes=nodes,
+            shards=shards,
+            replicas=REPLICATION_FACTOR,
+        )
+        self.schedule: Sequence[Fault]
+        if options.schedule is None:
+            self.schedule = draw_schedule(options.seed, options.duration_s, options.kinds)
+        else:
+            self.schedule = options.schedule
+        self.workload = workload_class(
+            self.cluster,
+            options.seed,
+            profile,
+            clients=options.clients,
+            rate_per_s=options.rate_per_s or workload_class.rate_per_s,
+            duration_s=options.duration_s,
+        )
+        self.nemesis = Nemesis(self.cluster, self.workload.recorder)
+        self._final_reads_started = False
+
+    def execute(self) -> SeedResult:
+        """Run the simulation and check its history. An exception in either gives the verdict "crash"."""
+        started = time.perf_counter()
+        simulation = self._simulate()
+        try:
+            final = self._check_history(simulation.verdict)
+        except Exception as error:
+            final = _Assessment("crash", ["".join(traceback.format_exception(error))])
+        return SeedResult(
+            seed=self.options.seed,
+            verdict=final.verdict,
+            trace_hash=self.transcript.hash(),
+            operations=self.workload.operations,
+            faults=self.nemesis.injected,
+            virtual_s=round(self.loop.now, 3),
+            wall_s=round(time.perf_counter() - started, 3),
+            unknown=final.unknown_operations,
+            applied=self.cluster.oracles.applied_count,
+            elections=self.cluster.oracles.election_count,
+            reasons=simulation.reasons + final.reasons,
+            tail=list(self.transcript.tail) if final.verdict != Verdict.OK.value else [],
+            fault_kinds=sorted(self.nemesis.injected_kinds),
+        )
+
+    def _simulate(self) -> _Assessment:
+        """Run the event loop to the end, and return the verdict so far with its reasons."""
+        verdict: str = Verdict.OK.value
+        reasons: list[str] = []
+        restore_logging = self.transcript.capture_logs()
+        try:
+            run(self.loop, self._main())
+        except ViolationFound:
+            verdict = Verdict.VIOLATION.value
+        except NeverConverged as error:
+            verdict = "never-converged"
+            reasons.append(str(error))
+        except Exception as error:
+            verdict = "crash"
+            reasons.append("".join(traceback.format_exception(error)))
+        finally:
+            restore_logging()
+        violations = self.cluster.oracles.violations
+        if violations or self.loop.problems:
+            verdict = Verdict.VIOLATION.value
+        return _Assessment(verdict, [*violations, *reasons, *self.loop.problems])
+
+    def _check_history(self, verdict: str) -> _Assessment:
+        """Check what the clients observed, and add it to the trace hash. Return the final verdict.
+
+        `verdict` is the verdict of the simulation. A violation in the history outweighs it. Any other verdict of the
+        history counts only if the simulation passed.
+        """
+        history_verdict, unknown, reasons = self.workload.check_history(complete=verdict == Verdict.OK.value)
+        self.transcript.record_bytes(self.workload.file.getvalue())
+        # The age that a stale read reports is reliable only if no fault has delayed a message.
+        no_delays = NON_DELAYING_KINDS.issuperset(fault.kind for fault in self.schedule)
+        stale_reads = self.workload.check_stale() if no_delays else []
+        if history_verdict is Verdict.VIOLATION or stale_reads:
+            return _Assessment(Verdict.VIOLATION.value, reasons + stale_reads, unknown)
+        if verdict == Verdict.OK.value:
+            return _Assessment(history_verdict.value, reasons, unknown)
+        # The run ended early, so the history's open questions, such as missing final reads, mean nothing.
+        return _Assessment(verdict, [], unknown)
+
+    # -- the first phase: safety under faults --------------------------------------------------------------------------
+
+    async def _main(self) -> None:
+        """Boot the cluster, run the workload under faults, and then check recovery."""
+        for name in self.cluster.hosts:
+            self.cluster.boot(name)
+        try:
+            clients = await self._with_timeout(self.workload.start(), "the workload has not started")
+            self.cluster.shard_map()  # remember a map, in case no node is serving when one is needed
+            monitor = self.loop.create_task(self._monitor(), name="oracles")
+            monitor.add_done_callback(lambda _: clients.cancel())  # a violation stops the clients at once
+            self.nemesis.run(self.schedule)
+            try:
+                await self._sleep_until(self.loop.now + self.options.duration_s, monitor)
+                await self._check_recovery(clients, monitor)
+            finally:  # Both tasks use the cluster, so they must end before it is closed.
+                monitor.cancel()
+                clients.cancel()
+                await asyncio.gather(clients, monitor, return_exceptions=True)
+        finally:  # Also after a failure, so that no task of a client or a node is left on the loop.
+            await self.workload.close()
+            await self.cluster.close()
+
+    async def _monitor(self) -> None:
+        """Run the periodic checks until one raises ViolationFound.
+
+        The history is not checked during the final reads, because a checker takes what they have not yet returned as
+        lost. `execute` checks the complete history.
+        """
+        checks = 0
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            checks += 1
+            self._check_oracles(thorough=checks % THOROUGH_CHECK_EVERY == 0)
+            is_history_check_due = checks % HISTORY_CHECK_EVERY == 0 and not self._final_reads_started
+            if is_history_check_due and self.workload.check_partial_history():
+                raise ViolationFound
+
+    def _check_oracles(self, *, thorough: bool) -> None:
+        """Raise ViolationFound if an oracle, the event loop or the workload has seen a problem."""
+        self.cluster.oracles.check_all(thorough=thorough)
+        if self.cluster.oracles.violations or self.loop.problems or self.workload.violations():
+            raise ViolationFound
+
+    async def _with_timeout(self, work: Awaitable[T], problem: str) -> T:
+        """Await a step of the workload. Raises NeverConverged, describing `problem`, if it takes too long."""
+        try:
+            async with asyncio.timeout(WORKLOAD_TIMEOUT_S) as timeout:
+                return await work
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            raise NeverConverged(f"{problem} after {WORKLOAD_TIMEOUT_S:g} s") from None
+
+    async def _sleep_until(self, when: float, monitor: asyncio.Task[None]) -> None:
+        """Sleep until the virtual time `when`, but raise the monitor's exception if it fails first."""
+        while self.loop.now < when:
+            await asyncio.sleep(min(CHECK_INTERVAL_S, when - self.loop.now))
+            if monitor.done():
+                monitor.result()
+
+    # -- the second phase: liveness ------------------------------------------------------------------------------------
+
+    async def _check_recovery(self, clients: asyncio.Task[None], monitor: asyncio.Task[None]) -> None:
+        """Heal a minimal quorum and then all nodes, wait for each to converge, and make the final reads.
+
+        `clients` is the task that runs the workload, and `monitor` is the task that runs the periodic checks.
+        """
+        self.nemesis.heal()
+        quorum = self._reduce_to_minimal_quorum()
+        await self._converge(str(quorum), lambda: describe_unconverged(self.cluster, quorum), monitor)
+        self.workload.stop()
+        for name in self.cluster.hosts:
+            if name not in self.cluster.running_nodes():
+                self.cluster.boot(name)
+        await self._converge("all", self._describe_unfinished, monitor)
+        await self._with_timeout(asyncio.gather(clients, return_exceptions=True), "the workload has not stopped")
+        if monitor.done():  # it found a violation, and that is what stopped the clients
+            monitor.result()
+        clients.result()
+        self.workload.recorder.record("nemesis", "ok", "healed")
+        self._final_reads_started = True
+        await self._with_timeout(self.workload.read_back(), "the final reads have not finished")
+        await self._settle()
+        if monitor.done():  # it failed during the final reads or while the replicas settled
+            monitor.result()
+        self._check_oracles(thorough=True)
+
+    def _reduce_to_minimal_quorum(self) -> list[str]:
+        """Boot the nodes of a random minimal quorum, kill all others, and return the quorum."""
+        quorum = choose_minimal_quorum(self.cluster, self.rng)
+        for name, host in self.cluster.hosts.items():
+            if name not in quorum:
+                self.cluster.terminate(name, Termination.KILL)
+            elif host.process is None:
+                self.cluster.boot(name)
+        self.transcript.note("run", f"healed: {sorted(quorum)}")
+        return sorted(quorum)
+
+    async def _converge(self, healed: str, describe_problem: Callable[[], str], monitor: asyncio.Task[None]) -> None:
+        """Wait until the nodes that were healed have recovered. Raises NeverConverged if that takes too long.
+
+        `describe_problem` returns what is still wrong, or "" once nothing is. `healed` names those nodes in the error
+        message. If the task `monitor` fails during the wait, its exception is raised.
+        """
+        timeout_s = CONVERGE_TIMEOUT_S
+        if self.cluster.lost_nodes:  # their replicas are rebuilt only after they are declared down
+            timeout_s += self.limits.down_after_ms / 1000
+        deadline = self.loop.now + timeout_s
+        while True:
+            await self._sleep_until(self.loop.now + CHECK_INTERVAL_S, monitor)
+            problem = describe_problem()
+            if not problem:
+                return
+            if self.loop.now > deadline:
+                raise NeverConverged(f"{timeout_s:g} s after healing {healed}: {problem}")
+
+    def _describe_unfinished(self) -> str:
+        """Describe what keeps the whole cluster from being at rest, or return ""."""
+        if problem := describe_unconverged(self.cluster, list(self.cluster.hosts)):
+            return problem
+        if problem := describe_pending_placement(self.cluster.shard_map()):
+            return problem
+        if operations := self.nemesis.membership_operations:
+            return f"membership changes are still in progress: {operations}"
+        return ""
+
+    async def _settle(self) -> None:
+        """Cancel the background writers, wait until each replica has applied its leader's log, and compare the states.
+
+        Raises NeverConverged if a replica does not catch up, and ViolationFound if the states of a shard differ.
+        """
+        for task in self.cluster.background_writers:
+            if task is not None:
+                task.cancel()
+        for shard in range(self.cluster.shards + 1):
+            deadline = self.loop.now + CONVERGE_TIMEOUT_S
+            while problem := describe_unapplied(self.cluster, shard):
+                if self.loop.now > deadline:
+                    raise NeverConverged(
+                        f"{CONVERGE_TIMEOUT_S:g} s after healing all nodes, with no client traffic: {problem}"
+                    )
+                await asyncio.sleep(SETTLE_POLL_S)
+            self._compare_final_states(shard)
+
+    def _compare_final_states(self, shard: int) -> None:
+        """Raise ViolationFound unless all replicas of a settled shard have the same state."""
+        replicas = self.cluster.replicas(shard)
+        states = {name: replicas[name].state for name in self.cluster.replica_nodes(shard)}
+        digests = {name: state.digest() for name, state in states.items()}
+        if len(set(digests.values())) > 1:
+            index = next(iter(states.values())).applied_index
+            self.cluster.oracles.report_violation(
+                f"replicas of shard {shard} differ at applied index {index}: {digests}"
+            )
+            raise ViolationFound
+
+
+def run_seed(options: Options) -> SeedResult:
+    """Run one seed, leaving no global state behind."""
+    return Run(options).execute()

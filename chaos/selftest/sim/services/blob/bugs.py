@@ -1,0 +1,69 @@
+"""Planted bugs in the garbage collection of blobs and in their chunk files.
+
+The keyword arguments of `plant` select the simulation that finds the bug. The fault profile "in the dark" consists
+mostly of power cuts.
+
+A body is the data of one upload. The client stores it in chunk files on the nodes and then commits the object that
+refers to it. `BodyReferences` counts those references, and garbage collection deletes the bodies that have none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.client.blob import chunk_upload
+from tenfold.node.engines.blob.references import BodyReferences
+from tenfold.node.engines.database.base import CallContext
+from tenfold.node.storage import chunks
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobQuery
+
+ORIGINAL_REGISTER_BODY = BodyReferences.register_body
+
+
+@plant(BodyReferences, "add_references", workload="blob")
+def copies_need_nothing(references: BodyReferences, bodies: Iterable[BlobBody]) -> None:
+    """A copy shares another object's data without adding a reference."""
+
+
+@plant(BodyReferences, "register_body", workload="blob")
+def late_uploads_are_taken(references: BodyReferences, body: BlobBody) -> BlobBody:
+    """A commit accepts an upload so old that it may have been garbage-collected.
+
+    The floor is the time before which uncommitted uploads may be deleted. The bug ignores it.
+    """
+    floor_ms = references.floor_ms
+    references._sql("UPDATE floor SET ms=0")
+    try:
+        return ORIGINAL_REGISTER_BODY(references, body)
+    finally:
+        references._sql("UPDATE floor SET ms=?", (floor_ms,))
+
+
+@plant(BodyReferences, "garbage", workload="blob")
+def uploads_are_garbage(references: BodyReferences, query: BlobQuery, call: CallContext) -> BlobAnswer:
+    """Uncommitted uploads are garbage-collected without waiting."""
+    return BlobAnswer(garbage=[body for body in query.bodies if not references.is_registered(body)])
+
+
+@plant(chunk_upload.ChunkUpload, "wait_durable", workload="blob", profile="in the dark")
+async def commits_do_not_wait(upload: chunk_upload.ChunkUpload) -> None:
+    """An object is committed before a majority has its data on disk."""
+    upload.end()  # The real method goes on to wait for the nodes.
+
+
+@plant(chunks.ChunkWriter, "finish", workload="blob", profile="in the dark")
+def chunks_are_not_synced(writer: chunks.ChunkWriter) -> None:
+    """A chunk file gets its name before its bytes are durable."""
+    footer = chunks.FOOTER.pack(len(writer._checksums), chunks.FORMAT)
+    writer._folder.append(writer._temporary_name, b"".join(writer._checksums) + footer)
+    writer._folder.rename(writer._temporary_name, writer._name)
+
+
+@plant(chunks, "xxh3_64_digest", workload="blob", faults="damage")
+def checksums_say_nothing(block: bytes) -> bytes:
+    """All blocks have the same checksum, so that a damaged copy is served."""
+    return bytes(8)
+
+
+BUGS = collect_bugs(vars())

@@ -1,0 +1,87 @@
+"""The blob workload in the simulator. Nodes run their real background tasks, on disks that lose unsynced writes.
+
+The background tasks expire objects, repair and scrub the chunk files that hold their data, and collect garbage. They
+run in a sidecar, which is a service that the simulator starts inside each node's process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any
+
+from tenfold.chaos.selftest.sim.bugs.patch import Patch
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.disk import SimFolder
+from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
+from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
+from tenfold.chaos.selftest.workloads.blob.workload import WORKLOAD
+from tenfold.client.blob import bodies
+from tenfold.client.client import Client
+from tenfold.cluster.formats.chunks import BLOCK_BYTES
+from tenfold.node.engines.blob import background, garbage, repair
+from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.storage.chunks import ChunkFiles
+
+RESERVE_BYTES = 1 << 16
+"""The free space that chunk files must leave on a disk. It is small because simulated disks are."""
+SCALE_DOWN_PATCHES = (
+    Patch(background, "LIFECYCLE_EVERY_S", 0.3),
+    Patch(background, "LIFECYCLE_EVERY_MAX_S", 0.3),
+    Patch(background, "REPAIR_EVERY_S", 0.3),
+    Patch(background, "SWEEP_EVERY_S", 0.3),
+    Patch(background, "SWEEP_EVERY_MAX_S", 0.3),
+    Patch(background, "SCRUB_EVERY_S", 1.0),
+    Patch(repair, "ARRIVAL_GRACE_S", 0.5),
+    Patch(repair, "FETCH_RETRY_S", 0.5),
+    Patch(repair, "FULL_SCAN_EVERY_S", 3.0),
+    Patch(garbage, "FLOOR_EVERY_S", 3.0),
+    Patch(garbage, "READER_GRACE_S", 0.2),
+    Patch(garbage, "READER_GRACE_MAX_S", 0.2),
+    Patch(garbage, "UPLOAD_GRACE_MS", 1000),
+    Patch(bodies, "CHUNK_BYTES", BLOCK_BYTES),
+)
+"""Periods of minutes to days, and the chunk size of 64 MiB, reduced so that a short run exercises them."""
+
+
+class BlobSidecar(Sidecar):
+    """Runs the blob engine's background tasks on a simulated node, from its start until it stops or crashes."""
+
+    service = "blob"
+    peer_streams = None  # Tells the background tasks that all nodes share a host and need not exchange master keys.
+
+    def __init__(self, cluster: SimCluster, host: Host) -> None:
+        super().__init__(cluster, host)
+        folder = SimFolder(host.storage, lambda: cluster.loop.now)
+        chunks = ChunkService(ChunkFiles(folder, RESERVE_BYTES), Path(), folder.run)
+        self._background = background.BlobTasks(chunks)
+        self.handlers = self._background.handlers
+
+    async def run(self) -> None:
+        # Garbage collection keeps writing to every shard, so the simulator must cancel this task before it compares
+        # the replicas at the end of a run.
+        self.cluster.background_writers.append(asyncio.current_task())
+        await self._background.run(self)  # type: ignore[arg-type]  # a Sidecar has what blobs need of an EngineHost
+
+    def configure_client(self, client: Client) -> None:
+        self._background.configure_client(client, self.host.name)
+
+
+class SimulatedBlobWorkload(SimulatedWorkload):
+    """The blob workload, with a BlobSidecar on every node."""
+
+    name = "blob"
+    adapter = WORKLOAD
+    rate_per_s = WORKLOAD.rate_per_s
+    scale_down_patches = SCALE_DOWN_PATCHES
+    ranges = MappingProxyType({**DATABASE_RANGES, "message_bytes_max": (1 << 20, 1 << 24)})
+    """The ranges from which each run draws these limits of the cluster. The largest message is 1 to 16 MiB."""
+
+    def __init__(self, cluster: SimCluster, *args: Any, **kwargs: Any) -> None:
+        super().__init__(cluster, *args, **kwargs)
+        cluster.sidecar_factories.append(BlobSidecar)
+
+
+SIMULATED_WORKLOAD = SimulatedBlobWorkload

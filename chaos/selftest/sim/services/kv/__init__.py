@@ -1,0 +1,1 @@
+"""The simulated workload of keys."""

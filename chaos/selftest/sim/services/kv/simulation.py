@@ -1,0 +1,303 @@
+"""The key-value workload in the simulator.
+
+It has three parts, which run in simulated client processes while faults are injected:
+
+- The register workload, whose callers put, get and compare-and-set a few keys and record that in a history. Most use
+  the real client. Raw callers send requests straight to a node and never retry (`stores.py`).
+- A watcher, which follows the changes of all keys. A key's version is the index of the log entry that wrote it.
+- The side checks of counters, TTLs, atomic writes and stale reads (`side_checks.py`).
+
+The watcher must receive every acknowledged write exactly once and in order. If the cluster has discarded old changes
+(Compacted), the watcher resumes at the oldest available position, and the writes in the gap are exempt. A write with an
+unknown outcome may or may not be reported.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Iterable, Mapping
+from functools import partial
+from itertools import cycle
+from typing import NamedTuple, cast
+
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.history import Operation
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.knobs import NO_RANGES
+from tenfold.chaos.selftest.sim.services.kv.side_checks import SideChecks, check_stale_reads
+from tenfold.chaos.selftest.sim.services.kv.stores import ClientStore, RawStore
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, Store
+from tenfold.chaos.selftest.workloads.kv.workload import WORKLOAD
+from tenfold.client.kv import Kv
+from tenfold.client.kv.watch import WatchEvent
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ring.ring import shard_of
+from tenfold.node.placement.leadership_transfer import start_transfer
+
+CLIENT_CALLERS_PER_KEY = 5
+RAW_CALLERS_PER_KEY = 2
+CALLERS_PER_KEY = CLIENT_CALLERS_PER_KEY + RAW_CALLERS_PER_KEY
+RAW_PROCESSES = 2
+OPERATIONS_PER_KEY_CHOICES = (40, 80, 150)
+DEADLINE_CHOICES_S = (1.5, 3.0, 8.0)
+QUIET_TOGGLE_RANGE_S = (0.5, 4.0)  # the length of a busy period, and of a quiet one
+CATCH_UP_TIMEOUT_S = 30.0  # how long the watcher may take to receive the last writes
+POLL_INTERVAL_S = 0.1
+RESTART_PAUSE_S = 0.1
+REPORTED_VIOLATIONS_MAX = 10
+UNAVAILABLE_CODES = (Code.DEADLINE_EXCEEDED, Code.NOT_LEADER, Code.UNAVAILABLE)
+"""The errors of a watch that cannot start or resume before its deadline."""
+
+
+class Gap(NamedTuple):
+    """The versions of one shard that the watcher may have missed: `after < version <= floor`.
+
+    `floor` is the log index up to which the shard has discarded its changes.
+    """
+
+    shard: int
+    after: int
+    floor: int
+
+
+class Watcher:
+    """Watches all keys, and checks the events against each other and against the history."""
+
+    def __init__(self, shards: int) -> None:
+        self.violations: list[str] = []
+        self.started = asyncio.Event()
+        self._shards = shards
+        self._values: dict[tuple[str, int], str] = {}  # by key and version
+        self._last_versions: dict[int, int] = {}  # by shard
+        self._gaps: list[Gap] = []
+
+    async def run(self, kv: Kv) -> None:
+        """Watch until cancelled, restarting after errors. This must run in the simulated process that owns `kv`."""
+        token: str | None = None  # the position from which the next watch resumes
+        while True:
+            watch = kv.watch(prefix=b"", token=token)
+            try:
+                await watch.start()
+                self.started.set()
+                token = watch.token
+                async for event in watch:
+                    self.record(event)
+            except TenfoldError as error:
+                if token:  # Otherwise the watch has never started and has no token.
+                    token = watch.token
+                if error.code is Code.COMPACTED:
+                    token = self.record_compaction(error.details)
+                elif error.code not in UNAVAILABLE_CODES:
+                    self.violations.append(f"the watch ended: {error!r}")
+                await asyncio.sleep(RESTART_PAUSE_S)
+            finally:
+                await watch.stop()
+
+    def record_compaction(self, details: Mapping[str, object]) -> str:
+        """Record the gaps that a Compacted error describes, and return the token with which to resume."""
+        for shard, floor in cast("Mapping[int, int]", details["floors"]).items():
+            # The gap includes the last version seen, because its log entry may contain further changes.
+            self._gaps.append(Gap(shard, self._last_versions.get(shard, 0) - 1, floor))
+        return str(details["oldest_token"])
+
+    def record(self, event: WatchEvent) -> None:
+        """Store an event, and report a violation if it is out of order or a duplicate."""
+        key = event.key.decode()
+        version = event.version
+        shard = shard_of(event.key, self._shards)
+        if version < self._last_versions.get(shard, 0):
+            self.violations.append(f"the watch reported version {version} of {key} after {self._last_versions[shard]}")
+        if (key, version) in self._values:
+            self.violations.append(f"the watch reported version {version} of {key} twice")
+        self._last_versions[shard] = version
+        self._values[key, version] = event.value.decode()
+
+    def check(self, operations: Iterable[Operation]) -> list[str]:
+        """Compare the events with the writes of the history, and describe the first few violations."""
+        writes = [operation for operation in operations if operation.is_write]
+        violations = self._find_repeated_writes(writes) + self._find_missed_writes(writes)
+        return violations[:REPORTED_VIOLATIONS_MAX]
+
+    def _find_repeated_writes(self, writes: list[Operation]) -> list[str]:
+        """Find writes, acknowledged or not, that took effect twice. Each write has a unique value."""
+        written = {(write.key, write.value) for write in writes}
+        first_versions: dict[tuple[str, str], int] = {}
+        violations = []
+        for (key, version), value in self._values.items():
+            if (key, value) not in written:
+                continue
+            first_version = first_versions.setdefault((key, value), version)
+            if first_version != version:
+                violations.append(
+                    f"the watch reported {value!r} of {key} at versions {first_version} and {version}: "
+                    "one write took effect twice"
+                )
+        return violations
+
+    def _find_missed_writes(self, writes: list[Operation]) -> list[str]:
+        """Find acknowledged writes outside the gaps that were not reported, or were reported with another value."""
+        violations = []
+        for write in writes:
+            version = write.version or 0
+            shard = shard_of(write.key.encode(), self._shards)
+            reported = self._values.get((write.key, version))
+            in_gap = any(gap.shard == shard and gap.after < version <= gap.floor for gap in self._gaps)
+            if write.type == "ok" and reported != write.value and not in_gap:
+                violations.append(
+                    f"the watch reported {reported!r} for version {version} of {write.key}, not {write.value!r}"
+                )
+        return violations
+
+
+def _create_callers(
+    context: WorkloadContext, cluster: SimCluster, raw_violations: list[str]
+) -> tuple[list[Store], list[TaskStarter]]:
+    """Return a store for each caller and, at the same position, the function that starts tasks in its process.
+
+    The callers that use the client come first, spread over the client slots. The raw callers follow, spread over
+    simulated processes that this function adds to the cluster. They append what they find to `raw_violations`.
+    """
+    raw_processes = cluster.add_raw_processes(RAW_PROCESSES)
+    client_caller_count = CLIENT_CALLERS_PER_KEY * context.shards
+    stores: list[Store] = []
+    starts: list[TaskStarter] = []
+    for caller in range(CALLERS_PER_KEY * context.shards):
+        rng = random.Random(f"{context.seed}/store/{caller}")
+        if caller < client_caller_count:
+            slot = context.slots[caller % len(context.slots)]
+            stores.append(ClientStore(slot.client.kv, rng))
+            starts.append(slot.start)
+        else:
+            shard = 1 + caller % context.shards  # `RegisterWorkload` assigns its clients to the shards in this order.
+            process = raw_processes[caller % len(raw_processes)]
+            stores.append(RawStore(cluster, shard, rng, raw_violations))
+            starts.append(partial(cluster.loop.start, process))
+    return stores, starts
+
+
+class KvClients(RegisterWorkload):
+    """Runs the registers, the watcher and the side checks.
+
+    With `idle`, the clients pause now and then, for long enough that the shards quiesce (stop their heartbeats).
+    """
+
+    def __init__(self, context: WorkloadContext, cluster: SimCluster, *, idle: bool) -> None:
+        rng = random.Random(f"{context.seed}/load")
+        self.raw_violations: list[str] = []  # Every raw caller appends what it finds.
+        stores, starts = _create_callers(context, cluster, self.raw_violations)
+        options = RegisterOptions(
+            clients_per_key=CALLERS_PER_KEY,
+            operations_per_key=rng.choice(OPERATIONS_PER_KEY_CHOICES),
+            rate_per_s=context.rate_per_s,
+            deadline_s=rng.choice(DEADLINE_CHOICES_S),
+        )
+        super().__init__(context.recorder, stores, context.shards, context.seed, options, starts)
+        self.watcher = Watcher(context.shards)
+        self.side_checks = SideChecks(self, context.seed, context.shards, lambda: cluster.loop.now)
+        self._slots = context.slots
+        self._cluster = cluster
+        self._schedule_random = rng
+        self._idle = idle
+
+    @property
+    def operations(self) -> int:
+        return super().operations + self.side_checks.operations
+
+    async def open(self) -> None:
+        """Start the watcher, and wait for it so that it sees every write."""
+        self._watcher_task = self._slots[0].start(self.watcher.run(self._slots[0].client.kv), "watcher")
+        await self.watcher.started.wait()
+
+    async def run(self) -> None:
+        """Run the registers and every side check on every shard, until the workload is stopped."""
+        slots = cycle(self._slots)
+        check_tasks = []
+        for lane in self.lanes:
+            for name, check in self.side_checks.checks.items():
+                slot = next(slots)
+                check_tasks.append(slot.start(check(slot.client.kv, lane.shard), name))
+        pauses = [self._alternate_quiet_periods()] if self._idle else []
+        await self.run_clients([super().run(), *check_tasks, *pauses])
+
+    async def _alternate_quiet_periods(self) -> None:
+        """Pause and resume all clients at random intervals, until the workload is stopped."""
+        while not await self.wait_for_stop(self._schedule_random.uniform(*QUIET_TOGGLE_RANGE_S)):
+            self.quiet = not self.quiet
+
+    async def read_back(self) -> None:
+        """Read the final state of the registers and of the side checks."""
+        await super().read_back()
+        slot = self._slots[-1]
+        await slot.start(self.side_checks.read_back(slot.client.kv, self._transfer_leadership), "the last word")
+
+    def _transfer_leadership(self, shard: int) -> None:
+        """Make the current leader of `shard`, if there is one, transfer its leadership."""
+        leader = self._cluster.leader(shard)
+        if leader is not None:
+            host = self._cluster.hosts[leader]
+            assert host.node is not None and host.process is not None, "a leader is running"
+            replica = host.node.shards.replicas[shard]
+            live_peers = set(host.node.peers.up())
+            self._cluster.loop.call_soon(start_transfer, replica, live_peers, context=host.process.context)
+
+    async def close(self) -> None:
+        self._watcher_task.cancel()
+        await asyncio.gather(self._watcher_task, return_exceptions=True)
+
+
+class KvWorkload(SimulatedWorkload):
+    """Runs `KvClients` in the simulator and checks the results."""
+
+    name = "kv"
+    adapter = WORKLOAD
+    ranges = NO_RANGES
+    rate_per_s = 75
+    kv_clients: KvClients | None = None
+
+    def create_clients(self, context: WorkloadContext) -> KvClients:
+        self.kv_clients = KvClients(context, self.cluster, idle=self.profile.idle)
+        return self.kv_clients
+
+    async def read_back(self) -> None:
+        """Read the final state, then wait for a limited time until the watcher has received every write."""
+        assert self.kv_clients is not None
+        await super().read_back()
+        operations = self.history().operations
+        deadline = self.cluster.loop.now + CATCH_UP_TIMEOUT_S
+        while self.kv_clients.watcher.check(operations) and self.cluster.loop.now < deadline:
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    # -- Checks --------------------------------------------------------------------------------------------------------
+
+    def violations(self) -> list[str]:
+        """Return the violations that were found during the run, without reading the history."""
+        clients = self.kv_clients
+        if clients is None:
+            return []
+        return [*clients.watcher.violations, *clients.side_checks.violations, *clients.raw_violations]
+
+    def check_stale(self) -> list[str]:
+        """Check the age that stale reads reported. This is valid only if no fault delays messages."""
+        if self.kv_clients is None:
+            return []
+        return check_stale_reads(self.kv_clients.side_checks.stale_reads, self.history().operations)
+
+    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[str]]:
+        """Return the verdict, the number of unknown outcomes, and the reasons for the verdict.
+
+        `complete` says whether the run has ended. Only then are the watcher's events compared with the history.
+        """
+        verdict, unknown, reasons = super().check_history(complete=complete)
+        violations = self.violations()
+        if complete and self.kv_clients is not None:
+            violations += self.kv_clients.watcher.check(self.history().operations)
+        if violations:
+            verdict = Verdict.VIOLATION
+        return verdict, unknown, violations + reasons
+
+
+SIMULATED_WORKLOAD = KvWorkload

@@ -1,0 +1,100 @@
+"""Planted bugs of the queue engine. The `queue` workload must detect each of them.
+
+Most of the bugs wrap `Store.run`, which applies one queue operation to a shard's SQLite database and returns the
+serialized result. In the table `message`, `receives` counts the deliveries and `due` is when the message is visible.
+"""
+
+from __future__ import annotations
+
+from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.node.engines.database.database import Database
+from tenfold.node.engines.queue.messages import MessageTable
+from tenfold.node.engines.queue.store import Store
+from tenfold.node.engines.queue.tables import MessageRow
+from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueSettings
+from tenfold.proto.gen.txn_pb2 import TxnOp
+
+ORIGINAL_RUN = Store.run
+ORIGINAL_SELECT_READY = MessageTable.select_ready
+
+SKIPPED_MESSAGES_MAX = 5
+"""How many older messages `queues_last_in_first_out` passes over at most."""
+
+
+@plant(Store, "run", workload="queue")
+def queues_forget(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A received message is removed even if the consumer does not delete it."""
+    result = ORIGINAL_RUN(store, op, now_ms, database)
+    queue_op = QueueOp.FromString(op.body)
+    if queue_op.kind == QueueOp.RECEIVE:
+        store._sql("DELETE FROM message WHERE queue=? AND receives>0", (queue_op.queue,))
+    return result
+
+
+@plant(Store, "run", workload="queue")
+def queues_keep_what_is_deleted(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A deleted message is delivered again."""
+    if QueueOp.FromString(op.body).kind == QueueOp.DELETE:
+        return QueueOpResult(found=True).SerializeToString()
+    return ORIGINAL_RUN(store, op, now_ms, database)
+
+
+@plant(Store, "run", workload="queue")
+def queues_hide_nothing(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A received message stays visible to other consumers."""
+    result = ORIGINAL_RUN(store, op, now_ms, database)
+    store._sql("UPDATE message SET due=0 WHERE receives>0")
+    return result
+
+
+@plant(MessageTable, "select_ready", workload="queue")
+def queues_last_in_first_out(
+    table: MessageTable, queue: str, now_ms: int, limit: int, settings: QueueSettings, several_groups: bool = False
+) -> list[MessageRow]:
+    """The newest ready message is delivered first."""
+    oldest_first = ORIGINAL_SELECT_READY(table, queue, now_ms, limit + SKIPPED_MESSAGES_MAX, settings, several_groups)
+    return oldest_first[-limit:]
+
+
+def _run_modified(store: Store, op: TxnOp, queue_op: QueueOp, now_ms: int, database: Database) -> bytes:
+    """Run `queue_op` in place of the operation in `op`."""
+    return ORIGINAL_RUN(store, TxnOp(layer=op.layer, key=op.key, body=queue_op.SerializeToString()), now_ms, database)
+
+
+@plant(Store, "run", workload="queue")
+def queues_know_nothing_again(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """Messages with the same deduplication ID are both stored."""
+    queue_op = QueueOp.FromString(op.body)
+    queue_op.once = ""  # the deduplication ID
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(Store, "run", workload="queue")
+def queues_lock_no_group(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """The next message of a group is delivered while the first is in flight."""
+    queue_op = QueueOp.FromString(op.body)
+    if queue_op.group:
+        queue_op.group = queue_op.body.decode()  # Every message gets a group of its own.
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(Store, "run", workload="queue")
+def queues_lose_dead_letters(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A message that was received too often is deleted instead of moved to the dead-letter queue."""
+    result = ORIGINAL_RUN(store, op, now_ms, database)
+    store._sql("DELETE FROM outbox")  # Dead letters wait in the outbox until they are forwarded.
+    return result
+
+
+@plant(Store, "run", workload="queue")
+def queues_give_up_early(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A message moves to the dead-letter queue one delivery too early."""
+    queue_op = QueueOp.FromString(op.body)
+    if queue_op.kind == QueueOp.SET:
+        settings = QueueSettings.FromString(queue_op.about)  # in a SET, `about` holds the settings
+        settings.receives_max = max(0, settings.receives_max - 1)
+        queue_op.about = settings.SerializeToString()
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
+BUGS = collect_bugs(vars())

@@ -1,0 +1,1 @@
+"""The simulated workload and the planted bugs of Postgres failover."""

@@ -1,0 +1,170 @@
+"""Shrinks a failing run to a small case that still fails in the same way.
+
+A case holds the seed and the options of a simulated run, including its schedule of faults. An oracle is one of the
+simulator's checks, and two runs fail in the same way if they have the same verdict and the same oracle reports first.
+
+The faults are reduced by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
+2002). Each fault carries its own random draws, so removing one changes no other. The duration and the number of clients
+are reduced too, and the steps repeat until no more faults can be removed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+
+import msgspec
+
+from tenfold.chaos.selftest.sim.case import Case, expected_from
+from tenfold.chaos.selftest.sim.faults.schedule import Fault, draw_schedule
+from tenfold.chaos.selftest.sim.oracles.names import oracle_name
+from tenfold.chaos.selftest.sim.run import Options, SeedResult
+
+MARGIN_S = 0.5
+"""How long a shortened run continues after the time at which it failed."""
+DURATION_S_MIN = 1.0
+SHORTENING_FACTOR = 0.6
+"""Each attempt to shorten a run keeps this fraction of its duration."""
+CLIENT_COUNTS = (1, 2, 4)
+
+Faults = tuple[Fault, ...]
+
+
+def _failure_signature(result: SeedResult) -> tuple[str, str]:
+    """Return the verdict and the oracle that reported first. Runs that agree on both fail in the same way."""
+    oracle = oracle_name(result.reasons[0]) if result.reasons else ""
+    return result.verdict, oracle
+
+
+class NothingToShrink(Exception):
+    """The case passes."""
+
+
+class Shrinker:
+    """Searches for a smaller failing case. After `tries_max` runs, the smallest case so far is the result.
+
+    The parameter `run` simulates one case, and `report_progress` receives one line of text for each run.
+    """
+
+    def __init__(
+        self,
+        case: Case,
+        report_progress: Callable[[str], None],
+        tries_max: int,
+        run: Callable[[Case], SeedResult] = Case.run,
+    ) -> None:
+        options = case.options
+        schedule = options.schedule
+        if schedule is None:
+            schedule = tuple(draw_schedule(options.seed, options.duration_s, options.kinds))
+        self.tries = 0
+        # The schedule is made explicit so that faults can be removed from it. No kinds of faults are drawn then.
+        self._case = msgspec.structs.replace(
+            case, options=msgspec.structs.replace(options, schedule=schedule, kinds=())
+        )
+        self._simulate = run
+        self._report_progress = report_progress
+        self._tries_max = tries_max
+        self._tried: set[bytes] = set()
+        self._result: SeedResult
+        """The result of `_case`, which is the smallest failing case so far. `Shrinker.run` sets it first."""
+
+    def run(self) -> Case:
+        """Return the smallest failing case found, with its expected outcome. Raises NothingToShrink."""
+        self._result = self._simulate(self._case)
+        self.tries += 1
+        if self._result.verdict == "ok":
+            raise NothingToShrink
+        self._report_progress(
+            f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {len(self._faults)} faults"
+        )
+        previous_count: int | None = None
+        while previous_count != len(self._faults) and self.tries < self._tries_max:
+            previous_count = len(self._faults)
+            self._reduce_duration()
+            self._reduce_faults()
+            self._reduce_clients()
+        return msgspec.structs.replace(self._case, expected=expected_from(self._result))
+
+    @property
+    def _faults(self) -> Faults:
+        return self._case.options.schedule or ()
+
+    def _try_options(self, description: str, options: Options) -> bool:
+        """Run with these options, and adopt them if the run fails in the same way. Return whether it did.
+
+        Return False without a run if they were tried before, or if no tries are left.
+        """
+        key = msgspec.json.encode(options)
+        if key in self._tried or self.tries >= self._tries_max:
+            return False
+        self.tries += 1
+        case = msgspec.structs.replace(self._case, options=options)
+        result = self._simulate(case)
+        self._tried.add(key)
+        fails_alike = _failure_signature(result) == _failure_signature(self._result)
+        if fails_alike:
+            self._case = case
+            self._result = result
+            self._report_progress(f"run {self.tries}: {description}: fails the same way after {result.virtual_s:.1f} s")
+        else:
+            self._report_progress(f"run {self.tries}: {description}: {result.verdict}")
+        return fails_alike
+
+    # -- reductions ----------------------------------------------------------------------------------------------------
+
+    def _reduce_duration(self) -> None:
+        """Cut the run off just after its failure, then keep shortening it while it still fails."""
+        options = self._case.options
+        end_s = self._result.virtual_s
+        if end_s + MARGIN_S < options.duration_s:
+            self._try_duration(end_s + MARGIN_S)
+        while (shorter := round(self._case.options.duration_s * SHORTENING_FACTOR, 1)) >= DURATION_S_MIN:
+            if not self._try_duration(shorter):
+                return
+
+    def _try_duration(self, duration_s: float) -> bool:
+        """Try the case with this duration, dropping the faults that are due later. Return whether it was adopted."""
+        faults = tuple(fault for fault in self._faults if fault.at_s < duration_s)
+        options = msgspec.structs.replace(self._case.options, duration_s=round(duration_s, 1), schedule=faults)
+        return self._try_options(f"{duration_s:.1f} s, {len(faults)} faults", options)
+
+    def _try_faults(self, faults: Sequence[Fault]) -> bool:
+        """Try the case with only these faults, and return whether it was adopted."""
+        return self._try_options(
+            f"{len(faults)} faults", msgspec.structs.replace(self._case.options, schedule=tuple(faults))
+        )
+
+    def _reduce_faults(self) -> None:
+        """Apply the ddmin algorithm: try each chunk alone, then each complement, then smaller chunks.
+
+        A chunk's complement is all other faults. Later chunks are tried first, because the faults that matter are
+        usually just before the failure.
+        """
+        chunk_count = 2
+        while len(self._faults) >= 2 and self.tries < self._tries_max:
+            faults = self._faults
+            size = math.ceil(len(faults) / chunk_count)
+            chunks = [faults[start : start + size] for start in range(0, len(faults), size)]
+            # Single faults are not tried alone, unless only two are left.
+            should_try_chunks = chunk_count == 2 or size > 1
+            # With two chunks, each complement is the other chunk, which is tried anyway.
+            should_try_complements = len(chunks) > 2
+            complements = (faults[:start] + faults[start + size :] for start in range(0, len(faults), size))
+            if should_try_chunks and any(self._try_faults(chunk) for chunk in reversed(chunks)):
+                chunk_count = 2  # One chunk is enough, so start again with its halves.
+            elif should_try_complements and any(self._try_faults(complement) for complement in complements):
+                chunk_count = max(2, chunk_count - 1)  # One chunk is gone, and the others keep their size.
+            elif size == 1:
+                break  # No single fault can be removed.
+            else:
+                chunk_count = min(len(faults), 2 * chunk_count)
+        if len(self._faults) == 1:
+            self._try_faults(())
+
+    def _reduce_clients(self) -> None:
+        """Adopt the smallest of a few client counts with which the run still fails."""
+        for clients in CLIENT_COUNTS:
+            fewer = msgspec.structs.replace(self._case.options, clients=clients)
+            if clients < self._case.options.clients and self._try_options(f"{clients} clients", fewer):
+                return

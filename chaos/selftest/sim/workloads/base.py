@@ -1,0 +1,178 @@
+"""Runs a chaos workload in the simulator: the same code that drives real processes, over clients in virtual time.
+
+A workload issues client operations against one service and records them in a history. Its checker then searches that
+history for violations. The fault profile is the kind of failure on which a run focuses, and the limits are the
+cluster's tunable sizes and timeouts, which each run draws at random.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from types import MappingProxyType
+
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import History, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.sim.bugs.patch import Patch, patched
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
+from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext, WorkloadSpec
+from tenfold.node.engines.database import leader
+from tenfold.node.engines.two_phase_commit import participant
+
+DATABASE_RANGES: LimitRanges = MappingProxyType({"entry_bytes_max": (65_536, 5_242_880)})
+"""The ranges of limits for workloads whose service keeps its data in a shard's SQLite database.
+
+Log entries must be allowed to be large, because the first entry of such a database creates the tables of every service.
+"""
+DEFAULT_COMMAND_S_MAX = leader.COMMAND_S_MAX
+"""The production time budget of a command, which is a batch of database operations. `close` restores it."""
+ZERO_BUDGET_EVERY = 3
+"""One in this many seeds gives commands no time budget: each runs one operation, and the client resends the rest.
+
+Virtual time stands still while a node works, so the default budget would never run out.
+"""
+DEFAULT_DECISION_RETENTION_MS = participant.DECISION_RETENTION_MS
+SHORT_DECISION_RETENTION_MS = 10_000
+"""Short enough that some two-phase commit decisions expire during a run."""
+HISTORY_GROWTH_FACTOR = 1.5
+"""An unfinished history is checked again once it has grown by this factor."""
+CLIENT_DEADLINE_S = 8.0
+
+
+class SimulatedWorkload:
+    """One workload with its history and its checker. Subclasses set `name` and `adapter`.
+
+    The constructor changes some production constants for the whole process, and `close` restores them.
+
+    `clients` is the number of client processes. `rate_per_s` is the rate of operations, which the fault profile scales.
+    `duration_s` is only recorded in the header of the history.
+    """
+
+    name: str
+    adapter: WorkloadSpec
+    """Creates the workload's clients and checks its history."""
+    ranges = DATABASE_RANGES
+    """The limits that are always drawn for this workload, with their ranges; see `knobs.draw_limits`."""
+    rate_per_s = 50
+    scale_down_patches: Sequence[Patch] = ()
+    """Patches that shrink production periods and sizes, so that a short run reaches them. `close` reverts them."""
+
+    def __init__(
+        self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
+    ) -> None:
+        self.cluster = cluster
+        self.profile = profile
+        self.file = io.BytesIO()
+        """The history file, which is kept in memory."""
+        # "taste" is the history's field for the fault profile.
+        parameters = {"duration_s": duration_s, "taste": profile.name, "workload": self.name}
+        header = make_header(seed, parameters, {"nodes": len(cluster.hosts), "shards": cluster.shards})
+        self.recorder = Recorder(self.file, header, lambda: int(cluster.loop.now * 1e9))
+        self._seed = seed
+        self._client_count = clients
+        self._rate_per_s = rate_per_s * profile.rate_factor
+        self._driver: BaseWorkload | None = None  # issues the operations, once `start` has created it
+        self._operations_checked = 0
+        leader.COMMAND_S_MAX = 0 if seed % ZERO_BUDGET_EVERY == 0 else DEFAULT_COMMAND_S_MAX
+        participant.DECISION_RETENTION_MS = SHORT_DECISION_RETENTION_MS
+        self._patches = ExitStack()
+        self._patches.enter_context(patched(self.scale_down_patches))
+
+    @property
+    def operations(self) -> int:
+        """The number of operations that the clients have completed so far."""
+        return self._driver.operations if self._driver is not None else 0
+
+    async def start(self) -> asyncio.Task[None]:
+        """Start the workload and return its task. It shares the clients of any workload that started before it."""
+        cluster = self.cluster
+        if not cluster.clients:
+            cluster.add_client_processes(self._client_count)
+            await cluster.start_clients(CLIENT_DEADLINE_S)
+        # The processes that send raw requests come last and have no client, so `zip` leaves them out.
+        slots = [
+            ClientSlot(client, partial(cluster.loop.start, process))
+            for process, client in zip(cluster.client_processes, cluster.clients, strict=False)
+        ]
+        context = WorkloadContext(self.recorder, slots, cluster.shards, self._seed, self._rate_per_s)
+        self._driver = self.create_clients(context)
+        await self._driver.open()
+        return cluster.loop.create_task(self._driver.run(), name="load")
+
+    def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:
+        """Create the object that issues the workload's operations."""
+        return self.adapter.create(context)
+
+    def stop(self) -> None:
+        """Make the clients start no further operation. The task that `start` returned ends after the last one."""
+        if self._driver is not None:
+            self._driver.stop()
+
+    async def read_back(self) -> None:
+        """Make the final reads, which show whether acknowledged writes were lost."""
+        assert self._driver is not None
+        await self._driver.read_back()
+
+    async def close(self) -> None:
+        """Stop the workload and restore the production settings."""
+        self.stop()
+        leader.COMMAND_S_MAX = DEFAULT_COMMAND_S_MAX
+        participant.DECISION_RETENTION_MS = DEFAULT_DECISION_RETENTION_MS
+        self._patches.close()
+        if self._driver is not None:
+            await self._driver.close()
+
+    # -- checks --------------------------------------------------------------------------------------------------------
+
+    def history(self) -> History:
+        """Return the history so far. Operations in progress count as unknown."""
+        self.recorder.flush()
+        return parse_history(self.file.getvalue().split(b"\n"))
+
+    def violations(self) -> list[str]:
+        """Return the violations that the workload has noticed while running. Subclasses may override this."""
+        return []
+
+    def check_stale(self) -> list[str]:
+        """Return the stale reads that were older than they claimed. Subclasses may override this."""
+        return []
+
+    def check_partial_history(self) -> list[str]:
+        """Return the violations in the history so far, or [] if it has not grown enough since the last check."""
+        if self.operations < self._operations_checked * HISTORY_GROWTH_FACTOR:
+            return []
+        self._operations_checked = self.operations
+        return self._prefix_with_name(self._run_checker().violations)
+
+    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[str]]:
+        """Return the verdict, the number of operations with an unknown outcome, and the reasons.
+
+        `complete` says whether the run reached its final reads. It is for subclasses whose checks need those.
+        """
+        check = self._run_checker()
+        return check.result.verdict, check.result.unknown, self._prefix_with_name([*check.violations, *check.undecided])
+
+    def _run_checker(self) -> CheckResult:
+        # A checker takes the path of the history's file. This history is in memory, so the path is only a label.
+        return self.adapter.check(self.history(), Path(f"seed-{self._seed}"))
+
+    def _prefix_with_name(self, reasons: Sequence[str]) -> list[str]:
+        return [f"{self.name}, {reason}" for reason in reasons]
+
+
+def workload_class_for(name: str, spec: WorkloadSpec) -> type[SimulatedWorkload]:
+    """Create the `SimulatedWorkload` subclass for a workload that needs no simulator-specific code."""
+    attributes = {
+        "name": name,
+        "adapter": spec,
+        "ranges": MappingProxyType({**DATABASE_RANGES, **spec.ranges}),
+        "rate_per_s": spec.rate_per_s,
+    }
+    return type(f"{name}_workload", (SimulatedWorkload,), attributes)

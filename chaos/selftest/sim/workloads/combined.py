@@ -1,0 +1,118 @@
+"""The workload "all": every workload on one cluster, each with its own history and checker.
+
+A workload issues client operations against one service and records them in a history, which its checker searches for
+violations. Running all workloads in one simulation finds interference between the services, which share each shard's
+log, client sessions and clock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from collections.abc import Iterable, Mapping
+from types import MappingProxyType
+
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.history import Recorder
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, workload_class_for
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.chaos.selftest.workloads.registry import load_modules
+
+
+def _discover_workloads() -> dict[str, type[SimulatedWorkload]]:
+    """Find every workload that can be simulated. One with a `simulation.py` defines its own class there."""
+    classes = {
+        name: workload_class_for(name, module.WORKLOAD)
+        for name, module in load_modules("workload").items()
+        if module.WORKLOAD.simulated
+    }
+    return classes | {name: module.SIMULATED_WORKLOAD for name, module in load_modules("simulation").items()}
+
+
+def _merge_ranges(classes: Iterable[type[SimulatedWorkload]]) -> LimitRanges:
+    """Merge the ranges from which the workloads draw the cluster's limits. The last range for a limit wins.
+
+    The limits of the change feed are left out, because a short feed weakens the check of watches; see
+    `knobs.RARELY_DRAWN`.
+    """
+    merged: dict[str, tuple[int, int]] = {}
+    for workload_class in classes:
+        merged.update(workload_class.ranges)
+    return MappingProxyType({name: bounds for name, bounds in merged.items() if not name.startswith("feed_")})
+
+
+WORKLOAD_CLASSES: Mapping[str, type[SimulatedWorkload]] = MappingProxyType(_discover_workloads())
+"""The workloads by name. In a combined run, the first one starts the clients that all share."""
+VERDICTS_WORST_FIRST = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.OK)
+
+
+class CombinedWorkload:
+    """Runs all workloads behind the interface of `SimulatedWorkload`. Faults are recorded in the first history."""
+
+    ranges = _merge_ranges(WORKLOAD_CLASSES.values())
+    rate_per_s = 36
+    """The default total rate of operations, which is divided equally among the workloads."""
+
+    def __init__(
+        self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
+    ) -> None:
+        rate_per_workload = max(1, rate_per_s // len(WORKLOAD_CLASSES))
+        self._workloads = [
+            workload_class(cluster, seed, profile, clients=clients, rate_per_s=rate_per_workload, duration_s=duration_s)
+            for workload_class in WORKLOAD_CLASSES.values()
+        ]
+
+    @property
+    def recorder(self) -> Recorder:
+        return self._workloads[0].recorder
+
+    @property
+    def file(self) -> io.BytesIO:
+        """The concatenation of all histories."""
+        return io.BytesIO(b"".join(workload.file.getvalue() for workload in self._workloads))
+
+    @property
+    def operations(self) -> int:
+        return sum(workload.operations for workload in self._workloads)
+
+    async def start(self) -> asyncio.Task[None]:
+        """Start the workloads one after another, and return one task that runs them all."""
+        tasks = [await workload.start() for workload in self._workloads]
+        return asyncio.get_running_loop().create_task(run_together(tasks), name="loads")
+
+    def stop(self) -> None:
+        for workload in self._workloads:
+            workload.stop()
+
+    async def read_back(self) -> None:
+        for workload in self._workloads:
+            await workload.read_back()
+
+    async def close(self) -> None:
+        for workload in self._workloads:
+            await workload.close()
+
+    # -- checks --------------------------------------------------------------------------------------------------------
+
+    def violations(self) -> list[str]:
+        return [violation for workload in self._workloads for violation in workload.violations()]
+
+    def check_stale(self) -> list[str]:
+        return [violation for workload in self._workloads for violation in workload.check_stale()]
+
+    def check_partial_history(self) -> list[str]:
+        return [violation for workload in self._workloads for violation in workload.check_partial_history()]
+
+    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[str]]:
+        """Return the worst verdict, the total of unknown outcomes, and all reasons."""
+        verdicts: list[Verdict] = []
+        total_unknown = 0
+        all_reasons: list[str] = []
+        for workload in self._workloads:
+            verdict, unknown, reasons = workload.check_history(complete=complete)
+            verdicts.append(verdict)
+            total_unknown += unknown
+            all_reasons += reasons
+        return min(verdicts, key=VERDICTS_WORST_FIRST.index), total_unknown, all_reasons

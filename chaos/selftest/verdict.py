@@ -1,0 +1,179 @@
+"""Decide the verdict of a whole chaos run: `ok`, `violation` or `unknown`.
+
+The input is the history, the record of all client operations and faults of the run. Each workload has its own checker,
+and the worst verdict counts. Four more checks concern the run as a whole: every requested fault was injected, the
+cluster was healed (it recovered after all faults were undone), requests succeeded while there was no fault, and clean
+rolling restarts caused no errors.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.result import (
+    CheckResult,
+    Progress,
+    Result,
+    Witness,
+    counts_as_failed,
+    summary_figures,
+    verdict_for,
+)
+from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
+from tenfold.cluster.renamed import standard_fault_name
+
+EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
+_WORST_FIRST = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.OK)
+
+_INTENDED_FAILURES = frozenset(
+    {ABORTED_BY_CALLER, "LEFT", "TIMED_OUT", "LOCK_HELD", "DEADLOCK", "TRANSACTION_CONFLICT"}
+    | {"STALE_TOKEN", "UNKNOWN_LEASE", "LEASE_LOST"}
+)
+"""The errors that workloads provoke on a healthy cluster: they give up, contend, and let leases expire.
+
+The lock checker decides whether a lease ended too early, or although its holder tried to renew it."""
+_BACKGROUND_REQUESTS = frozenset({"renew", "resend"})
+"""Single attempts that the lock client makes and repeats by itself. No caller sees them fail."""
+
+
+class CombinedResult(Result):
+    """The result of several workloads: sums and maxima of their figures, and in `loads` the result of each by name."""
+
+    loads: dict[str, Result]
+
+
+class _Problems(NamedTuple):
+    """Findings about a run as a whole, one line each."""
+
+    violations: list[str]
+    undecided: list[str]
+
+
+def check_history(history: History, path: Path) -> CheckResult:
+    """Check each workload of the history, then the run as a whole. Raises HistoryError for a malformed history.
+
+    `path` is the file of the history, which the result names.
+    """
+    check = _check_workloads(history, path)
+    violations, undecided = _rolling_restart_problems(history, check.result)
+    not_run = faults_not_run(history)
+    undecided += [f"fault {standard_fault_name(kind)} never ran: {reason}" for kind, reason in not_run.items()]
+    undecided += recovery_problems(history)
+    undecided += unexplained_errors(history)
+    verdict = _worst([check.result.verdict, verdict_for(violations, undecided)])
+    return replace(
+        check,
+        result=msgspec.structs.replace(check.result, verdict=verdict),
+        violations=[*check.violations, *violations],
+        undecided=[*undecided, *check.undecided],
+        faults_not_run=list(not_run),
+    )
+
+
+def workload_names(header: Header) -> list[str]:
+    """Return the workloads of a history. If there are several, each event names its workload."""
+    options = header.options
+    # "loads" is the stored name of `Options.workloads`. A header may name a single "workload" instead.
+    return list(options.get("loads") or [options.get("workload", DEFAULT_WORKLOAD)])
+
+
+def _worst(verdicts: Iterable[Verdict]) -> Verdict:
+    return min(verdicts, key=_WORST_FIRST.index)
+
+
+def _rolling_restart_problems(history: History, result: Result) -> _Problems:
+    """Check that no operation failed unintentionally, if rolling restarts were the only kind of fault requested.
+
+    A failed operation is a violation, and an unknown outcome leaves the run undecided. Other runs have no findings.
+    """
+    if not history.has_only_rolling_restarts:
+        return _Problems([], [])
+    violations = []
+    undecided = []
+    calls = (operation for operation in history.operations if operation.f not in _BACKGROUND_REQUESTS)
+    errors = [call.error for call in calls if counts_as_failed(call)]
+    if failed := sum(error not in _INTENDED_FAILURES for error in errors):
+        violations.append(f"{failed} operations failed during rolling restarts; none should")
+    if result.unknown:
+        undecided.append(f"{result.unknown} operations have an unknown outcome during rolling restarts; none should")
+    return _Problems(violations, undecided)
+
+
+def _check_workloads(history: History, path: Path) -> CheckResult:
+    """Run the checker of each workload on its part of the history, and combine the results.
+
+    Raises HistoryError if the header, which is line 1, names an unknown workload.
+    """
+    modules = load_modules("workload")
+    names = workload_names(history.header)
+    if unknown := [name for name in names if name not in modules]:
+        raise HistoryError(1, f"workload: {unknown[0]!r} is not one of {', '.join(modules)}")
+    if len(names) == 1:
+        check: CheckResult = modules[names[0]].WORKLOAD.check(history, path)
+        return check
+    return _combine_checks({name: modules[name].WORKLOAD.check(history.for_workload(name), path) for name in names})
+
+
+def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
+    """Merge the checks of several workloads. Each finding gets the name of its workload as a prefix."""
+    verdict_rows = []
+    violations: list[str] = []
+    undecided: list[str] = []
+    low_confidence_reasons: list[str] = []
+    for name, check in checks.items():
+        verdict_rows.append((f"verdict for {name}", check.result.verdict))
+        violations += [f"{name}: {line}" for line in check.violations]
+        undecided += [f"{name}: {line}" for line in check.undecided]
+        low_confidence_reasons += [f"{name}: {line}" for line in check.low_confidence_reasons]
+
+    def sections(directory: Path, progress: Progress) -> Iterator[str]:
+        for name, check in checks.items():
+            yield from ["", f"# {name}: {check.result.verdict}", "", f"The promise that was checked: {check.promise}."]
+            yield from check.sections(directory, progress)
+
+    def witnesses() -> Iterator[Witness]:
+        for name, check in checks.items():
+            yield from (witness.with_prefix(name) for witness in check.witnesses())
+
+    result = _combine_results({name: check.result for name, check in checks.items()})
+    return CheckResult(
+        result=result,
+        promise="no workload found a violation",
+        figures=[*verdict_rows, *summary_figures(result)],
+        violations=violations,
+        undecided=undecided,
+        low_confidence_reasons=low_confidence_reasons,
+        sections=sections,
+        witnesses=witnesses,
+    )
+
+
+def _combine_results(results_by_name: dict[str, Result]) -> CombinedResult:
+    """Add up the counts of several workloads. They share one run, so faults and outages take the maximum."""
+    results = list(results_by_name.values())
+    linearizable = [result.linearizable for result in results if result.linearizable is not None]
+    return CombinedResult(
+        verdict=_worst(result.verdict for result in results),
+        operations=sum(result.operations for result in results),
+        acknowledged=sum(result.acknowledged for result in results),
+        unknown=sum(result.unknown for result in results),
+        failed=sum(result.failed for result in results),
+        acknowledged_lost=sum(result.acknowledged_lost for result in results),
+        linearizable=all(linearizable) if linearizable else None,
+        keys_checked=sum(result.keys_checked for result in results),
+        faults=max(result.faults for result in results),
+        max_unavailable_ms=max(result.max_unavailable_ms for result in results),
+        unavailable_p99_ms=max(result.unavailable_p99_ms for result in results),
+        seed=results[0].seed,
+        history=results[0].history,
+        weak=any(result.weak for result in results),
+        loads=results_by_name,
+    )

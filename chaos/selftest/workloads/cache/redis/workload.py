@@ -1,0 +1,113 @@
+"""The `redis` workload: registers through redis-py, without retries, on a write-through database.
+
+A register is a key that clients put, get and compare-and-set, and the history of these operations must be linearizable.
+Here it is a hash with the fields `value` and `version`, which a transaction changes together. An absent register has
+version 0. Its key is wrapped in a hash tag, so that it lands on the shard that the register workload chose.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING
+
+from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
+from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
+from tenfold.client.kv.results import KvValue
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+
+if TYPE_CHECKING:
+    from redis.asyncio.client import Pipeline
+
+DATABASE = 9
+"""The number of the Redis database that the workload makes write-through."""
+STORE_PREFIX = "cached/"
+"""The prefix under which Tenfold's replicated key-value store keeps the keys of that database."""
+SOCKET_TIMEOUT_S = 8
+
+
+class RedisWorkload(RegisterWorkload):
+    """The register workload, which itself implements the `Store` methods `put`, `compare_and_set` and `get`.
+
+    `deadline_s` is ignored, and SOCKET_TIMEOUT_S applies instead.
+    """
+
+    def __init__(self, context: WorkloadContext) -> None:
+        assert context.processes is not None
+        try:
+            import redis.asyncio  # an optional dependency
+        except ModuleNotFoundError:
+            raise invalid("load", "redis needs redis-py: pip install redis") from None
+        self._redis_module = redis
+        self._cache = context.slots[0].client.cache
+        pool = redis.asyncio.ConnectionPool.from_url(
+            context.processes.variables["REDIS_URL"], db=DATABASE, retry=None, socket_timeout=SOCKET_TIMEOUT_S
+        )
+        self._redis = redis.asyncio.Redis(connection_pool=pool)
+        options = RegisterOptions(rate_per_s=context.rate_per_s)
+        super().__init__(context.recorder, [self], context.shards, context.seed, options)
+
+    async def open(self) -> None:
+        """Make the database write every change through to the key-value store."""
+        await self._cache.set(DATABASE, write="through", store=STORE_PREFIX)
+
+    async def close(self) -> None:
+        await self._redis.aclose()
+
+    @asynccontextmanager
+    async def _pipeline(self) -> AsyncIterator[Pipeline]:
+        """Open a transaction, and raise redis-py's errors as TenfoldError.
+
+        A failed WATCH raises CONDITION_FAILED, which means that nothing was written. Any other error raises
+        UNAVAILABLE, which leaves the outcome unknown.
+        """
+        try:
+            async with self._redis.pipeline() as pipeline:
+                yield pipeline
+        except self._redis_module.WatchError as error:
+            # redis-py also raises WatchError if the connection breaks, even after it has sent EXEC.
+            connection_errors = self._redis_module.ConnectionError, self._redis_module.TimeoutError
+            is_unknown = isinstance(error.__context__, connection_errors)
+            raise TenfoldError(Code.UNAVAILABLE if is_unknown else Code.CONDITION_FAILED, str(error)) from None
+        except self._redis_module.RedisError as error:
+            raise TenfoldError(Code.UNAVAILABLE, str(error)) from None
+
+    async def put(self, key: str, value: str, *, deadline_s: float) -> int:
+        async with self._pipeline() as pipeline:
+            return await _write(pipeline, key, value)
+
+    async def compare_and_set(self, key: str, value: str, *, version: int, deadline_s: float) -> int:
+        """Write a value if the register is at `version`, and return the new version.
+
+        Raises VERSION_MISMATCH if it is at another version. WATCH detects a concurrent write.
+        """
+        async with self._pipeline() as pipeline:
+            await pipeline.watch(_hash_tag(key))
+            current_version = int(await pipeline.hget(_hash_tag(key), "version") or 0)
+            if current_version != version:
+                raise TenfoldError(Code.VERSION_MISMATCH, found=current_version)
+            pipeline.multi()  # type: ignore[no-untyped-call]  # redis-py does not annotate it
+            return await _write(pipeline, key, value)
+
+    async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
+        async with self._pipeline() as pipeline:
+            pipeline.hmget(_hash_tag(key), ["value", "version"])
+            ((value, version),) = await pipeline.execute()
+        return KvValue(value, int(version)) if version else None
+
+
+def _hash_tag(key: str) -> str:
+    return "{" + key + "}"
+
+
+async def _write(pipeline: Pipeline, key: str, value: str) -> int:
+    """Store the value, increment the version, and return the new version."""
+    pipeline.hincrby(_hash_tag(key), "version", 1)
+    pipeline.hset(_hash_tag(key), "value", value)
+    version, _ = await pipeline.execute()
+    return int(version)
+
+
+WORKLOAD = WorkloadSpec(RedisWorkload, partial(check_registers, faults_abort_cas=True), simulated=False)

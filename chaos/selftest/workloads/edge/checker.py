@@ -1,0 +1,225 @@
+"""Checks the edge's guarantees against a history, which is the record of a run of the edge workload.
+
+The edge is Tenfold's HTTP gateway, which runs on every node. A route tells it to which services (backend processes) it
+forwards the requests for a path. The guarantees are:
+
+- A GET never fails, and its client has to repeat it only if a node was affected by a fault.
+- A successful POST reached a service, and no POST reached services twice.
+- A WebSocket ends only with its node or its service.
+- A service that has left the route gets no new requests.
+
+Except for a GET, a failure is excused by a fault that can cause it and that was active when it began.
+
+The operations of the history:
+
+get, post  a client's request, with its ID as the key; the value is the service that answered (see also `_tries`)
+serve      a service received the POST with this ID
+socket     one WebSocket connection, with the node as the key and the service as the value (see also `_is_acceptable`)
+route      a change of the main route; the value lists its services
+beside     a change of a second route, which must not disturb the main one
+"""
+
+from __future__ import annotations
+
+from bisect import bisect
+from collections import defaultdict
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from tenfold.chaos.selftest.checkers.excuses import (
+    CLEAN_STOPS,
+    CRASHES,
+    DISRUPTIONS,
+    PARTITIONS,
+    SECOND_NS,
+    Excuses,
+    blame_machine,
+)
+from tenfold.chaos.selftest.checkers.leaders import was_starved
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_result
+from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+
+ANSWER_NS = 3 * SECOND_NS
+"""How long a healthy edge may take to answer. A fault that begins later does not explain a missing answer."""
+HANG_NS = 15 * SECOND_NS
+"""No fault of a service explains a wait this long: a pause is shorter, and a kill closes its connections."""
+PROPAGATION_NS = 2 * SECOND_NS
+"""How long a healthy node may take to apply a route change."""
+
+ANY_SERVICE = "service-*"
+NODE_STOPS = CRASHES | CLEAN_STOPS
+
+
+def check_history(history: History, path: Path) -> CheckResult:
+    """Check the guarantees, and add the workload's own figures to the result. Raises HistoryError.
+
+    `path` is the file that the history was read from.
+    """
+    faults = Excuses(history)
+    by_kind: dict[str, list[Operation]] = defaultdict(list)
+    for operation in history.operations:
+        by_kind[operation.f].append(operation)
+
+    client_operations = [operation for operation in history.operations if operation.f != "serve"]
+    violations = []
+    undecided = []
+    for operation in client_operations:
+        if _is_acceptable(operation, faults):
+            continue
+        text = _describe_failure(operation, by_kind["route"])
+        start_ns = operation.unanswered_ns or operation.invoked_ns
+        may_have_timed_out = operation.done_ns - start_ns > ANSWER_NS
+        timed_out_in_lag = may_have_timed_out and was_starved(history, start_ns, operation.done_ns)
+        if timed_out_in_lag or _is_acceptable(operation, faults.with_all_lag):
+            undecided.append(blame_machine(text))
+        else:
+            violations.append(Witness(text, [operation]))
+    # An unknown outcome that a fault explains says nothing about the edge, so it must not lower the confidence.
+    counted_operations = [operation for operation in client_operations if not _is_excused_unknown(operation, faults)]
+
+    served = {serve.key for serve in by_kind["serve"]}
+    acknowledged = [post for post in by_kind["post"] if post.type == "ok"]
+    lost = [post for post in acknowledged if post.key not in served]
+    violations += [Witness(f"POST {post.key} succeeded, but no service received it", [post]) for post in lost]
+    violations += _find_repeated_posts(by_kind["post"], by_kind["serve"])
+    for get, witness in _find_stale_routing(by_kind["get"], by_kind["route"]):
+        span_ns = (get.invoked_ns - PROPAGATION_NS, get.done_ns)
+        if not faults.with_all_lag.has_node_fault(DISRUPTIONS, *span_ns):
+            violations.append(witness)
+        elif not faults.has_node_fault(DISRUPTIONS, *span_ns):
+            undecided.append(blame_machine(witness.text))
+
+    if by_kind["socket"] and not any(socket.value for socket in by_kind["socket"]):
+        undecided.append("no WebSocket received a message")
+
+    result = build_result(
+        History(history.header, counted_operations, history.faults, history.end_ns),
+        path,
+        "no client saw an avoidable error during route changes, restarts and kills",
+        acknowledged=len(acknowledged),
+        lost=len(lost),
+        keys=1,  # the main route
+        violations=violations,
+        undecided=undecided,
+    )
+    return replace(result, figures=[*result.figures, *_figures(history, by_kind)])
+
+
+def _figures(history: History, by_kind: dict[str, list[Operation]]) -> list[tuple[str, int | str]]:
+    """Return the labelled numbers that the report shows for this workload."""
+    longest_ns = max((get.done_ns - get.invoked_ns for get in by_kind["get"] if get.type == "ok"), default=0)
+    return [
+        ("route changes", sum(change.type == "ok" for change in by_kind["route"] + by_kind["beside"])),
+        ("services killed", sum((fault.f, fault.type) == ("kill-service", "ok") for fault in history.faults)),
+        ("GETs retried by clients", sum(_was_retried(get) for get in by_kind["get"])),
+        ("POSTs without a reply", sum(post.type == "info" for post in by_kind["post"])),
+        ("WebSockets closed", sum(socket.type == "info" and socket.value is not None for socket in by_kind["socket"])),
+        ("longest GET", f"{longest_ns / 1e6:.0f} ms"),
+    ]
+
+
+def _tries(get: Operation) -> int:
+    """Return how often a client sent a GET. The history has no field for that, so it is stored as `version`."""
+    return get.version or 1
+
+
+def _was_retried(get: Operation) -> bool:
+    return _tries(get) > 1
+
+
+def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
+    """Return whether the outcome of a client's operation is consistent with the guarantees.
+
+    A GET must succeed whatever the faults, and only a fault of a node excuses a retry. Any other operation may also
+    be unfinished at the end of the run, or fail during a fault. For a WebSocket, that must be a fault of its own node
+    or service. The last time at which it was certainly open is stored as `version`.
+    """
+    start_ns = operation.invoked_ns
+    end_ns = operation.done_ns
+    if operation.f == "get":
+        if operation.type != "ok":
+            return False
+        return not _was_retried(operation) or faults.has_node_fault(NODE_STOPS | PARTITIONS, start_ns, end_ns)
+    if operation.type == "ok" or end_ns == NEVER_NS:
+        return True
+    if operation.f not in ("socket", "post"):  # A route change is a write to the cluster, and involves no service.
+        return faults.has_node_fault(DISRUPTIONS, start_ns, end_ns)
+    node = None
+    if operation.f == "socket":
+        node = operation.key
+        start_ns = end_ns if operation.version is None else operation.version
+    sent_ns = operation.unanswered_ns or start_ns
+    due_ns = min(end_ns, faults.deadline_ns(sent_ns, ANSWER_NS))
+    # A request that has not reached a service needs a current route, which a partitioned node may lack.
+    kinds = NODE_STOPS if operation.value else NODE_STOPS | PARTITIONS
+    if faults.has_node_fault(kinds, start_ns, due_ns, node):
+        return True
+    return end_ns - sent_ns < HANG_NS and faults.has_worker_fault(operation.value or ANY_SERVICE, start_ns, due_ns)
+
+
+def _is_excused_unknown(operation: Operation, faults: Excuses) -> bool:
+    """Return whether an operation has an unknown outcome that the guarantees allow."""
+    return operation.type == "info" and _is_acceptable(operation, faults)
+
+
+def _describe_failure(operation: Operation, route_changes: list[Operation]) -> str:
+    """Return a line that says which request failed, when, and how long after the last route change."""
+    changes_before = bisect([change.done_ns for change in route_changes], operation.done_ns)
+    if changes_before:
+        elapsed_ns = operation.done_ns - route_changes[changes_before - 1].done_ns
+        timing = f"{elapsed_ns / 1e6:.0f} ms after change {changes_before}"
+    else:
+        timing = "before any change"
+    outcome = f"was sent {_tries(operation)} times" if operation.type == "ok" else f"failed: {operation.error}"
+    service = f" at {operation.value}" if operation.value else ""
+    if operation.type == "fail":
+        remark = ""
+    elif operation.f == "get" and operation.type == "info":
+        remark = "; a GET must succeed even during a fault"
+    else:
+        remark = ", although no fault of its node or service explains it"
+    return f"{operation.done_ns / 1e9:.2f} s: {operation.f} {operation.key}{service} {outcome}; {timing}{remark}"
+
+
+def _find_repeated_posts(posts: list[Operation], serves: list[Operation]) -> Iterator[Witness]:
+    """Report each POST that reached services more than once."""
+    post_by_key = {post.key: post for post in posts}
+    serves_by_key: dict[str, list[Operation]] = defaultdict(list)
+    for serve in serves:
+        serves_by_key[serve.key].append(serve)
+    for key, repeated in serves_by_key.items():
+        if len(repeated) > 1:
+            evidence = [post_by_key[key], *repeated] if key in post_by_key else repeated
+            yield Witness(f"POST {key} was served {len(repeated)} times", evidence)
+
+
+def _find_stale_routing(gets: list[Operation], route_changes: list[Operation]) -> Iterator[tuple[Operation, Witness]]:
+    """Yield each GET that was answered by a service which no recent version of the route lists.
+
+    A version is recent if it may have been current at any time from PROPAGATION_NS before the GET until its end. Only
+    a change that succeeded replaces the earlier ones.
+    """
+    changes = [change for change in route_changes if change.type != "fail"]
+    success_positions = [position for position, change in enumerate(changes) if change.type == "ok"]
+    success_times_ns = [changes[position].done_ns for position in success_positions]
+
+    def changes_not_replaced_at(time_ns: int) -> list[Operation]:
+        """Return the last change that had succeeded by then and all later ones, or all changes if none had."""
+        success_count = bisect(success_times_ns, time_ns)
+        if success_count == 0:
+            return changes
+        last_success = success_positions[success_count - 1]
+        return changes[last_success:]
+
+    for get in gets:
+        if get.type != "ok" or get.value is None:
+            continue
+        propagated_ns = get.invoked_ns - PROPAGATION_NS
+        candidates = changes_not_replaced_at(propagated_ns)
+        recent = [change for change in candidates if change.invoked_ns < get.done_ns]
+        listed_services = {service for change in recent for service in str(change.value).split()}
+        if get.value not in listed_services:
+            oldest_candidate = candidates[:1]  # empty if there was no change
+            text = f"{get.done_ns / 1e9:.2f} s: get {get.key} was answered by {get.value}, which had left the route"
+            yield get, Witness(text, [*oldest_candidate, get])

@@ -1,0 +1,323 @@
+"""The delivery workload for queues and streams. `checkers/delivery.py` checks it and describes its operations.
+
+Each shard has one lane: a queue or a topic. Producers send numbered items to it. Consumers receive them and usually
+acknowledge them, but sometimes too late or not at all. An item is named `PRODUCER-GROUP.NUMBER`; in an unordered lane,
+each item is its own group. An ordered lane deduplicates, so producers repeat some sends. In a lane with a dead-letter
+queue, some items are poison: no consumer acknowledges them until they arrive there.
+
+A `Channel` adapts one service to this workload. The clients record their operations in a history, where each completes
+as `ok`, as `fail` (it certainly had no effect) or as `info` (unknown outcome). An item is accepted once a send of it
+has completed as `ok`. A `final` operation runs after the faults are healed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from random import Random
+from typing import Any, NamedTuple, Protocol
+
+from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS, SEND
+from tenfold.chaos.selftest.history import EventFields
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.client.client import Client
+from tenfold.cluster.ring.ring import shard_of
+
+PARTIAL_ACK_SHARE = 0.15
+"""The share of batches of which the consumer acknowledges only some items, or none."""
+LATE_ACK_SHARE = 0.05
+"""The share of acknowledgements that are sent after the visibility timeout."""
+LATE_ACK_TIMEOUTS_RANGE = (1, 2)
+"""The delay of such an acknowledgement, as a multiple of the visibility timeout."""
+RESEND_SHARE = 0.1
+"""The probability that a send to an ordered lane is repeated although its outcome is known."""
+DEAD_LETTER_SHARE = 0.1
+"""The share of receives that read the dead-letter queue."""
+POISON_EVERY = 16
+"""An item is poison if its number is a multiple of this."""
+DEADLINE_S = 4.0
+DRAIN_TIMEOUT_S = 15.0
+"""How long the final reads wait for accepted items that have not arrived."""
+DRAIN_POLL_S = 0.01
+
+Receipts = Mapping[str, Any]
+"""Items in the order of delivery, each with whatever its channel needs to acknowledge it."""
+
+
+class LaneGuarantees(NamedTuple):
+    """What a channel guarantees for one lane."""
+
+    ordered: bool = False
+    """The items of a group arrive in order, and repeated sends are deduplicated."""
+    has_dead_letters: bool = False
+    """An item moves to a dead-letter queue after the checker's `DELIVERIES_MAX` deliveries."""
+    commits_offsets: bool = False
+    """An acknowledgement commits an offset, so only a prefix of a batch can be acknowledged."""
+
+
+class Channel(Protocol):
+    """A service seen as a set of lanes. Every method may raise TenfoldError.
+
+    `deadline_s` is the longest time that a call may take, in seconds from its start.
+    """
+
+    async def open(self, lane: str) -> LaneGuarantees:
+        """Create a lane, and return what the service guarantees for it."""
+        ...
+
+    async def send(self, lane: str, items: Sequence[str], *, deadline_s: float) -> None:
+        """Send all items or none."""
+        ...
+
+    async def receive(self, lane: str, count: int, hidden_ms: int, /, *, deadline_s: float) -> Receipts:
+        """Receive up to `count` items, and hide them from other consumers for `hidden_ms`."""
+        ...
+
+    async def receive_dead_letters(self, lane: str, count: int, hidden_ms: int, /, *, deadline_s: float) -> Receipts:
+        """Receive from the lane's dead-letter queue."""
+        ...
+
+    async def acknowledge(self, receipts: Receipts, /, *, deadline_s: float) -> Sequence[str]:
+        """Acknowledge items. Return those that belong, or may belong, to another consumer by now."""
+        ...
+
+
+class DeliveryOptions(NamedTuple):
+    """The size and pace of a delivery workload. Producers and consumers are counted per lane."""
+
+    producers: int = 2
+    consumers: int = 3
+    groups: int = 1
+    """The number of groups per producer in an ordered lane."""
+    batch_sizes: Sequence[int] = (1, 1, 3)
+    """The batch sizes to draw from."""
+    hidden_ms: Sequence[int] = range(200, 1501)
+    """The visibility timeouts to draw from."""
+    outstanding_max: int = 1_000
+    """Producers pause while a lane has this many unacknowledged items."""
+    lane_name: Callable[[int, int], str] = "lane/{}/{}".format
+    """Returns the name of a lane, given the seed and a number."""
+
+
+DEFAULT_OPTIONS = DeliveryOptions()
+
+
+class Lane:
+    """What the workload knows about one lane."""
+
+    def __init__(self, name: str, shard: int) -> None:
+        self.name = name
+        self.shard = shard
+        self.guarantees = LaneGuarantees()
+        self.outstanding: set[str] = set()  # accepted, and not in `acknowledged`
+        self.acknowledged: set[str] = set()  # an acknowledgement was sent, whatever its outcome
+
+
+class LaneClient(NamedTuple):
+    """A producer or consumer of one lane."""
+
+    lane: Lane
+    channel: Channel
+    process: LogicalProcess
+    rng: Random
+
+
+class ReceivedBatch(NamedTuple):
+    """The result of one receive. If it did not succeed, `receipts` is empty."""
+
+    receipts: Receipts
+    hidden_ms: int
+    succeeded: bool
+
+
+class DeliveryWorkload(BaseWorkload):
+    """Runs producers and consumers on one lane per shard.
+
+    A client slot is a client together with the function that starts tasks in its process. `create_channel` is called
+    once per slot, with that slot's client.
+    """
+
+    def __init__(
+        self,
+        context: WorkloadContext,
+        create_channel: Callable[[Client], Channel],
+        options: DeliveryOptions = DEFAULT_OPTIONS,
+    ) -> None:
+        super().__init__(context.recorder)
+        self._slots = context.slots
+        self._seed = context.seed
+        self._options = options
+        self._channels = [create_channel(slot.client) for slot in context.slots]
+        self._lanes = one_lane_per_shard(context, options)
+        # With this pause in every producer and consumer, all of them together reach the requested rate.
+        self._mean_pause_s = context.shards * (options.producers + options.consumers) / context.rate_per_s
+
+    async def open(self) -> None:
+        for lane in self._lanes:
+            lane.guarantees = await self._slots[0].start(self._channels[0].open(lane.name), "open")
+
+    async def run(self) -> None:
+        """Run the producers and consumers of every lane, spread evenly over the client slots."""
+        clients_per_lane = self._options.producers + self._options.consumers
+        tasks = []
+        for index, (lane, number) in enumerate(itertools.product(self._lanes, range(clients_per_lane))):
+            slot_index = index % len(self._slots)
+            role = self._produce if number < self._options.producers else self._consume
+            tasks.append(self._slots[slot_index].start(role(lane, number, self._channels[slot_index]), lane.name))
+        await self.run_clients(tasks)
+
+    async def read_back(self) -> None:
+        """Consume what is left in every lane."""
+        await asyncio.gather(*(self._slots[0].start(self._drain(lane), "drain") for lane in self._lanes))
+
+    def _new_client(self, lane: Lane, channel: Channel, name: int | str) -> LaneClient:
+        """Return a producer or consumer. `name` seeds its random generator and must be unique in the lane."""
+        return LaneClient(lane, channel, LogicalProcess(self), Random(f"{self._seed}/{lane.name}/{name}"))
+
+    async def _stopped_during_pause(self, rng: Random) -> bool:
+        """Sleep for a random time, and return whether the workload was stopped meanwhile."""
+        return await self.wait_for_stop(rng.uniform(0, 2 * self._mean_pause_s))
+
+    async def _produce(self, lane: Lane, number: int, channel: Channel) -> None:
+        """Send batches until the workload is stopped, except while the lane has `outstanding_max` items."""
+        producer = self._new_client(lane, channel, number)
+        item_numbers = itertools.count(1)
+        while not await self._stopped_during_pause(producer.rng):
+            if len(lane.outstanding) < self._options.outstanding_max:
+                await self._send_batch(producer, self._draw_batch(producer, number, item_numbers))
+
+    def _draw_batch(self, producer: LaneClient, producer_number: int, item_numbers: Iterator[int]) -> list[str]:
+        """Return the next items to send, named `PRODUCER-GROUP.NUMBER`. Their numbers come from `item_numbers`."""
+        items = []
+        for item_number in itertools.islice(item_numbers, producer.rng.choice(self._options.batch_sizes)):
+            group = producer.rng.randrange(self._options.groups) if producer.lane.guarantees.ordered else item_number
+            items.append(f"{producer_number}-{group}.{item_number}")
+        return items
+
+    async def _send_batch(self, producer: LaneClient, items: list[str]) -> None:
+        """Send a batch. In an ordered lane, resend it while its outcome is unknown, and sometimes even after that."""
+        lane = producer.lane
+
+        async def send() -> EventFields:
+            await producer.channel.send(lane.name, items, deadline_s=DEADLINE_S)
+            return {}
+
+        is_in_doubt = False
+        while not self.stopping.is_set():
+            completion = await producer.process.call(SEND, lane.name, send(), value=" ".join(items), shard=lane.shard)
+            if completion.type == "ok":
+                lane.outstanding.update(set(items) - lane.acknowledged)
+            if completion.type != "fail":  # a failure says nothing about earlier attempts
+                is_in_doubt = completion.type == "info"
+            if not lane.guarantees.ordered:
+                return
+            if not is_in_doubt and producer.rng.random() >= RESEND_SHARE:
+                return
+
+    async def _consume(self, lane: Lane, number: int, channel: Channel) -> None:
+        """Receive and acknowledge batches until the workload is stopped."""
+        consumer = self._new_client(lane, channel, number)
+        while not await self._stopped_during_pause(consumer.rng):
+            dead_letters = lane.guarantees.has_dead_letters and consumer.rng.random() < DEAD_LETTER_SHARE
+            await self._consume_batch(consumer, dead_letters=dead_letters, final=False)
+
+    async def _consume_batch(self, consumer: LaneClient, *, dead_letters: bool, final: bool) -> bool:
+        """Receive and acknowledge one batch. Return whether there may be more: False only after an empty reply.
+
+        With `dead_letters`, read the lane's dead-letter queue. A `final` consumer acknowledges everything at once. Any
+        other leaves out poison items, and sometimes acknowledges only a part, or too late.
+        """
+        batch = await self._receive_batch(consumer, dead_letters=dead_letters, final=final)
+        items = list(batch.receipts)
+        if not final:
+            items = _choose_items_to_ack(consumer, items, dead_letters=dead_letters)
+        if not items:
+            was_empty = batch.succeeded and not batch.receipts
+            return not was_empty
+        if not final and consumer.rng.random() < LATE_ACK_SHARE:
+            await self.wait_for_stop(batch.hidden_ms / 1000 * consumer.rng.uniform(*LATE_ACK_TIMEOUTS_RANGE))
+        lane = consumer.lane
+        lane.outstanding.difference_update(items)
+        lane.acknowledged.update(items)
+        ack = _acknowledge(consumer.channel, {item: batch.receipts[item] for item in items})
+        await consumer.process.call(ACKNOWLEDGE, lane.name, ack, value=" ".join(items), shard=lane.shard, final=final)
+        return True
+
+    async def _receive_batch(self, consumer: LaneClient, *, dead_letters: bool, final: bool) -> ReceivedBatch:
+        """Receive from the lane or its dead-letter queue with a random size and visibility timeout, and record it."""
+        lane, channel, process, rng = consumer
+        size = rng.choice(self._options.batch_sizes)
+        hidden_ms = rng.choice(self._options.hidden_ms)
+        receipts: Receipts = {}
+
+        async def receive() -> EventFields:
+            """Receive a batch into `receipts`, and return the fields of its completion event."""
+            nonlocal receipts
+            method = channel.receive_dead_letters if dead_letters else channel.receive
+            receipts = await method(lane.name, size, hidden_ms, deadline_s=DEADLINE_S)
+            return {"value": " ".join(receipts)} if receipts else {}
+
+        operation = RECEIVE_DEAD_LETTERS if dead_letters else RECEIVE
+        completion = await process.call(
+            operation, lane.name, receive(), hidden_ms=hidden_ms, shard=lane.shard, final=final
+        )
+        return ReceivedBatch(receipts, hidden_ms, succeeded=completion.type == "ok")
+
+    async def _drain(self, lane: Lane) -> None:
+        """Consume until the lane is empty, and every accepted item has arrived or `DRAIN_TIMEOUT_S` has passed.
+
+        A failed receive is repeated without a limit, because only an empty reply shows that a missing item is lost.
+        """
+        loop = asyncio.get_running_loop()
+        consumer = self._new_client(lane, self._channels[0], "end")
+        deadline = loop.time() + DRAIN_TIMEOUT_S
+        has_more = True
+        while has_more or (lane.outstanding and loop.time() < deadline):
+            has_more = await self._consume_batch(consumer, dead_letters=False, final=True)
+            # Polling an empty queue may take a second, so the dead-letter queue comes last.
+            if lane.guarantees.has_dead_letters and not has_more:
+                has_more = await self._consume_batch(consumer, dead_letters=True, final=True)
+            await asyncio.sleep(0 if has_more else DRAIN_POLL_S)
+
+
+def one_lane_per_shard(context: WorkloadContext, options: DeliveryOptions) -> list[Lane]:
+    """Return one lane for each shard, found by trying numbered names until every shard has one."""
+    lanes: dict[int, Lane] = {}
+    numbers = itertools.count(1)
+    while len(lanes) < context.shards:
+        name = options.lane_name(context.seed, next(numbers))
+        shard = shard_of(name.encode(), context.shards)
+        lanes.setdefault(shard, Lane(name, shard))
+    return list(lanes.values())
+
+
+def _choose_items_to_ack(consumer: LaneClient, items: list[str], *, dead_letters: bool) -> list[str]:
+    """Return the received items, or sometimes only a part of them.
+
+    Poison items are left out if the lane has a dead-letter queue, unless they came from there (`dead_letters`).
+    """
+    guarantees = consumer.lane.guarantees
+    if guarantees.has_dead_letters and not dead_letters:
+        items = [item for item in items if not _is_poison(item)]
+    if consumer.rng.random() >= PARTIAL_ACK_SHARE:
+        return items
+    count = consumer.rng.randrange(len(items)) if items else 0
+    if guarantees.commits_offsets:
+        return items[:count]
+    return sorted(consumer.rng.sample(items, count))
+
+
+def _is_poison(item: str) -> bool:
+    _, _, number = item.rpartition(".")
+    return int(number) % POISON_EVERY == 0
+
+
+async def _acknowledge(channel: Channel, receipts: Receipts) -> EventFields:
+    """Acknowledge items, and return the completion's fields.
+
+    `found` says whether the consumer still held all the items. If not, `gone` lists those that it may no longer hold.
+    """
+    gone_items = await channel.acknowledge(receipts, deadline_s=DEADLINE_S)
+    return {"found": False, "gone": " ".join(gone_items)} if gone_items else {"found": True}

@@ -1,0 +1,90 @@
+"""The interface between a workload and what runs it. It is the same in the simulator and on real processes.
+
+A workload is a set of clients that use the cluster while faults are injected. They record their operations in a
+history, in which the workload's checker then looks for violations of the service's guarantees. Some workloads run their
+clients in child processes, which are called workers.
+
+Each `chaos/selftest/workloads/NAME/workload.py` defines a `WorkloadSpec` called `WORKLOAD`, which `registry` finds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from types import MappingProxyType
+from typing import NamedTuple
+
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import History, Recorder
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
+from tenfold.client.client import Client
+
+
+class ClientSlot(NamedTuple):
+    """A client, and the way to start tasks that use it. In the simulator, each has its own process and clock."""
+
+    client: Client
+    start: TaskStarter
+
+
+class ProcessContext(NamedTuple):
+    """What a workload needs to use third-party clients or to start worker processes."""
+
+    addresses: Mapping[str, str]
+    """The address of each node, by name."""
+    history_directory: Path
+    """The directory in which each worker writes its history, as `NAME.jsonl`."""
+    start_ns: int
+    """The start of the run on the machine's monotonic clock."""
+    faults: Sequence[str]
+    """The kinds of faults that the run includes, such as "kill". A workload may inject them into its workers too."""
+    fencing: bool = True
+    """Whether writes under a lock carry its fencing token."""
+    variables: Mapping[str, str] = MappingProxyType({})
+    """The environment variables that `tenfold env` prints."""
+    logs: Path | None = None
+    """The directory for the workers' logs, which is kept after the run. It may not exist yet."""
+    intensity: float = 1.0
+    """A workload that has a rate of its own multiplies it by this. It is below 1 if many workloads share the host."""
+
+    @property
+    def token(self) -> str:
+        """The secret with which clients authenticate to the nodes. It is empty for a local cluster."""
+        return self.variables.get("TENFOLD_TOKEN", "")
+
+    @property
+    def ca_file(self) -> str | None:
+        """The file with the cluster's CA certificate, if its endpoints use TLS."""
+        return self.variables.get("TENFOLD_CA_FILE")
+
+
+class WorkloadContext(NamedTuple):
+    """Everything that a workload is created from."""
+
+    recorder: Recorder
+    """Writes the history, and marks each event with the workload's name."""
+    slots: Sequence[ClientSlot]
+    shards: int
+    """The number of data shards, which are numbered from 1."""
+    seed: int
+    rate_per_s: float
+    """The requested number of operations per second, of all the workload's clients together."""
+    processes: ProcessContext | None = None
+    """None in the simulator."""
+
+
+class WorkloadSpec(NamedTuple):
+    """A workload and its checker."""
+
+    create: Callable[[WorkloadContext], BaseWorkload]
+    check: Callable[[History, Path], CheckResult]
+    """Checks a history, given with the path of its file. Raises HistoryError for the history of another workload.
+
+    It is also called during a run. A question that only a complete history can answer must therefore be reported as
+    undecided, not as a violation."""
+    ranges: Mapping[str, tuple[int, int]] = MappingProxyType({})
+    """The ranges from which the simulator draws the cluster's limits, by the name of the field in `Limits`."""
+    rate_per_s: int = 50
+    """Operations per second in the simulator."""
+    simulated: bool = True
+    """Whether it runs in the simulator. Third-party clients cannot, because they use real time."""

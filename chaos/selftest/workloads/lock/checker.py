@@ -1,0 +1,247 @@
+"""Turns the history of a lock workload into a verdict.
+
+The history records what the clients did and saw, and each shard's change feed, which is its stream of changes of
+holder. A fenced register is a key that holders write with their token. The verdicts are:
+
+    violation  an invariant of locks is broken, a fenced register is not linearizable, or an acknowledged write is lost
+    unknown    no violation was proved, but a register was undecided or not read back, or no lock was ever acquired
+    ok         every invariant holds as far as the history shows
+
+The invariants are:
+
+- Exclusive holds do not overlap in the log, and no holder still relies on its lock when the next one is granted it.
+  Shared locks and semaphores overlap only as far as their mode allows.
+- A lock's tokens increase with every grant. A shard refuses a token that is lower than one it has accepted. The lock's
+  own shard accepts exactly the tokens of current holders.
+- Waiters are served in order or get an error. A reported deadlock is a real cycle of waiters.
+- A free lock is not refused, and a waiter learns of its grant soon.
+- A lease never expires before its TTL has passed. The lease of a killed holder expires soon after that.
+- A rolling restart does not cost a holder that renews its lease the lock.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, summary_figures, verdict_for
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.selftest.history import Event, History, Operation
+from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
+from tenfold.chaos.selftest.workloads.lock import invariants
+from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant, Violation
+from tenfold.chaos.selftest.workloads.lock.killed_holders import OrphanedLock, check_killed_holders, holder_process_of
+from tenfold.chaos.selftest.workloads.lock.notifications import check_notifications
+from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles, expiry_section
+from tenfold.chaos.selftest.workloads.lock.restarts import check_renewing_holders
+from tenfold.chaos.selftest.workloads.lock.story import to_witness
+from tenfold.cluster.renamed import standard_fault_name
+
+GUARANTEE = "mutual exclusion held for every lock, and no stale write was accepted"
+NODE_FAULTS = frozenset(fault for faults in FAULTS_BY_KIND.values() for fault in faults)
+COUNTED_FAULTS = NODE_FAULTS | HOLDER_FAULTS
+ACQUISITIONS_MIN = 300
+"""A run with fewer acquisitions gives low confidence."""
+DEFAULT_DRIFT_PERCENT = 10
+"""How much faster than real time a shard's time may run, unless the history's header says otherwise."""
+
+
+class Findings(NamedTuple):
+    """What the checks of the lock invariants found."""
+
+    evidence: Evidence
+    stale_writes: int
+    """The number of writes that were accepted with the token of a former holder."""
+    waiters_checked: int
+    """The number of requests that are known to have waited in a lock's queue."""
+    expiry_delays_ms: list[float]
+    """For each exclusive hold that expired, the time from the end of its TTL until the change feed showed that."""
+    orphaned_locks: list[OrphanedLock]
+    """The locks that holders had when their processes were killed."""
+
+    @property
+    def violations(self) -> list[Violation]:
+        return self.evidence.violations
+
+    @property
+    def acquisitions(self) -> int:
+        return sum(map(len, self.evidence.holds.values()))
+
+
+class LockResult(Result):
+    """The output of `--json`. The inherited fields from `acknowledged` on describe the fenced registers."""
+
+    acquisitions: int
+    """The number of grants that a client received."""
+    stale_tokens_accepted: int
+    overlaps: int
+    """The number of violations in which conflicting holds existed at the same time."""
+    expiry_ms: DelayQuantiles | None
+    """The delays from the end of a TTL until the change feed showed the expiry, or None if no lease expired."""
+    names_checked: int
+    """The number of different locks that clients tried to acquire."""
+    waiters_checked: int
+    violations: int
+    holder_kills: int
+    """The number of killed holders that had a lock whose end is known."""
+    deaths_checked: int
+    """The number of locks that those holders had."""
+    freed_late: int
+    """How many of those locks were freed too late."""
+    freed_excused: int
+    """How many were in time only with the allowances that `killed_holders.py` describes."""
+    late_ms: DelayQuantiles | None
+    """The measured delays of those locks whose shard kept a healthy leader, or None if there were none."""
+    fault_kinds: dict[str, int]
+    """The faults of nodes and holders, by kind."""
+    skipped: list[str]
+    """The kinds of fault that were requested but are not possible on this machine."""
+
+
+def check_invariants(history: History) -> Findings:
+    """Check every invariant of locks. The linearizability of the registers is checked separately."""
+    options = history.header.options
+    drift = float(options.get("lease_drift_percent", DEFAULT_DRIFT_PERCENT)) / 100
+    evidence = Evidence(history, drift)
+    invariants.check_semaphores(evidence)
+    invariants.check_leases(evidence)
+    invariants.check_deadlocks(evidence)
+    invariants.check_refusals(evidence)
+    check_notifications(evidence, history)
+    if history.has_only_rolling_restarts:
+        check_renewing_holders(evidence, history)
+    stale_writes = invariants.check_hold_bounds(evidence) + invariants.check_remote_fences(evidence)
+    waiters_checked = invariants.check_waiters(evidence)
+    has_skewed_clocks = options.get("lying_clocks")  # whether the run had clock faults
+    orphans = check_killed_holders(evidence, history, drift_ratio=drift if has_skewed_clocks else 0.0)
+    return Findings(evidence, stale_writes, waiters_checked, sorted(invariants.expiry_delays_ms(evidence)), orphans)
+
+
+def check_history(history: History, path: Path, *, has_feed: bool = True) -> CheckResult:
+    """Check the locks and their registers, and return the verdict. Raises HistoryError for a malformed history.
+
+    `path` is the file that the history was read from. `has_feed` is false for locks that have no change feed.
+    """
+    findings = check_invariants(history)
+    operations = [operation for operation in history.operations if operation.f not in BACKGROUND_OPERATIONS]
+    faults = [event for event in history.faults if event.type == "invoke" and event.f in COUNTED_FAULTS]
+    register_operations = [operation for operation in operations if operation.f in ("put", "get")]
+    registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
+
+    # A witness is a violation together with the operations that show it.
+    witnesses = [to_witness(violation, findings.evidence, history.faults) for violation in findings.violations]
+    violations = [*(witness.text for witness in witnesses), *registers.violations]
+    witnesses.sort(key=lambda witness: -len(set(witness.senders.values())))  # Stories of two holders lead the reports.
+    undecided = [*registers.undecided, *_undecided_reasons(findings, has_feed)]
+    low_confidence = _low_confidence_reasons(operations, faults, findings.acquisitions)
+
+    common = msgspec.structs.replace(
+        registers.result,
+        verdict=verdict_for(violations, undecided),
+        operations=len(operations),
+        unknown=sum(operation.type == "info" for operation in operations),  # `info` marks an unknown outcome
+        failed=sum(operation.type == "fail" for operation in operations),
+        faults=len(faults),
+        weak=bool(low_confidence),  # the stored name of the flag for low confidence
+    )
+    result = _build_result(common, findings, faults, history)
+    summary = [*summary_figures(result), *_summary_rows(result)]
+    report_section = partial(expiry_section, findings.expiry_delays_ms, findings.orphaned_locks)
+    return CheckResult(
+        result,
+        promise=GUARANTEE,
+        figures=summary,
+        violations=violations,
+        undecided=undecided,
+        low_confidence_reasons=low_confidence,
+        sections=report_section,
+        witnesses=lambda: [*witnesses, *registers.witnesses()],
+    )
+
+
+def _undecided_reasons(findings: Findings, has_feed: bool) -> list[str]:
+    """Return the reasons why the lock invariants could be neither confirmed nor refuted."""
+    reasons = list(findings.evidence.undecided)
+    if (has_feed and not findings.evidence.feed) or not findings.acquisitions:
+        reasons.append("no lock acquisition was observed")
+    for orphan in findings.orphaned_locks:
+        if orphan.is_inconclusive:
+            subject = f"{orphan.name} of killed holder {orphan.holder}"
+            problem = f"{subject} was still held {orphan.release_delay_ms:g} ms after its TTL"
+            reasons.append(blame_machine(problem))
+    return reasons
+
+
+def _low_confidence_reasons(operations: Sequence[Operation], faults: Sequence[Event], acquisitions: int) -> list[str]:
+    """Return the reasons why the run proves little: many unknown outcomes, no faults, or few acquisitions.
+
+    An operation that was still open when its holder was killed does not count as an unknown outcome.
+    """
+    killed_holders = {fault.node for fault in faults if fault.f == "kill-holder"}
+    unknown = 0
+    for operation in operations:
+        holder_died_first = operation.completed is None and holder_process_of(operation) in killed_holders
+        if operation.type == "info" and not holder_died_first:
+            unknown += 1
+    reasons = []
+    if unknown > UNKNOWN_SHARE_MAX * len(operations):
+        reasons.append(
+            f"{unknown} of {len(operations)} operations have an unknown outcome, over {UNKNOWN_SHARE_MAX:.0%}"
+        )
+    if not faults:
+        reasons.append("no fault was injected")
+    if acquisitions < ACQUISITIONS_MIN:
+        reasons.append(f"only {acquisitions} acquisitions")
+    return reasons
+
+
+def _build_result(common: Result, findings: Findings, faults: Sequence[Event], history: History) -> LockResult:
+    """Add the figures about locks to those that every workload reports."""
+    orphans = findings.orphaned_locks
+    return LockResult(
+        **msgspec.structs.asdict(common),
+        acquisitions=findings.acquisitions,
+        stale_tokens_accepted=findings.stale_writes,
+        overlaps=sum(violation.invariant == Invariant.OVERLAP for violation in findings.violations),
+        expiry_ms=DelayQuantiles.from_samples(findings.expiry_delays_ms),
+        names_checked=len(findings.evidence.holds),
+        waiters_checked=findings.waiters_checked,
+        violations=len(findings.violations),
+        holder_kills=len({orphan.holder for orphan in orphans}),
+        deaths_checked=len(orphans),
+        freed_late=sum(orphan.is_late for orphan in orphans),
+        freed_excused=sum(orphan.is_excused for orphan in orphans),
+        late_ms=DelayQuantiles.from_samples(
+            [orphan.release_delay_ms for orphan in orphans if orphan.had_stable_leader]
+        ),
+        fault_kinds=dict(sorted(Counter(fault.f for fault in faults).items())),
+        skipped=sorted(history.header.options.get("skipped", {})),
+    )
+
+
+def _summary_rows(result: LockResult) -> list[tuple[str, object]]:
+    """Return the labelled figures about locks for the printed summary."""
+    acquisitions = f"{result.acquisitions} of {result.names_checked} locks, {result.waiters_checked} after waiting"
+    faults = [f"{standard_fault_name(kind)} {count}" for kind, count in result.fault_kinds.items()]
+    killed = f"{result.holder_kills} holding {result.deaths_checked} locks"
+    rows: list[tuple[str, object]] = [
+        ("acquisitions", acquisitions),
+        ("overlaps", result.overlaps),
+        ("stale tokens accepted", result.stale_tokens_accepted),
+        ("delay after expiry", result.expiry_ms or "no lease expired"),
+        ("killed holders", f"{killed}, {result.freed_late} freed late, {result.freed_excused} excused"),
+        ("delay without failover", result.late_ms or "not measured"),
+        ("faults by kind", ", ".join(faults) or "none"),
+    ]
+    if result.skipped:
+        skipped = ", ".join(map(standard_fault_name, result.skipped))
+        rows.append(("skipped", f"{skipped}: not possible on this machine"))
+    return rows

@@ -1,0 +1,76 @@
+"""The fault `standby`: the primary is killed while one standby is several seconds behind.
+
+The lagging standby lacks acknowledged commits, so the election must not choose it. The workload's checker would report
+those commits as lost. The fault is injected in rounds, and the cluster recovers after each.
+"""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+
+import psutil
+
+from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.selftest.faults.rounds import STEP_TIMEOUT_S, FaultRounds
+from tenfold.cluster.local.process import descendants, send
+from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.programs import FOLDER
+from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
+
+FILL_BUFFERS_AND_WAIT = "select pg_logical_emit_message(true, 'chaos', repeat('-', 1000000)), pg_sleep(2)"
+"""Writes more WAL than the socket buffers hold, so that the commits during the sleep cannot reach a paused standby."""
+
+
+class LaggingStandbyRounds(FaultRounds):
+    """Each round pauses a standby, kills the primary, resumes the standby and restarts the old primary."""
+
+    async def run_round(self) -> None:
+        """Fail over while a standby lags, and wait until the cluster is healthy. Raises RecoveryError."""
+        cluster = self._cluster
+        primary = await self._find_primary()
+        standby = self._random.choice([node for node in cluster.nodes if node != primary])
+        (pid,) = [status.pid for status in await cluster.status() if status.node == standby]
+        standby_processes = descendants(psutil.Process(pid))  # Postgres, but not the node's own process
+
+        async def make_standby_lag() -> None:
+            for process in standby_processes:
+                send(process, signal.SIGSTOP)
+            await self._query(primary, FILL_BUFFERS_AND_WAIT)
+
+        try:
+            await self._steps.run("lag", standby, make_standby_lag())
+            note = f"the primary, while standby {standby} lags"
+            await self._steps.run("kill", primary, cluster.kill(primary), note=note)
+        finally:  # The standby must not stay paused if a step fails.
+            for process in standby_processes:
+                send(process, signal.SIGCONT)
+        await self._steps.run("restart", primary, cluster.restart(primary))
+        await wait_until_converged(cluster, STEP_TIMEOUT_S)
+        self._steps.record_recovery(primary)
+
+    async def _find_primary(self) -> str:
+        """Return a node whose server is not in recovery. Raises RecoveryError if there is none.
+
+        This only selects the node to kill and checks nothing. If a deposed primary still runs beside the new one, the
+        later node in the cluster's order is returned. If two primaries lose commits, the checker reports that.
+        """
+        primary: str | None = None
+        for node in self._cluster.nodes:
+            with suppress(ServerError):
+                rows = await self._query(node, "select pg_is_in_recovery()")
+                if rows == [(False,)]:
+                    primary = node
+        if primary is None:
+            raise RecoveryError("no Postgres primary is running; use --workload postgres")
+        return primary
+
+    async def _query(self, node: str, statement: str) -> list[tuple[object, ...]]:
+        """Run a statement directly on a node's server, as the superuser, and return its rows. Raises ServerError."""
+        # Imported late, because every chaos command loads this module and psycopg is slow to import.
+        from tenfold.node.engines.postgres.superuser import query
+
+        return await query(str(self._cluster.layout.node_directory(node) / FOLDER / SERVER_SOCKET), statement)
+
+
+ROUNDS = {"standby": LaggingStandbyRounds}

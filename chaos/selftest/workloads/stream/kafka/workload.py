@@ -1,0 +1,143 @@
+"""The delivery workload with confluent-kafka, against the Kafka endpoints of real nodes.
+
+The delivery checker verifies that every acknowledged record arrives, and in order. `member.py` has the clients' code.
+
+Idempotent producers and the members of one consumer group each run in a process of their own. From time to time one of
+them is killed, leaves, or is paused, often for longer than its session timeout.
+
+Half of the members copy their records to an output topic in transactions. The output must contain no record twice.
+The group uses the incremental rebalance protocol (KIP-848) if the seed is odd, and else the classic one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from importlib.util import find_spec
+from typing import Literal
+
+from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
+from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
+from tenfold.cluster.errors import invalid
+
+WRITERS = 2
+READERS = 4
+RECORDS_PER_S = 8000
+FAULT_INTERVAL_RANGE_S = (4.0, 9.0)
+PAUSE_RANGE_S = (1.0, 10.0)
+DRAIN_TIMEOUT_S = 120.0
+SECURITY_SETTINGS = {
+    "KAFKA_SECURITY_PROTOCOL": "security.protocol",
+    "KAFKA_SASL_MECHANISM": "sasl.mechanism",
+    "KAFKA_SASL_USERNAME": "sasl.username",
+    "KAFKA_SASL_PASSWORD": "sasl.password",
+    "KAFKA_SSL_CA_LOCATION": "ssl.ca.location",
+}
+"""The setting of confluent-kafka for each variable of `tenfold env`."""
+
+ClientKind = Literal["writer", "reader"]
+"""A writer is a producer, and a reader is a member of the consumer group."""
+
+
+class KafkaWorkload(WorkerPool):
+    """Starts the writer and reader processes and injects faults into them."""
+
+    def __init__(self, context: WorkloadContext) -> None:
+        super().__init__(context.recorder)
+        if find_spec("confluent_kafka") is None:
+            raise invalid("load", "kafka needs confluent_kafka: pip install confluent-kafka, or use --workload stream")
+        self._context = context
+        self._random = random.Random(f"{context.seed}/group")
+        self._servers = self._process_context.variables["KAFKA_BOOTSTRAP_SERVERS"]
+        variables = self._process_context.variables
+        self._security = {setting: variables[name] for name, setting in SECURITY_SETTINGS.items() if name in variables}
+        self._topic = f"records-{context.seed}"
+
+    async def open(self) -> None:
+        """Start the first writer, which creates the topics, and then all other clients at once."""
+        self.workers.append(await self._start_client("writer"))
+        await self.workers[0].wait_until_ready()
+        for _ in range(WRITERS - 1):
+            self.workers.append(await self._start_client("writer"))
+        for _ in range(READERS):
+            self.workers.append(await self._start_client("reader"))
+        for client in self.workers[1:]:
+            await client.wait_until_ready()
+
+    async def _start_client(self, kind: ClientKind, *, is_final: bool = False, topic_suffix: str = "") -> Worker:
+        """Start a client of the workload's topic, or of the one whose name adds `topic_suffix`.
+
+        A reader with `is_final` exits when it has read its topic to the end.
+        """
+        # Imported late, because confluent_kafka is an optional dependency.
+        from tenfold.chaos.selftest.workloads.stream.kafka.member import MemberConfig
+
+        records_per_s = 0.0  # This rate makes the process a consumer.
+        if kind == "writer":
+            records_per_s = self._process_context.intensity * RECORDS_PER_S / WRITERS
+        return await self.start_worker(
+            kind,
+            "tenfold.chaos.selftest.workloads.stream.kafka.member",
+            MemberConfig,
+            servers=self._servers,
+            security=self._security,
+            topic=self._topic + topic_suffix,
+            partitions=self._context.shards,
+            records_per_s=records_per_s,
+            is_final=is_final,
+        )
+
+    async def start_replacement(self, client: Worker) -> Worker:
+        """Start a client of the same kind as one that has exited."""
+        return await self._start_client("writer" if client.kind == "writer" else "reader")
+
+    async def run(self) -> None:
+        """Inject faults into the clients until the workload is stopped, then let them exit."""
+        try:
+            await self.run_clients([self._inject_faults()])
+        finally:
+            await self.stop_workers()  # The clients must have stopped before the final readers start.
+
+    async def _inject_faults(self) -> None:
+        """At random intervals, pause a random client, or kill it or let it leave and then replace it.
+
+        Only the kinds of faults that the run requests are used. Leaving counts as a kind of kill.
+        """
+        faults: list[Callable[[int], Awaitable[None]]] = []
+        if "kill" in self._process_context.faults:
+            faults += [self.kill, self.leave]
+        if "pause" in self._process_context.faults:
+            faults.append(self._pause_client)
+        while not await self.wait_for_stop(self._random.uniform(*FAULT_INTERVAL_RANGE_S)):
+            if faults:
+                fault = self._random.choice(faults)
+                await fault(self._random.randrange(len(self.workers)))
+
+    async def _pause_client(self, position: int) -> None:
+        """Pause the client at this position of `workers` for a random time."""
+        pause_s = self._random.uniform(*PAUSE_RANGE_S)
+        draw = position / len(self.workers)  # `pause_worker` selects a worker by a number in [0, 1)
+        resume = self.pause_worker(draw)
+        await self.undo_after(pause_s, resume)
+
+    async def read_back(self) -> None:
+        """Start one more reader for what is left of the input, and one for the whole output.
+
+        A reader that fails or exceeds DRAIN_TIMEOUT_S records no empty final receive. The checker then reports its
+        topic as not drained, which makes the verdict unknown. `close` checks the readers' exit codes.
+        """
+        readers = [await self._start_client("reader", is_final=True, topic_suffix=suffix) for suffix in ("", "-output")]
+        self.workers += readers
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DRAIN_TIMEOUT_S):
+                for reader in readers:
+                    await reader.process.wait()
+
+    async def close(self) -> None:
+        await self.stop_workers()
+
+
+WORKLOAD = WorkloadSpec(KafkaWorkload, check_delivery, simulated=False)

@@ -1,0 +1,486 @@
+"""Each excuse with a correct program that needs it, and with the nearest real bug, which is still reported."""
+
+import asyncio
+import itertools
+from contextlib import suppress
+
+import pytest
+
+from tenfold.chaos.programs.gating.pacing import Shortcut
+from tests.chaos.programs.explore import programs
+from tests.chaos.programs.explore.world import Program, explore, rules
+
+
+def assert_excused(rule, program, faults, **options):
+    exploration = explore(program, faults, **options)
+    assert exploration.verdict == "ok", [finding.summary for finding in exploration.findings] or exploration.reason
+    assert rule in rules(exploration)
+    assert all(entry.excuse.subject and entry.excuse.evidence for entry in exploration.excused.values())
+    return exploration
+
+
+def assert_reported(program, faults, **options):
+    exploration = explore(program, faults, **options)
+    assert exploration.findings, exploration.reason
+    return exploration.findings[0]
+
+
+# -- varies-without-faults ---------------------------------------------------------------------------------------------
+
+
+def test_a_random_value_is_excused_but_not_a_null_in_its_place():
+    assert_excused("varies-without-faults", programs.swallowed_update(False, is_random=True), "error,all-retries")
+    finding = assert_reported(programs.swallowed_update(True, is_random=True), "error,all-retries")
+    assert "paid of postgres:orders/a is null instead of a string" in finding.summary
+
+
+@pytest.mark.parametrize(("column", "verdict"), [("order_id", "ok"), ("quantity", "differs")])
+def test_a_number_from_a_sequence_is_excused_but_not_one_that_happens_to_equal_it(column, verdict):
+    async def command(client):
+        client.attempts = 1
+        drawn = 1
+        try:
+            await client.insert("orders", {}, "a")
+        except ConnectionError:
+            drawn += 1
+            await client.insert("orders", {}, "a")
+        shift = 1000 * client.world.pacing.shifts_sequences
+        client.attempts = 3
+        await client.set("event", {"order_id": drawn + shift, "quantity": drawn}[column])
+
+    assert explore(command, "error").verdict == verdict
+
+
+# -- depends-on-order --------------------------------------------------------------------------------------------------
+
+
+def seats(naive):
+    def worker(name, delay_s):
+        async def book(client):
+            await client.pause(delay_s)
+            is_free = await client.get("seat") is None
+            if is_free and await client.set("seat", name, nx=not naive):
+                await client.insert("tickets", {"for": name})
+
+        return book
+
+    return Program(workers={"worker.1": worker("ana", 0), "worker.2": worker("ben", 0.2)})
+
+
+def test_another_winner_is_excused_but_not_a_second_one():
+    assert_excused("depends-on-order", seats(naive=False), "race")
+    assert assert_reported(seats(naive=True), "race").cause.key == "check-then-act"
+
+
+def test_a_late_start_that_loses_an_update_does_not_put_that_into_the_baseline():
+    def worker(delay_s):
+        async def add(client):
+            await client.pause(delay_s)
+            value = await client.get("n") or 0
+            # The pause is so long that the late starter gets its turn in the middle of it.
+            await client.pause(3.5 * (client.name == "worker.2"))
+            await client.set("n", value + 1)
+
+        return add
+
+    program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.2)})
+    program.command = lambda client: client.pause(5)
+    assert assert_reported(program, "race").cause.key == "lost-update"
+
+
+def two_tasks(is_close, *, naive=True, value=lambda client, count: count + 1):
+    """Two tasks share a connection. In the runs whose number `is_close`, both read before either writes."""
+
+    async def add(client, delay_s):
+        await client.pause(delay_s)
+        count = await client.get("n") or 0
+        await (client.set("n", value(client, count)) if naive else client.incr("n"))
+
+    async def command(client):
+        await asyncio.gather(add(client, 0), add(client, 0 if is_close(len(program.runs)) else 0.05))
+
+    program = Program(command, has_tasks=True)
+    return program
+
+
+@pytest.mark.parametrize("close_runs", [(), (1,), (2,), (1, 3), (1, 2, 4)])
+def test_an_update_that_some_clean_runs_lose_is_no_harmless_variation(close_runs):
+    finding = assert_reported(two_tasks(close_runs.__contains__), "race")
+    assert finding.cause.key == "lost-update" and "is 1 instead of 2" in finding.summary
+    assert explore(two_tasks(close_runs.__contains__, naive=False), "race").verdict == "ok"
+
+
+def test_an_update_that_nearly_all_clean_runs_lose_rules_out_ok():
+    exploration = explore(two_tasks(lambda number: number != 2), "race")
+    assert exploration.verdict == "unknown"
+    assert "a race without any fault" in exploration.reason and "--ignore redis:db0/n" in exploration.reason
+
+
+def test_a_value_that_also_varies_without_a_race_is_excused():
+    program = two_tasks((1,).__contains__, value=lambda client, _: client.world.random.random())
+    assert_excused("varies-without-faults", program, "race")
+    program = two_tasks(lambda _: True, value=lambda client, _: client.new_id())
+    assert_excused("varies-without-faults", program, "race")
+
+
+@pytest.mark.parametrize(("writers", "verdict"), [(2, "ok"), (1, "differs")])
+def test_another_order_of_a_list_is_excused_only_if_several_clients_write_it(writers, verdict):
+    async def append(client, values, delay_s=0.0):
+        client.attempts = 1
+        await client.pause(delay_s)
+        while values:
+            value = values.pop(0)
+            try:
+                await client.push("log", value)
+            except ConnectionError:
+                await client.pause(0.2)
+                values.append(value)
+
+    two = {"worker.1": lambda client: append(client, [1]), "worker.2": lambda client: append(client, [2], 0.1)}
+    program = Program(workers=two) if writers == 2 else Program(lambda client: append(client, [1, 2]))
+    assert explore(program, "error").verdict == verdict
+
+
+# -- promises of services ----------------------------------------------------------------------------------------------
+
+
+def test_an_identical_message_in_a_queue_is_excused_but_not_one_with_a_new_id():
+    def sender(draws_again):
+        async def command(client):
+            client.attempts, body = 1, client.new_id()
+            for _ in range(2):
+                with suppress(ConnectionError):
+                    return await client.send("jobs", client.new_id() if draws_again else body)
+
+        return command
+
+    assert_excused("at-least-once", sender(False), "lose-reply")
+    assert_reported(sender(True), "lose-reply")
+
+
+def optional_write(*, reads=True, charges=False, ex=True):
+    async def command(client):
+        with suppress(ConnectionError):
+            if reads and await client.get("entry:7") is not None:
+                return
+        await (client.insert("payments", 5, "a") if charges else client.select("prices"))
+        with suppress(ConnectionError):
+            await client.set("entry:7", 5, nx=ex == "lease", ex=ex)
+
+    return command
+
+
+def test_a_missing_cache_entry_is_excused_but_not_a_stale_one():
+    assert_excused("expires", optional_write(), "error,all-retries")
+    assert assert_reported(programs.cache_aside(naive=True), "race").cause.key == "stale-cache-fill"
+
+
+def test_a_missing_lease_is_excused():
+    assert_excused("expires", optional_write(reads=False, charges=True, ex="lease"), "error,all-retries")
+
+
+@pytest.mark.parametrize("reads", [False, True])
+def test_a_ttl_does_not_excuse_the_loss_of_what_was_paid_for(reads):
+    finding = assert_reported(optional_write(reads=reads, charges=True), "error,all-retries")
+    assert "lacks entry:7" in finding.summary and "TTL" in finding.doubt
+
+
+def test_a_ttl_does_not_excuse_a_second_charge():
+    async def command(client):
+        client.attempts = 1
+        for _ in range(2):
+            with suppress(ConnectionError):
+                return await client.set(f"charge:{client.new_id()}", 50, ex=True)
+
+    assert "another copy" in assert_reported(command, "lose-reply").summary
+
+
+def test_a_record_that_has_run_out_during_a_slower_run_is_excused():
+    async def command(client):
+        await client.set("status", "busy", ex=True)
+        if client.world.driver.trace.hits:
+            del client.world.data.keys["status"]
+
+    assert_excused("expires", command, "lose-reply")
+
+
+# -- failures ----------------------------------------------------------------------------------------------------------
+
+
+def test_giving_up_is_excused_but_not_if_it_breaks_the_invariant():
+    def shop(keys):
+        async def command(client):
+            for key in keys:
+                await client.set(key, 1)
+
+        return Program(command, invariant=lambda data: "order" in data.keys or "payment" not in data.keys)
+
+    assert_excused("gave-up", shop(["order", "payment"]), "all-retries")
+    assert_reported(shop(["payment", "order"]), "all-retries")
+
+
+def locked_job(*, waits=True, charges_first=False):
+    """A worker whose lock lasts too long to be skipped, so that it is still locked out after its own crash."""
+
+    async def worker(client):
+        if charges_first:
+            await client.incr("charged", 30)
+        while not (is_held := await client.set("lock", 1, nx=True, ex=True)) and waits:
+            await client.pause(0.05)
+        if is_held:
+            await client.set("done", 1)
+        await client.pause(1000)
+
+    return Program(
+        workers={"worker": worker}, check=lambda data: "done" in data.keys and data.keys.get("charged", 30) == 30
+    )
+
+
+def test_work_behind_a_polled_lock_is_delayed_but_not_skipped_work_or_a_doubled_number():
+    assert_excused("delayed", locked_job(), "crash,error")
+    assert_reported(locked_job(), "crash", strict=True)
+    assert_reported(locked_job(waits=False), "crash")
+    exploration = explore(locked_job(charges_first=True), "crash")
+    assert "delayed" not in rules(exploration)
+
+
+async def declare_celery(client):
+    await client.call("redis", "SADD", ["_kombu.binding.celery"], [], lambda data: 1)
+
+
+def celery_worker(*, is_celery=True, records_before=False, records_after=False, charges=1):
+    """Return a worker that takes a task, and abandons it if a request of another task fails meanwhile."""
+
+    async def record(client):
+        await client.call("redis", "EXEC", ["unacked_index", "unacked"], [], lambda data: 1, shape="ZADD; HSET")
+
+    async def command(client):
+        client.attempts = 1
+        if is_celery:
+            await declare_celery(client)
+        await client.call("redis", "BRPOP", ["celery", "celery??3"], [], lambda data: "task")
+        if records_before:
+            await record(client)
+        try:
+            await client.set("other", 1)
+        except ConnectionError:
+            client.world.data.keys["charged"] = charges
+            return
+        if records_after:
+            await record(client)
+        client.world.data.keys |= {"done": 1, "charged": 1}
+
+    return Program(command, check=lambda data: "done" in data.keys)
+
+
+def test_a_task_that_celery_loses_after_a_fault_elsewhere_is_no_finding():
+    exploration = explore(celery_worker(records_after=True))
+    assert (exploration.findings, rules(exploration)) == ([], {"job-dropped-by-library"})
+    assert exploration.verdict == "unknown", "no other plan was judged"
+    assert exploration.call_count == 3
+    assert "Celery on Redis loses a task" in exploration.notes["Celery"]
+
+
+@pytest.mark.parametrize(
+    "worker",
+    [{"records_before": True}, {}, {"records_after": True, "charges": 2}, {"records_after": True, "is_celery": False}],
+)
+def test_the_handover_excuses_no_recorded_task_no_doubled_counter_and_no_other_program(worker):
+    assert_reported(celery_worker(**worker), None)
+
+
+@pytest.mark.parametrize(
+    ("is_celery", "key", "verdict"),
+    [(True, "unacked", "ok"), (False, "unacked", "violation"), (True, "jobs:unacked", "violation")],
+)
+def test_only_celerys_own_list_of_parked_tasks_is_delayed_work(is_celery, key, verdict):
+    async def worker(client):
+        if is_celery:
+            await declare_celery(client)
+        await client.get("settings")
+        if await client.move("jobs", key):
+            client.world.data.keys[f"{key}_index"] = 1
+            await client.set("done", 1)
+            del client.world.data.keys[key], client.world.data.keys[f"{key}_index"]
+        await client.pause(1000)
+
+    def setup(data):
+        data.keys["jobs"] = [1]
+
+    program = Program(workers={"worker": worker}, setup=setup, check=lambda data: "done" in data.keys, attempts=1)
+    assert explore(program, "error").verdict == verdict
+
+
+@pytest.mark.parametrize(("comes_back", "verdict"), [(True, "ok"), (False, "violation")])
+def test_a_check_that_came_before_a_slow_retry_is_excused_but_not_one_after_lost_work(comes_back, verdict):
+    async def worker(client):
+        try:
+            await client.set("done", 1)
+        except ConnectionError:
+            await client.get("settings")
+            await client.pause(2)
+            if comes_back:
+                await client.set("done", 1)
+        await client.pause(1000)
+
+    exploration = explore(Program(workers={"worker": worker}, check=lambda data: data.keys, attempts=1), "error")
+    assert (exploration.verdict, "checked-too-early" in rules(exploration)) == (verdict, comes_back)
+
+
+@pytest.mark.parametrize(("failures", "verdict"), [(1000, "ok"), (1, "violation")])
+def test_a_failure_is_blamed_on_a_shortcut_only_if_it_always_comes_with_it_and_never_without(failures, verdict):
+    count = itertools.count()
+
+    async def command(client):
+        await client.set("a", 1)
+        if client.world.run.plan and Shortcut.SNAPSHOT in client.world.pacing.shortcuts and next(count) < failures:
+            await client.set("a", 2)
+
+    exploration = explore(Program(command, check=lambda data: data.keys["a"] == 1), "lose-reply")
+    assert (exploration.verdict, "caused-by-shortcut" in rules(exploration)) == (verdict, verdict == "ok")
+
+
+@pytest.mark.parametrize(("runs", "verdict"), [({0}, "ok"), ({0, 2}, "differs")])
+def test_a_difference_that_comes_once_is_excused_but_not_one_that_comes_again(runs, verdict):
+    count = itertools.count()
+
+    async def command(client):
+        await client.set("a", 2 if client.world.run.plan and next(count) in runs else 1)
+
+    exploration = explore(command, "lose-reply")
+    assert (exploration.verdict, "difference-not-repeated" in rules(exploration)) == (verdict, verdict == "ok")
+
+
+@pytest.mark.parametrize(("is_celery", "verdict"), [(True, "ok"), (False, "differs")])
+def test_the_state_of_a_job_queue_is_excused_but_not_a_key_that_is_only_named_like_it(is_celery, verdict):
+    async def command(client):
+        if is_celery:
+            await declare_celery(client)
+        await client.incr("celery-task-meta-1")
+
+    exploration = explore(command, "lose-reply")
+    assert (exploration.verdict, "job-queue-state" in rules(exploration)) == (verdict, is_celery)
+
+
+# -- differences that may be intended ----------------------------------------------------------------------------------
+
+
+def test_a_complete_compensation_may_be_intended_but_not_one_that_forgets_a_step():
+    faults = programs.PAIRS[programs.saga]
+    assert "may be intended" in assert_excused("compensated", programs.saga(naive=False), faults).reason
+    for program, forgotten in ((programs.saga(True), "POST /charges"), (programs.saga(False, releases=False), "SET")):
+        finding = assert_reported(program, faults)
+        assert (finding.cause.key, finding.harm.startswith(forgotten)) == ("forgotten-compensation", True)
+
+
+@pytest.mark.parametrize("mistake", ["refunds twice", "stops", "confirms anyway"])
+def test_a_handler_that_does_more_harm_is_no_compensation(mistake):
+    async def command(client):
+        for order in ("ana", "ben"):
+            await client.set(f"stock:{order == 'ben':d}", "reserved")
+            try:
+                await client.insert("charges", 30, order)
+            except ConnectionError:
+                await client.delete(f"stock:{order == 'ben':d}")
+                await client.update("charges", order, {"state": "void"})
+                if mistake == "refunds twice":
+                    await client.incr("refunded", 30)
+                state = (
+                    {"state": "confirmed", "charge": "unknown"} if mistake == "confirms anyway" else {"state": "off"}
+                )
+                await client.update("orders", order, state)
+                if mistake == "stops":
+                    return
+            else:
+                await client.update("orders", order, {"state": "confirmed"})
+
+    findings = explore(command, "error,lose-reply,all-retries").findings
+    resource = "refunded" if mistake == "refunds twice" else "charges"
+    assert resource in {finding.plan[-1].point.shape.resource for finding in findings}
+
+
+def test_with_strict_such_a_difference_is_a_finding_that_does_not_end_the_search():
+    program = programs.saga(naive=False)
+    program.attempts = 1
+    exploration = explore(program, "error:payments,lose-reply:payments", strict=True, fail_fast=True)
+    assert (exploration.verdict, exploration.is_complete) == ("differs", True)
+    assert all(finding.doubt for finding in exploration.findings)
+
+
+def uploader(service, *, lists=False, is_referenced=True):
+    async def worker(client):
+        if await client.get("manifest") is None:
+            key = f"data/{client.new_id()}"
+            await client.write(service, "PutObject", "lake", "content", key)
+            await client.set("manifest", key if is_referenced else "written")
+        if lists:
+            await client.call(service, "ListObjectsV2", ["lake"], [], lambda data: data.table("lake"))
+
+    return Program(workers={"worker": worker})
+
+
+def test_an_object_that_nothing_refers_to_may_be_intended():
+    assert_excused("orphan-object", uploader("s3"), "crash")
+
+
+@pytest.mark.parametrize(
+    "program", [uploader("postgres"), uploader("s3", lists=True), uploader("s3", is_referenced=False)]
+)
+def test_a_row_is_no_orphan_and_nor_is_an_object_that_is_found_by_listing(program):
+    assert_reported(program, "crash")
+
+
+def relay(*, keeps_id=True):
+    async def worker(client):
+        if event := await client.get("outbox"):
+            await client.write("kafka", "Produce", "events", {"id": event if keeps_id else client.new_id()})
+            await client.delete("outbox")
+
+    numbers = itertools.count(10**9)
+    return Program(workers={"worker": worker}, setup=lambda data: data.keys.update(outbox=f"e{next(numbers)}"))
+
+
+def test_a_message_that_a_relay_sends_again_may_be_intended_but_not_under_a_new_id_or_from_the_producer():
+    assert_excused("resent-message", relay(), "crash")
+    assert_reported(relay(keeps_id=False), "crash")
+    assert_reported(relay(), "lose-reply")
+
+
+def audited(*, says_so):
+    async def worker(client):
+        while True:
+            if (job := await client.receive("payouts")) is not None:
+                is_first = await client.set("paid", job, nx=True)
+                await client.insert("audit", {"outcome": "paid" if is_first or not says_so else "repeated"})
+                await client.acknowledge("payouts", job)
+            await client.pause(0.1)
+
+    return Program(lambda client: client.send("payouts", 1), {"worker": worker})
+
+
+def test_a_record_that_tells_of_a_refused_repetition_may_be_intended_and_an_equal_one_is_a_doubtful_finding():
+    assert_excused("record-of-attempt", audited(says_so=True), "lose-reply:command")
+    exploration = explore(audited(says_so=False), "lose-reply:command,error", fail_fast=True)
+    (finding,) = exploration.findings
+    assert "--ignore postgres:audit" in finding.reservations[0]
+    assert exploration.is_complete
+    assert not assert_reported(programs.consumer(naive=True), "crash").doubt
+
+
+def numbered(*, key="user:{}", content=lambda number: 2, step=1):
+    async def command(client):
+        for name in ("ana", "ben"):
+            number = await client.incr("counter", step)
+            await client.set(key.format(number, name), {"name": name, "rank": content(number)})
+            await client.set(f"by-name:{name}", number)
+
+    return command
+
+
+def test_a_gap_in_the_ids_from_a_counter_may_be_intended():
+    assert_excused("skipped-id", numbered(), "lose-reply")
+
+
+@pytest.mark.parametrize("mistake", [{"key": "user:{1}"}, {"content": lambda number: 100 * number}, {"step": 50}])
+def test_a_counter_that_names_no_key_or_changes_other_data_or_adds_an_amount_hands_out_no_ids(mistake):
+    assert assert_reported(numbered(**mistake), "lose-reply").cause.key == "non-idempotent-retry"

@@ -1,0 +1,70 @@
+"""The plans for traces that are built by hand."""
+
+import pytest
+
+from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.planner import RIVALS_MAX, THROTTLE, Planner
+from tenfold.chaos.programs.gating import trace as trace_module
+from tenfold.chaos.programs.gating.plan import Action, Point
+from tenfold.chaos.programs.gating.trace import Request, Trace
+from tenfold.chaos.programs.runtime.selection import parse_selection
+from tenfold.cluster.faults.rule import Rule
+from tenfold.proto.gen.trace_pb2 import TracedRequest
+
+
+def candidates(faults, writes, offered=()):
+    trace = Trace()
+    for actor, keys in writes:
+        message = TracedRequest(protocol="postgres", operation="UPDATE", is_write=True, keys=keys, faults=offered)
+        trace.actors[actor] = actor
+        trace.add_call(Request(actor, message, Point(trace.shape_of(actor, message)), tuple(map(Action.of, offered))))
+    return list(Planner(CleanTraces([trace]), parse_selection(faults, (), ())).single_faults())
+
+
+def planned(*arguments):
+    return [candidate.plan[0] for candidate in candidates(*arguments)]
+
+
+def test_a_conflict_late_in_a_long_run_gets_a_race():
+    private = [(actor, [f"{actor}{number}"]) for actor in "ab" for number in range(RIVALS_MAX)]
+    races = candidates("race", [*private, ("a", ["shared"]), ("b", ["shared"])])
+    assert {(race.plan[0].point.occurrence, race.round) for race in races if not race.is_speculative} == {
+        (RIVALS_MAX + 1, 1)
+    }
+
+
+@pytest.mark.parametrize(("keys", "races"), [([], 4), (["x"], 4), (["y"], 0)])
+def test_unknown_keys_conflict_with_all_others(keys, races):
+    assert sum(not race.is_speculative for race in candidates("race", [("a", ["x"]), ("b", keys)] * 2)) == races
+
+
+def test_all_retries_are_throttled_if_no_error_is_legal():
+    (fault,) = planned("all-retries", [("a", [])], [Rule("throttle", protocol="postgres").to_message()])
+    assert (fault.action, fault.fails_retries) == (THROTTLE, True)
+
+
+@pytest.mark.parametrize(
+    ("rule", "by_default", "by_name"),
+    [
+        (Rule("error", protocol="postgres", code="40001"), True, True),
+        (Rule("error", protocol="postgres", code="40001", is_illegal=True), False, False),
+        (Rule("throttle", protocol="mongodb"), False, True),
+    ],
+)
+def test_an_offered_fault_is_planned_only_where_it_is_legal(rule, by_default, by_name):
+    plans = (planned(faults, [("a", [])], [rule.to_message()]) for faults in (None, rule.kind.value))
+    assert [any(fault.action.kind == rule.kind for fault in plan) for plan in plans] == [by_default, by_name]
+
+
+def test_a_long_run_is_counted_in_full_and_kept_in_part(monkeypatch):
+    monkeypatch.setattr(trace_module, "CALLS_MAX", 50)
+    monkeypatch.setattr(trace_module, "EVENTS_MAX", 50)
+    trace = Trace()
+    for number in range(1000):
+        message = TracedRequest(protocol="redis", operation="SET", resources=[f"key:{number}"])
+        request = Request("command", message, Point(trace.shape_of("command", message)))
+        trace.add_call(request)
+        trace.add_event(request)
+    (calls,) = trace.shapes.values()
+    assert (calls.count, len(calls.kept), calls.kept[-1].point.occurrence) == (1000, 50, 1000)
+    assert len(trace.events) == 50

@@ -1,0 +1,54 @@
+"""The number of rounds, and steps that fail or hang. The effects of rounds are tested on real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.selftest.faults import rounds
+from tenfold.chaos.selftest.faults.rounds import RollingRestarts
+from tenfold.chaos.selftest.history import Recorder, make_header, read_history
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.rolling import Restarted
+from tests.client import virtual_time
+
+
+class Cluster:
+    nodes = ("n1", "n2")
+    bad = ""
+
+    async def rolling_restart(self, node: str) -> Restarted:
+        await asyncio.sleep(60.0 if self.bad == "hangs" else 0.01)
+        if self.bad:
+            raise TenfoldError(Code.UNAVAILABLE, "no port")
+        return Restarted([node], [node] if node == "n2" else [])
+
+
+def run(cluster: Any, path: Path, duration_s: float, count: int = 0) -> list[str]:
+    progress: list[str] = []
+    with Recorder(path, make_header(1, {}, {})) as recorder:
+        virtual_time.run(RollingRestarts(cluster, recorder, 1, progress.append).run(duration_s, count))
+    return progress
+
+
+@pytest.mark.parametrize(("duration_s", "count"), [(0.05, 0), (60.0, 3)])
+def test_rounds_run_for_the_requested_duration_or_count(tmp_path: Path, duration_s: float, count: int) -> None:
+    progress = run(Cluster(), tmp_path / "h", duration_s, count)
+    restarted = [event.node for event in read_history(tmp_path / "h").faults if event.type == "ok"]
+    assert restarted == ["n1", "n2"] * 3
+    assert "n2 did not stop in time and was killed" in progress
+
+
+@pytest.mark.parametrize(("bad", "reason"), [("refuses", "no port"), ("hangs", "did not finish within 0.05 s")])
+def test_a_step_that_fails_or_hangs_is_raised_and_recorded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bad: str, reason: str
+) -> None:
+    monkeypatch.setattr(rounds, "STEP_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(Cluster, "bad", bad)
+    with pytest.raises(RecoveryError, match=f"of n1 failed: {reason}"):
+        run(Cluster(), tmp_path / "h", 0.0)
+    assert read_history(tmp_path / "h").faults[-1].type == "fail"

@@ -1,0 +1,153 @@
+"""The reports of `chaos run`, from histories whose faults and violations are known."""
+
+import pytest
+
+from tenfold.bench.report_size import BYTES_TARGET, measure_report
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.selftest.history import History, Operation, make_header
+from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, find_fault_outages, throughput_and_latency
+from tenfold.chaos.selftest.report.summary import write_report
+from tenfold.cluster.telemetry.events import LEADER_ELECTED, create_event
+from tests.chaos.base.report.reports import (
+    HOSTILE,
+    STALE_READ,
+    START_S,
+    register_history,
+    sample,
+    step,
+    write_experiment,
+)
+
+SECOND = 10**9
+
+
+def request(start_s, end_s, outcome="ok", shard=1):
+    return Operation(0, "put", "k", outcome, 0, 1, round(start_s * SECOND), round(end_s * SECOND), shard=shard)
+
+
+@pytest.mark.parametrize(
+    ("story", "verdict"),
+    [
+        ("0-1 put a 1 | 2-3 get a 1 final", "✓Passed. Every key is linearizable, and no acknowledged write was lost."),
+        ("0-1 put a 1", "?Inconclusive. No violation was found"),
+        (STALE_READ, "✕Violation. Key k is not linearizable."),
+    ],
+)
+def test_the_verdict_comes_first(tmp_path, story, verdict):
+    report = write_experiment(tmp_path, register_history(story))
+    assert report.text.strip().startswith(verdict)
+    assert "tenfold chaos run --workload kv --faults kill,partition --nodes 3 --seed 7" in report.text
+    assert report.data["bands"] == [{"start": 5.5, "end": 7.5, "label": "kill n1"}]
+
+
+def test_a_violation_is_drawn_as_the_operations_that_prove_it(tmp_path):
+    chart = write_experiment(tmp_path, register_history(STALE_READ)).data["charts"][0]
+    spans = [span for lane in chart["lanes"] for span in lane["spans"]]
+    assert [(span["label"], span.get("emphasis", False)) for span in spans] == [
+        ("1. put a → version 1", False),
+        ("2. put b → version 2", False),
+        ("3. get a → version 1", True),
+    ]
+    assert chart["stepTimes"] == [0, 1, 4, 5, 8, 9]
+    (kill,) = chart["bands"]
+    assert spans[1]["end"] < kill["start"] < kill["end"] < spans[2]["start"]
+
+
+def test_a_key_stays_text_in_html(tmp_path):
+    report = write_experiment(tmp_path, register_history(STALE_READ.replace(" a ", f" {HOSTILE} "), key=HOSTILE))
+    assert f"Key {HOSTILE} is not linearizable" in report.text
+    assert "img" not in report.tags and report.source.count("</script>") == 2
+
+
+def test_a_key_stays_text_in_markdown(tmp_path):
+    history = register_history(STALE_READ + " | 14-15 get a 1 final", key="<b>\n# [x](y) | `z`")
+    history.operations[0].value = history.operations[1].value = "a\n```\n# heading"
+    history.operations[4].value = history.operations[7].value = history.operations[0].value
+    write_report(tmp_path / "report.md", history, check_registers(history, tmp_path / "history.jsonl"), print)
+    text = (tmp_path / "report.md").read_text()
+    assert r"## Key &lt;b>\\n# [x]\(y) \| \`z\` is not linearizable" in text and "<b>" not in text
+    assert [line for line in text.splitlines() if line.startswith(("# ", "```"))] == [
+        "# Verdict: violation",
+        "```text",
+        "```",
+    ]
+
+
+def test_a_fault_lasts_until_it_is_undone():
+    events = [
+        *step("cut-in", "n1", 1),
+        *step("jump", "n1", 2),
+        *step("pause", "n2", 3),
+        *step("join", "n1", 4, 5),
+        *step("roll", "n3", 6, 8),
+        *step("pause-holder", "holder-1", 8, 9),
+    ]
+    periods = find_fault_periods(History(make_header(1, {}, {}), [], events, 20 * SECOND))
+    assert [(period.label, period.start_ns / SECOND, period.end_ns / SECOND) for period in periods] == [
+        ("partition-in n1", 1, 5),
+        ("jump n1", 2, 2),
+        ("pause n2", 3, 20),
+        ("roll n3", 6, 8),
+        ("pause holder-1", 8, 9),
+    ]
+    assert all(period.meaning for period in periods)
+
+
+@pytest.mark.parametrize(
+    ("requests", "outage_s"),
+    [
+        ([request(0, 1), request(1, 4.5)], 3.5),
+        ([request(0, 1), request(1, 2, "fail"), request(2, 3, "info"), request(3, 4)], 3),
+        ([request(0, 1), request(2.75, 3)], 0.25),
+        ([request(0, 1), request(1, 2.5, "fail")], 9),
+        ([request(1.5, 2.5), request(2.5, 3.5), request(3.5, 9)], 1),
+    ],
+    ids=["a slow request", "failures are no answers", "idle time", "never recovered", "a later wait"],
+)
+def test_the_outage_of_any_fault_is_the_longest_wait_around_it(requests, outage_s):
+    pause = FaultPeriod("pause", "n1", "", 2 * SECOND, 3 * SECOND)
+    requests = sorted([*requests, request(2, 2.125, shard=2)], key=lambda operation: operation.done_ns)
+    (outage,) = find_fault_outages(requests, [pause], 10 * SECOND)
+    assert outage.seconds_by_part == {"shard 1": outage_s, "shard 2": 0.125}
+
+
+def test_a_fault_is_not_blamed_for_the_outage_of_the_next_one():
+    faults = [FaultPeriod("drain", "n1", "", 0, SECOND), FaultPeriod("kill", "n2", "", 5 * SECOND // 4, 2 * SECOND)]
+    outages = find_fault_outages([request(0.75, 4)], faults, 10 * SECOND)
+    assert [outage.longest_s for outage in outages] == [0.5, 3.25]
+
+
+def test_series_count_requests_by_outcome_and_have_few_points():
+    requests = [request(0, 0.05), request(0, 0.1), request(0, 0.15, "fail")]
+    throughput, latency = throughput_and_latency(requests, SECOND)
+    assert [(series.label, series.points[0][1]) for series in throughput] == [("answered", 10), ("failed", 5)]
+    assert [series.points[:2] for series in latency] == [[(0.1, 0.1), (0.3, None)], [(0.1, 0.15), (0.3, None)]]
+    assert len(throughput_and_latency(requests, 36_000 * SECOND)[0][0].points) <= POINTS_MAX + 1
+
+
+@pytest.mark.parametrize("duration_s", [0.1, 1, 1.01, 1.1])
+def test_a_steady_rate_stays_level_until_the_end_of_the_run(duration_s):
+    requests = [request(0, (number + 0.5) / 100) for number in range(round(100 * duration_s))]
+    (answered,), _ = throughput_and_latency(requests, round(duration_s * SECOND))
+    assert {rate for _, rate in answered.points} == {100}
+
+
+def test_a_leadership_starts_at_its_election_and_not_at_the_next_sample():
+    elected = create_event(START_S + 2.5, "n2", "election", LEADER_ELECTED, {"shard": "1", "term": "2"})
+    timeline = ClusterTimeline(START_S)
+    for cluster_sample in (
+        sample(0, "n1"),
+        sample(1, ""),
+        sample(3, "n2", 2, (elected,)),
+        sample(4, "", 2),
+        sample(6, "n2", 2),
+    ):
+        timeline.add(cluster_sample)
+    periods = [(period.node, period.start_s, period.end_s) for period in timeline.leaderships[1]]
+    assert periods == [("n1", 0, 1), ("", 1, 2.5), ("n2", 2.5, 4), ("", 4, 6), ("n2", 6, 6)]
+
+
+def test_the_benchmark_writes_a_report(tmp_path):
+    assert 10_000 < measure_report(5000, tmp_path / "report.html")["bytes"] < BYTES_TARGET

@@ -1,0 +1,62 @@
+"""The catalogue of planted bugs, its documentation, and the order of the search."""
+
+from itertools import islice
+from pathlib import Path
+
+import pytest
+
+from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.sim.bugs.patch import Patch, inject_bug, patched
+from tenfold.chaos.selftest.sim.commands.bugs import seeds_in_search_order
+from tenfold.chaos.selftest.sim.faults.profiles import PROFILES, profile_for_seed
+from tenfold.cluster.raft import core
+from tenfold.cluster.raft.core import RaftCore
+from tenfold.node.replication.state_machine.sessions import Sessions
+from tests.chaos.selftest.sim.seeds import find_bug
+
+DOCUMENT = Path(__file__).parents[4] / "docs" / "internals" / "planted-bugs.md"
+
+
+def test_the_table_names_every_bug_and_no_other():
+    """Each row also has the bug's description and fault profile."""
+    _, _, table = DOCUMENT.read_text().partition("| bug | what it does wrong | oracle | fault profile | seconds |\n")
+    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in table.partition("\n\n")[0].splitlines()]
+    documented = {name: (description, profile) for name, description, _, profile, _ in rows[1:]}
+    assert documented == {bug.name: (bug.description, bug.profile) for bug in CATALOGUE.values()}
+    assert {profile for _, profile in documented.values()} <= {"", *(profile.name for profile in PROFILES)}
+
+
+def test_a_search_tries_every_seed_once_and_prefers_the_bugs_profile():
+    assert list(islice(seeds_in_search_order(""), 4)) == [1, 2, 3, 4]
+    seeds = list(islice(seeds_in_search_order("rivals"), 60))
+    assert [profile_for_seed(seed).name for seed in seeds[:3]] == ["rivals"] * 3
+    assert len(set(seeds)) == 60 and set(range(1, 10)) <= set(seeds)
+
+
+def test_injecting_a_bug_is_reverted():
+    before = RaftCore.step, Sessions.admit, core.HANDLERS
+    for bug in CATALOGUE.values():
+        with inject_bug(bug):
+            pass
+    assert (RaftCore.step, Sessions.admit, core.HANDLERS) == before
+
+
+def test_static_and_inherited_methods_are_restored_as_they_were():
+    class Base:
+        @staticmethod
+        def version():
+            return 1
+
+    class Derived(Base):
+        pass
+
+    for owner in (Base, Derived):
+        with patched([Patch(owner, "version", staticmethod(lambda: 2))]):
+            assert owner().version() == 2
+        assert owner().version() == 1
+    assert "version" not in vars(Derived), "a copy would hide a later patch of the base class"
+
+
+@pytest.mark.long
+def test_a_flush_that_promises_too_much_is_seen_without_a_crash():
+    assert "as durable" in find_bug("flush-covers-later", 12.0, (5, *range(1, 17)), faults="none").reasons[0]

@@ -1,0 +1,129 @@
+"""`tenfold sim`: exit codes, the report of a failing seed, and the command that reproduces it."""
+
+import json
+import shlex
+from itertools import pairwise
+from typing import NamedTuple
+
+import pytest
+
+from tenfold.chaos.selftest.sim import case as cases
+from tenfold.chaos.selftest.sim.case import Case
+from tenfold.chaos.selftest.sim.cli import app
+from tenfold.chaos.selftest.sim.commands import bugs
+from tenfold.chaos.selftest.sim.run import Options
+from tenfold.client.cli.output import run_app
+
+FAILS_QUICKLY = ("--minutes", "0.1", "--bug", "said-before-synced")
+"""Almost every seed, including seed 1, finds this bug within a second."""
+
+
+class CommandResult(NamedTuple):
+    code: int
+    out: str
+    err: str
+
+    def json(self):
+        return json.loads(self.out)
+
+
+@pytest.fixture
+def sim(capsys):
+    """Runs the command in this process."""
+
+    def run(*arguments):
+        code = run_app(app, arguments, name="tenfold sim")
+        return CommandResult(code, *capsys.readouterr())
+
+    return run
+
+
+def test_a_failing_seed_is_reported_with_the_command_that_repeats_it(sim):
+    """The first run is in a worker process and has a non-default size."""
+    size = ("--nodes", "5", "--data-shards", "3", "--clients", "2")
+    first = sim("run", "--seed", "1", *FAILS_QUICKLY, *size, "--jobs", "2", "--json")
+    assert first.code == 1, first.err
+    document = first.json()
+    (bad,) = document["seeds"]
+    assert document["verdict"] == bad["verdict"] == "violation" and document["trace_hash"] == bad["trace_hash"]
+    assert all(f"n{number} " in first.err for number in range(1, 6))
+    command = first.err.partition("reproduce with: tenfold sim ")[2].splitlines()[0]
+    assert {"--nodes 5", "--data-shards 3", "--clients 2"} <= {*map(" ".join, pairwise(command.split()))}, command
+    again = sim(*shlex.split(command), "--json")
+    assert again.code == 1 and again.json()["trace_hash"] == bad["trace_hash"]
+
+
+def test_a_requested_fault_that_never_ran_makes_the_verdict_unknown(sim):
+    """Nodes are killed within three seconds of this seed; `move-all` is never scheduled so early."""
+    result = sim("run", "--seed", "1", "--minutes", "0.05", "--faults", "kill,move-all", "--json")
+    assert (result.code, result.json()["verdict"], result.json()["faults_not_run"]) == (2, "unknown", ["move-all"])
+    assert "never ran: move-all" in result.err.splitlines()[-1]
+
+
+@pytest.mark.extended
+def test_several_jobs_find_a_bug_and_the_unmodified_code_passes(sim, monkeypatch):
+    monkeypatch.setattr(bugs, "DURATION_S", 3.0)
+    result = sim("bugs", "--only", "said-before-synced", "--jobs", "2", "--seconds", "30", "--json")
+    assert result.code == 0 and "also fails without the injected bug" not in result.err, result.err
+    assert [row["found"] for row in result.json()["bugs"]] == [True]
+
+
+def test_seeds_go_on_as_long_as_asked(sim):
+    result = sim("run", "--for", "1s", "--minutes", "0.05", "--seed", "7", "--json")
+    assert result.code == 0, result.err
+    seeds = [row["seed"] for row in result.json()["seeds"]]
+    assert seeds == list(range(7, 7 + len(seeds))) and "starting at seed 7" in result.err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("run --faults earthquake", "earthquake"),
+        ("run --seeds 9..1", "9..1"),
+        ("run --seed 3 --seeds 1..2", "seeds: pass either --seed or --seeds"),
+        ("run --for 0", "InvalidArgument: --for: "),
+        ("run --seed 4 --minutes 0.05 --nodes 2", "nodes: must be 3 to 9, not 2"),
+        ("run --seed 4 --minutes 0.05 --nodes 10", "nodes: must be 3 to 9, not 10"),
+        ("shrink 4 --minutes 0.05 --nodes 1 --tries 1", "nodes: must be 3 to 9, not 1"),
+        ("run --case no-such-file", "no-such-file"),
+        ("run --seed 1 --bug no-such-bug --minutes 0.05", "no-such-bug"),
+        ("run --seed 1 --bug no-such-bug --minutes 0.05 --jobs 2", "no-such-bug"),
+        ("bugs --only , --seconds 1", "only: the list is empty"),
+        ("shrink 1 --minutes 0.05 --faults none", "nothing to shrink"),
+    ],
+)
+def test_invalid_arguments_are_reported(sim, arguments, message):
+    result = sim(*arguments.split())
+    assert result.code == 64 and message in result.err.splitlines()[-1] and not result.out, result.err
+
+
+def test_a_case_takes_no_option_that_it_would_ignore(sim, tmp_path):
+    path = tmp_path / "case.json"
+    cases.write(Case(Options(seed=1, duration_s=1.0, schedule=())), path)
+    options = [
+        "--seed=1",
+        "--minutes=2.0",
+        "--faults=none",
+        "--workload=kv",
+        "--nodes=0",
+        "--for=1s",
+        "--bug=no-such-bug",
+    ]
+    result = sim("run", "--case", str(path), *options)
+    assert result.code == 64 and all(option.partition("=")[0] in result.err.splitlines()[-1] for option in options), (
+        result.err
+    )
+    fine = sim("run", "--case", str(path), "--jobs", "1", "--json")
+    assert fine.code == 0 and fine.json()["verdict"] == "ok", fine.err
+
+
+def test_an_unwritable_output_path_is_reported_before_the_search(sim, tmp_path):
+    file = tmp_path / "file"
+    file.touch()
+    for out in (tmp_path, file / "case.json"):
+        result = sim("shrink", "1", *FAILS_QUICKLY, "--tries", "1", "--out", str(out))
+        (message,) = result.err.splitlines()
+        assert result.code == 64 and not result.out and "out: " in message and str(tmp_path) in message
+    written = tmp_path / "new" / "case.json"
+    assert sim("shrink", "1", "--minutes", "0.05", "--faults", "none", "--out", str(written)).code == 64
+    assert not written.exists()

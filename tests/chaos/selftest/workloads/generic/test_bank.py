@@ -1,0 +1,158 @@
+"""The bank checker, on a history of two transfers with one thing changed at a time."""
+
+from pathlib import Path
+
+import pytest
+
+from tenfold.chaos.selftest.checkers.bank import ACCOUNTS, check_bank, find_long_waits
+from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.history import History, Operation, Recorder, make_header, read_history
+from tenfold.chaos.selftest.workloads.generic.bank import CONTENDED_TRANSFERS_PER_CLIENT, BankWorkload
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.cluster.errors import Code, TenfoldError
+from tests.chaos.selftest.checkers.fault_stories import history_with_faults
+
+MOVED = "0-1 account-0:-20 account-1:20"
+
+
+def snapshot(first="100:0", second="100:0"):
+    return " ".join(f"{account}:{[first, second, *['100:0'] * 6][index]}" for index, account in enumerate(ACCOUNTS))
+
+
+GOOD = {
+    "transfer": ("transfer", MOVED, "ok"),
+    "refused": ("transfer", "0-2 account-0:-900 account-1:900", "fail"),
+    "read": ("read", snapshot("80:1", "120:1"), "ok"),
+    "ledger": ("ledger", "0-1", "ok"),
+    "messages": ("ledger", "0-1", "ok"),
+    "last": ("read", snapshot("80:1", "120:1"), "ok"),
+}
+
+
+@pytest.mark.parametrize(
+    ("changes", "violations"),
+    [
+        ({}, []),
+        ({"transfer": ("transfer", MOVED, "info")}, []),
+        ({"read": ("read", snapshot(), "ok")}, ["account-0 shows 0 transfers, but 1", "account-1 shows 0"]),
+        ({"read": ("read", snapshot("80:1", "100:1"), "ok")}, ["all accounts is 780"]),
+        ({"read": ("read", "account-0:80:3", "ok")}, ["account-0 shows 3 transfers, but 1 were acknowledged and 2"]),
+        ({"messages": ("ledger", "0-1 0-1", "ok")}, ["ledger and messages differ: ['0-1']"]),
+        (
+            {"ledger": ("ledger", "0-1 0-2", "ok"), "messages": ("ledger", "0-1 0-2", "ok")},
+            ["was refused but appears in", "the ledger implies"],
+        ),
+        (
+            {"ledger": ("ledger", "", "ok"), "messages": ("ledger", "", "ok")},
+            ["missing from ledger", "missing from messages", "the ledger implies"],
+        ),
+        ({"refused": ("transfer", MOVED, "fail")}, ["was acknowledged, but its retry was refused"]),
+        ({"refused": ("transfer", "0-2 account-2:-2 account-3:2", "fail")}, ["the payer had the funds"]),
+        ({"refused": ("transfer", "0-2 account-1:-120 account-3:120", "fail")}, ["the payer had the funds"]),
+        ({"refused": ("transfer", "0-2 account-0:-81 account-3:81", "fail")}, []),
+        (
+            {
+                "transfer": ("transfer", MOVED, "info"),
+                "refused": ("transfer", "0-2 account-1:-120 account-3:120", "fail"),
+            },
+            [],
+        ),
+        ({"read": ("read", None, "fail")}, ["read ended with INTERNAL"]),
+    ],
+)
+def test_each_kind_of_violation_is_reported(changes, violations):
+    check = check_with(changes)
+    without_violation = Verdict.OK if check.result.acknowledged else Verdict.UNKNOWN
+    assert check.result.verdict is (Verdict.VIOLATION if violations else without_violation), check.violations
+    assert len(check.violations) == len(violations), check.violations
+    assert not [part for part, line in zip(violations, check.violations, strict=True) if part not in line], (
+        check.violations
+    )
+
+
+def test_a_stale_read_is_proved_by_the_transfer_that_it_misses():
+    witness, _ = check_with({"read": ("read", snapshot(), "ok")}).witnesses()
+    assert [(operation.f, operation.value) for operation in witness.operations] == [
+        ("transfer", MOVED),
+        ("read", snapshot()),
+    ]
+
+
+def test_balances_that_were_not_read_at_the_end_are_undecided():
+    check = check_with({"last": ("read", None, "info")})
+    assert (check.result.verdict, check.undecided) == (
+        Verdict.UNKNOWN,
+        ["the accounts were not read at the end"],
+    )
+
+
+@pytest.mark.parametrize(("name", "violations"), [("1-1", 0), ("0-2", 1)])
+def test_an_optimistic_bank_may_refuse_a_transfer_that_was_planned_before_a_change(name, violations):
+    refused = ("transfer", f"{name} account-0:-2 account-1:2", "fail")
+    assert len(check_with({"refused": refused}, is_optimistic=True).violations) == violations
+
+
+@pytest.mark.parametrize(("failures", "violations"), [(4, 0), (9, 1)])
+def test_most_transfers_are_answered_after_healing(failures, violations):
+    outcomes = [("info", "UNAVAILABLE")] * failures + [("ok", None)] * (10 - failures)
+    transfers = [
+        Operation(0, "transfer", "bank", type, 0, 1, 0, 4 * 10**9, MOVED, error=error, final=True)
+        for type, error in outcomes
+    ]
+    assert len(check_bank(History(make_header(1, {}, {}), transfers, [], 10**10), Path()).violations) == violations
+
+
+@pytest.mark.parametrize(("stall", "is_violation"), [("1-5 stall", False), ("1-3.5 stall", True)])
+def test_a_long_wait_is_undecided_if_the_test_process_stood_still_for_most_of_it(stall, is_violation):
+    transfer = Operation(0, "transfer", "bank", "ok", 0, 1, 0, 6 * 10**9, MOVED, final=True)
+    check = check_bank(history_with_faults([transfer], stall), Path())
+    assert (bool(check.violations), "too busy" in check.undecided[0]) == (is_violation, not is_violation)
+
+
+def check_with(changes, **options):
+    operations = []
+    for index, (name, (f, value, type)) in enumerate((GOOD | changes).items()):
+        error = ("INTERNAL" if f == "read" else "CONDITION_FAILED") if type == "fail" else None
+        times = (2 * index, 2 * index + 1, 2 * index * 1000, 2 * index * 1000 + 1000)
+        operations.append(
+            Operation(index, f, name, type, *times, value, error=error, final=f == "ledger" or name == "last")
+        )
+    return check_bank(History(make_header(1, {}, {}), operations, [], 99_000), Path(), **options)
+
+
+@pytest.mark.parametrize(
+    ("others_s", "type", "waited_s", "violations"),
+    [
+        ([], "ok", 5, False),
+        ([], "ok", 6, True),
+        ([1.1, 2.2, 3.3, 4.4, 5.5], "ok", 6, True),  # progress only after timeouts: a deadlock
+        ([index / 2 for index in range(1, 12)], "ok", 6, False),
+        ([index / 2 for index in range(1, 20)], "fail", 10, True),  # starvation
+    ],
+)
+def test_contention_is_distinguished_from_deadlock_and_starvation(others_s, type, waited_s, violations):
+    spans = [(0, waited_s, type), *((index - 0.1, index, "ok") for index in others_s)]
+    transfers = [
+        Operation(0, "transfer", "bank", type, 0, 1, int(start_s * 1e9), int(end_s * 1e9), MOVED)
+        for start_s, end_s, type in spans
+    ]
+    assert len(list(find_long_waits(transfers))) == violations
+
+
+@pytest.mark.parametrize(("error", "violations"), [("CONDITION_FAILED", 0), ("TRANSACTION_CONFLICT", 1)])
+def test_a_late_refusal_for_insufficient_funds_is_not_starvation(error, violations):
+    others = [Operation(0, "transfer", "bank", "ok", 0, 1, 0, index * 500_000_000, MOVED) for index in range(1, 10)]
+    refused = Operation(0, "transfer", "bank", "fail", 0, 1, 0, 5_200_000_000, MOVED, error=error)
+    assert len(list(find_long_waits([refused, *others]))) == violations
+
+
+async def test_a_transfer_that_cannot_be_planned_after_healing_is_recorded_as_failed(tmp_path):
+    class UnreadableBank:
+        async def plan(self, *arguments, deadline_s):
+            raise TenfoldError(Code.DEADLINE_PASSED)
+
+    with Recorder(tmp_path / "h.jsonl", make_header(1, {}, {})) as recorder:
+        workload = BankWorkload(WorkloadContext(recorder, [], 1, 1, 1.0), lambda client: UnreadableBank())
+        await workload._contend(0, UnreadableBank())
+    outcomes = [(operation.type, operation.error) for operation in read_history(tmp_path / "h.jsonl").operations]
+    assert outcomes == [("fail", "DEADLINE_PASSED")] * CONTENDED_TRANSFERS_PER_CLIENT
