@@ -1,0 +1,34 @@
+"""Whether a waiter that has to send its acquire again was kept waiting, on scripted histories."""
+
+import pytest
+
+from tests.chaos.selftest.workloads.lock.script import Script
+
+GRANTED = "leads n1 4; heard n1; holder 7; 100 b:ask B ttl_ms=500 wait_ms=1500; 150 held B 5;"
+"""With this TTL, the client relies on a reply only if it takes less than 367 ms."""
+RESEND = "r:invoke resend lease=B attempt=1 ttl_ms=500;"
+
+
+def violated_invariants(story):
+    script = Script(faults=["rolling"]).play(f"{GRANTED} {story}")
+    assert script.check().evidence.undecided == []
+    return script.violated_invariants()
+
+
+def test_a_waiter_that_gets_one_slow_reply_after_another_is_not_kept_waiting():
+    replies = f"500 {RESEND} 900 done r index=6; {RESEND} 1300 done r index=7; {RESEND} 1700 done r index=8;"
+    assert violated_invariants(f"{replies} {RESEND} 1900 done r index=9; granted b 5 until_ms=2150") == ""
+
+
+@pytest.mark.parametrize(
+    "replies",
+    [
+        pytest.param(f"500 {RESEND} 1700 done r index=6; {RESEND} 1900 done r index=7", id="the first is too late"),
+        pytest.param(f"500 {RESEND} 900 done r index=6; {RESEND} 2450 done r index=7", id="the next is too late"),
+        pytest.param(f"500 {RESEND} 860 done r index=6; 1700 {RESEND} 1900 done r index=7", id="a fast one is ignored"),
+        pytest.param(f"500 {RESEND} 900 done r info; 1700 {RESEND} 1900 done r index=7", id="a resend fails"),
+        pytest.param(f"500 {RESEND} 900 done r index=4; 1700 {RESEND} 1900 done r index=7", id="it predates the grant"),
+    ],
+)
+def test_slow_replies_excuse_no_silence(replies):
+    assert violated_invariants(f"{replies}; granted b 5 until_ms=2500") == "late"
