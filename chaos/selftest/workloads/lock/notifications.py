@@ -6,7 +6,8 @@ serve or the client lagged. The simulator records neither, so its histories are 
 
 A client cannot rely on a reply that has used up most of its lease, so it sends the acquire again within the same call.
 The history records that as a *resend*. A call may therefore last much longer than the cluster takes to answer it. What
-is limited is each *silence*: the time after a grant in which the waiter gets no answer.
+is limited is each *silence*: the time after a grant in which the waiter gets no answer. If the grant has expired
+before a resend, the shard refuses that or queues it anew. Either answer ends the waiter's claim to that grant.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import FEED_DELAY_MS_MAX, ShardOutages, lag_intervals
-from tenfold.chaos.selftest.history import History, Operation
+from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.holds import RESEND, Invariant
+from tenfold.chaos.selftest.workloads.lock.holds import RESEND, HolderChange, Invariant
 from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 from tenfold.client.lock.lease import USABLE_TTL_FRACTION_MIN
 
@@ -30,9 +31,10 @@ RECONNECT_NS = 2 * SECOND_NS
 
 
 class Grant(NamedTuple):
-    """The acquire `call` was granted at `log_index`, and the first proof of that came at the time `proved_ns`."""
+    """The acquire `call` was granted `token` at `log_index`. The first proof of that came at the time `proved_ns`."""
 
     call: Operation
+    token: int
     log_index: int
     proved_ns: int
 
@@ -79,7 +81,12 @@ def check_notifications(evidence: Evidence, history: History) -> None:
 def _silences(evidence: Evidence, grant: Grant) -> list[tuple[int, int]]:
     """Return the start and the end of each silence, until the waiter knows of the grant or that it has expired."""
     resends = [resend for resend in _resends_of(evidence, grant.call) if resend.done_ns >= grant.proved_ns]
-    expiry_reports_ns = [resend.done_ns for resend in resends if resend.error == "UNKNOWN_LEASE"]
+    end_index = _end_index(evidence, grant)
+    expiry_reports_ns = [
+        resend.done_ns
+        for resend in resends
+        if resend.error == "UNKNOWN_LEASE" or _was_answered_after(resend, end_index)
+    ]
     informed_ns = min([grant.call.done_ns, *expiry_reports_ns])
     # A reply that the client could rely on must end the call, so only a slow one starts a new silence.
     slow_replies_ns = [
@@ -89,6 +96,20 @@ def _silences(evidence: Evidence, grant: Grant) -> list[tuple[int, int]]:
     ]
     answers_ns = sorted(reply_ns for reply_ns in slow_replies_ns if reply_ns < informed_ns)
     return list(pairwise([grant.proved_ns, *answers_ns, informed_ns]))
+
+
+def _end_index(evidence: Evidence, grant: Grant) -> int:
+    """Return the log index at which the feed shows that a grant was over, or NEVER_NS.
+
+    The feed names a lock's oldest holder. Once it has named this grant, any other holder means that the grant is over.
+    """
+    was_named = False
+    for change in evidence.feed.get(grant.call.key, []):
+        if (change.lease, change.token) == (grant.call.lock_request.lease, grant.token):
+            was_named = True
+        elif was_named:
+            return change.log_index
+    return NEVER_NS
 
 
 def _resends_of(evidence: Evidence, call: Operation) -> list[Operation]:
@@ -110,14 +131,22 @@ def _was_too_slow_to_rely_on(evidence: Evidence, resend: Operation) -> bool:
 
 
 def _find_grants(evidence: Evidence) -> Iterator[Grant]:
-    """Yield the grant of each acquire, even if only the feed shows it."""
+    """Yield the grant that each acquire returned. For one that returned none, yield all that the feed shows."""
     for name, attempts in evidence.acquires.items():
-        newest_first = reversed(evidence.feed.get(name, []))
-        grants = {(change.lease, change.attempt): (change.log_index, change.ns) for change in newest_first}
+        returned = set()
         for hold in evidence.holds[name]:
-            grants[hold.request.lease, hold.request.attempt] = (hold.grant_index, hold.granted_by_ns)
-        for attempt, (call, *_) in attempts.items():
-            if attempt in grants:
-                log_index, seen_ns = grants[attempt]
-                committed_ns = min(seen_ns, evidence.committed_by_ns(call.shard or 0, log_index))
-                yield Grant(call, log_index, max(call.invoked_ns, committed_ns))
+            returned.add((hold.request.lease, hold.request.attempt))
+            yield _create_grant(evidence, hold.call, hold.token, hold.grant_index, hold.granted_by_ns)
+        first_changes: dict[tuple[int, int], HolderChange] = {}  # by lease and token
+        for change in evidence.feed.get(name, []):
+            first_changes.setdefault((change.lease, change.token), change)
+        for change in first_changes.values():
+            attempt = (change.lease, change.attempt)
+            if attempt in attempts and attempt not in returned:
+                yield _create_grant(evidence, attempts[attempt][0], change.token, change.log_index, change.ns)
+
+
+def _create_grant(evidence: Evidence, call: Operation, token: int, log_index: int, seen_ns: int) -> Grant:
+    """Return a grant that was seen at `seen_ns`. A reply to any other client may have proved it earlier."""
+    committed_ns = min(seen_ns, evidence.committed_by_ns(call.shard or 0, log_index))
+    return Grant(call, token, log_index, proved_ns=max(call.invoked_ns, committed_ns))

@@ -32,3 +32,23 @@ def test_a_waiter_that_gets_one_slow_reply_after_another_is_not_kept_waiting():
 )
 def test_slow_replies_excuse_no_silence(replies):
     assert violated_invariants(f"{replies}; granted b 5 until_ms=2500") == "late"
+
+
+EXPIRED = "660 free 6; 670 take C 7;"
+QUEUED_ANEW = f"{EXPIRED} 700 {RESEND} 900 done r index=8; 1000 renew C;"
+
+
+def test_a_waiter_whose_grant_has_expired_may_be_queued_anew():
+    assert violated_invariants(f"{QUEUED_ANEW} 1500 renew C; 1900 done b fail error=TIMED_OUT") == ""
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        pytest.param(f"{EXPIRED} 1600 {RESEND} 1700 done r index=8; 1900", id="it is queued anew too late"),
+        pytest.param(f"400 {RESEND} 500 done r index=6; 1100 free 7; 1900", id="it is answered before the expiry"),
+        pytest.param(f"{QUEUED_ANEW} 1100 release C 9; held B 9; 2700", id="it never learns of its second grant"),
+    ],
+)
+def test_a_new_place_in_the_queue_excuses_no_silence(story):
+    assert violated_invariants(f"{story} done b fail error=TIMED_OUT") == "late"
