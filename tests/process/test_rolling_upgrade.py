@@ -6,15 +6,14 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
-from functools import partial
 from importlib.util import find_spec
 
 import pytest
 
 from tenfold import LocalCluster
+from tenfold.chaos.base.run_directory import RUNS, create_run_directory
 from tenfold.chaos.selftest.checkers.result import Verdict
-from tenfold.chaos.selftest.experiment import Options, run_on
-from tenfold.chaos.selftest.workloads.lock import holders
+from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
 from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
 from tests.process.hosts.cluster import running_hosts
@@ -24,9 +23,6 @@ pytestmark = [pytest.mark.extended, pytest.mark.alone]
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
-LOCK_TTL_MS = (2000, 4000)
-"""Five workloads and a starting node saturate two cores, so that any request can take 400 ms. The usual leases give a
-renewal as little as 170 ms, and one that runs out on a busy machine makes the verdict `unknown`."""
 
 
 @pytest.fixture
@@ -66,8 +62,10 @@ def old_cluster(checkout, tmp_path):
         pytest.param("3f8aeb26", "kv lock queue stream blob items bank", id="0.2.0-native"),
     ],
 )
-def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit, workloads, tmp_path, monkeypatch):
-    monkeypatch.setattr(holders, "Options", partial(holders.Options, ttl_ms=LOCK_TTL_MS))
+def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit, workloads, tmp_path):
+    # Only a test that passes deletes its history, reports and logs. In `tmp_path`, later runs of pytest would.
+    evidence = create_run_directory(REPOSITORY / RUNS / f"upgrade-from-{commit}", name="")
+    print(f"the history is in {evidence}")
     cluster = LocalCluster.at(old_cluster)
     options = Options(nodes=3, shards=3, seed=1, rounds=1, faults=("rolling",), workloads=tuple(workloads.split()))
 
@@ -77,8 +75,9 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
 
     async def upgrade():
         try:
-            return await run_on(cluster, options, tmp_path, print)  # It restarts the nodes with today's code.
+            return await run_on(cluster, options, evidence, print)  # It restarts the nodes with today's code.
         finally:
+            keep_logs(old_cluster, evidence / "logs")
             await cluster.close()
 
     assert runs_the_release() == [True] * 3
@@ -91,6 +90,7 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
     results = {"kv": result} if workloads == "kv" else result.loads
     verdicts = {workload: results[workload].verdict for workload in options.workloads}
     assert verdicts == dict.fromkeys(verdicts, Verdict.OK), [*outcome.check.violations, *outcome.check.undecided]
+    shutil.rmtree(evidence)
 
 
 @pytest.mark.parametrize("commit", ["8f1661e1"])
