@@ -89,7 +89,7 @@ _LAZY_EXPORTS = {
 
 PACKAGE_DIRECTORY = Path(__file__).parent
 
-GROUP_PATTERNS = ("client/cli/commands/*/__init__.py", "*/cli.py", "*/*/cli.py")
+GROUP_PATTERNS = ("client/cli/commands/*/__init__.py", "*/cli.py", "chaos/selftest/sim/cli.py")
 """The modules that define a command group. The group is named after the module's directory."""
 
 COMPLETION_VARIABLE = "_TENFOLD_COMPLETE"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from tenfold.moved import MOVED_MODULES
+from tenfold.moved import current_name
 
 if TYPE_CHECKING:
     from pluggy import Result
@@ -49,7 +49,7 @@ class PlainImporter:
 
     @staticmethod
     def find_spec(name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
-        if name.startswith("tenfold.") and name not in MOVED_MODULES:
+        if name.startswith("tenfold.") and current_name(name) is None:
             return PathFinder.find_spec(name, path)
         return None
 

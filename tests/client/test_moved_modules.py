@@ -28,3 +28,24 @@ def test_the_imports_that_the_release_documented_still_work():
 
     names = [member.__name__ for member in (connected, Layered, Seen, seen)]
     assert names == ["connect", "StoreClient", "SyncWrapper", "blocking"]
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("checkers.result", "CheckResult"),
+        ("faults.steps", "RecoveryError"),
+        ("history", "Recorder"),
+        ("sim.bugs.patch", "plant"),
+        ("workloads.generic.interface", "WorkloadSpec"),
+    ],
+)
+def test_what_a_workload_imports_keeps_its_released_name(module, name):
+    old = import_module(f"tenfold.chaos.{module}")
+    assert old is import_module(f"tenfold.chaos.selftest.{module}")
+    assert hasattr(old, name)
+
+
+def test_a_missing_module_below_a_moved_package_is_reported_by_its_old_name():
+    with pytest.raises(ModuleNotFoundError, match=r"tenfold\.chaos\.workloads\.absent"):
+        import_module("tenfold.chaos.workloads.absent")
