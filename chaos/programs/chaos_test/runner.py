@@ -17,11 +17,11 @@ from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog, Traffic, count_traffic, sampling
 from tenfold.chaos.programs.chaos_test.tracing import WriteLog, watching_requests
 from tenfold.chaos.programs.chaos_test.work import watching_work
-from tenfold.chaos.programs.dependencies.ports import DependencyPorts
 from tenfold.chaos.programs.dependencies.proxy import Proxy
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.chaos.programs.runtime.experiment import Experiment, Scope, StopCondition
+from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.program import SCRATCH, Program, Progress, prepare_commands
 from tenfold.client.cli.cluster.status_view import unavailable_text
 from tenfold.client.clusters import create_client
@@ -43,10 +43,11 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
     unavailable_notes = unavailable_text(cluster.settings.protocols, unavailable)
     writes = WriteLog()
     async with AsyncExitStack() as stack:
-        ports = stack.enter_context(closing(DependencyPorts(experiment.dependencies)))
+        ports = stack.enter_context(closing(ExperimentPorts(experiment)))
         commands = prepare_commands(experiment, cluster, out, ports)
-        program = Program(experiment, commands, progress)
-        proxies = await stack.enter_async_context(ports.serving(out / SCRATCH))
+        program = Program(experiment, commands, ports, progress)
+        proxies = await stack.enter_async_context(ports.dependencies.serving(out / SCRATCH))
+        await stack.enter_async_context(program.serving())
         sample_log = await stack.enter_async_context(sampling(cluster, experiment.duration_s))
         stack.push_async_callback(commands.stop_all)
         run = _Run(experiment, cluster, program, proxies, sample_log, progress)

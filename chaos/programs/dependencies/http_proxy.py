@@ -64,8 +64,7 @@ class HttpProxy(Proxy, HttpServer):
     async def _exchange(self, request: web.Request, transport: asyncio.Transport) -> web.StreamResponse:
         if request.headers.get("Upgrade", "").lower() == "websocket":
             raise web.HTTPNotImplemented(text=f"a WebSocket needs a ws:// upstream for the dependency {self.name}")
-        url = request.rel_url
-        call = Call(request.method, url.raw_path, url.raw_query_string, request.headers, await request.read())
+        call = await read_call(request)
         with self._ticket(call.method, [call.path], transport) as ticket:
             reply = await self._answer_with_faults(call, ticket)
         return await send_reply(request, transport, reply, ticket.cut_mode)
@@ -76,6 +75,11 @@ class HttpProxy(Proxy, HttpServer):
         status = str(reply.status)
         await ticket.after(lambda: Outcome(status, OK if reply.status < HTTPStatus.BAD_REQUEST else status))
         return _injected_reply(ticket.applied_error) if ticket.applied_error else reply
+
+
+async def read_call(request: web.Request) -> Call:
+    url = request.rel_url
+    return Call(request.method, url.raw_path, url.raw_query_string, request.headers, await request.read())
 
 
 async def send_reply(

@@ -13,7 +13,6 @@ from pathlib import Path
 from tenfold.chaos.programs.against.ports import ServerPorts
 from tenfold.chaos.programs.against.servers import RealServer
 from tenfold.chaos.programs.dependencies.gated_server import GatedServer
-from tenfold.chaos.programs.dependencies.ports import DependencyPorts
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.runs import Run
@@ -26,6 +25,7 @@ from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.waiting_work import awaited_keys
 from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 from tenfold.chaos.programs.runtime.program import SCRATCH, Program, prepare_commands
@@ -76,7 +76,7 @@ class ProgramRunner:
         self._quiet_timeout_s = experiment.timeout_s
         self._is_first_run = True
         self._always_awaited: set[str] = set()  # also at the end of a clean run
-        self._ports = DependencyPorts(experiment.dependencies)
+        self._ports = ExperimentPorts(experiment)
         self._proxies: Collection[GatedServer] = ()
         self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
         self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
@@ -94,13 +94,14 @@ class ProgramRunner:
         experiment = self._experiment
         commands = prepare_commands(experiment, self._cluster, self._directory, self._ports, self._preloader, shortcuts)
         is_restored = await self._starting_data.prepare(may_restore=Shortcut.SNAPSHOT in pacing.shortcuts)
-        program = Program(experiment, commands, progress=lambda _: None)
+        program = Program(experiment, commands, self._ports, progress=lambda _: None)
         actors = ProgramActors(program)
         driver = Driver(plan, actors, pacing, self.observer)
         run = Run(plan, driver.trace, shortcuts=pacing.shortcuts - (set() if is_restored else {Shortcut.SNAPSHOT}))
         try:
             async with (
-                self._ports.serving(self._directory / SCRATCH) as proxies,
+                self._ports.dependencies.serving(self._directory / SCRATCH) as proxies,
+                program.serving(),
                 self._server_ports.serving(self._client) as server_proxies,
             ):
                 self._proxies = [*proxies.values(), *server_proxies]

@@ -44,6 +44,8 @@ DEFAULT_DURATION_S = 30.0
 DEFAULT_TIMEOUT_S = 60.0
 DURATION_S_MAX = 12 * 3600.0
 
+PORT_VARIABLE = "PORT"
+VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 NAME_LENGTH_MAX = 60
 NODE_NAME = re.compile(r"n[1-9][0-9]*")
 
@@ -200,6 +202,11 @@ class Process:
     """A readiness probe: a command that is repeated until it succeeds, before anything else is started."""
     wait: bool = False
     """Whether the process must exit by itself before the check runs."""
+    serves: str = ""
+    """For an HTTP server, the variable that gets the URL of its front proxy. Each replica listens on its `$PORT`."""
+
+    def replica_names(self, name: str) -> list[str]:
+        return [f"{name}.{number}" for number in range(1, self.replicas + 1)]
 
 
 @dataclass(frozen=True)
@@ -265,6 +272,11 @@ class Experiment:
     def node_names(self) -> list[str]:
         """The nodes of a fresh cluster."""
         return [f"n{number}" for number in range(1, self.nodes + 1)]
+
+    @property
+    def servers(self) -> dict[str, Process]:
+        """The processes that serve HTTP behind a front proxy, by name."""
+        return {name: process for name, process in self.processes.items() if process.serves}
 
     @property
     def file_name(self) -> str:
@@ -341,7 +353,7 @@ def _check_target_and_peers(fault: Fault, nodes: list[str], processes: Mapping[s
     targets = [*nodes, *NodeChoice]
     if fault.kind in (KILL, PAUSE):
         for name, process in processes.items():
-            targets += [name, *(f"{name}.{number}" for number in range(1, process.replicas + 1))]
+            targets += [name, *process.replica_names(name)]
     if fault.target and fault.target not in targets:
         raise invalid("target", describe_unknown(fault.target, f"a target of {fault.kind}", targets))
     if unknown := [peer for peer in fault.peers if peer not in nodes]:
@@ -358,6 +370,19 @@ def _check_node_rule(fault: Fault, nodes: list[str]) -> None:
     fault.to_rule(example_target, DEFAULT_DURATION_S)  # A rule validates itself.
 
 
+def check_servers(experiment: Experiment) -> None:
+    """Raise InvalidArgument if something else also sets a variable that `serves` sets."""
+    owners = dict.fromkeys(experiment.env, "`env`")
+    owners |= {dependency.variable: f"the dependency {name}" for name, dependency in experiment.dependencies.items()}
+    owners[PORT_VARIABLE] = "Tenfold, to each replica's own port"
+    for name, process in experiment.servers.items():
+        if process.serves in owners:
+            raise invalid("serves", f"{process.serves} of {name} is already set by {owners[process.serves]}")
+        if PORT_VARIABLE in process.env or PORT_VARIABLE in experiment.env:
+            raise invalid("env", f"{PORT_VARIABLE} is chosen for each replica of {name}, which has `serves`; remove it")
+        owners[process.serves] = f"the process {name}"
+
+
 def check_duration(name: str, seconds: float) -> float:
     """Return `seconds` if it is a usable length of time. Raises InvalidArgument for the field `name`."""
     if not 0 < seconds <= DURATION_S_MAX:
@@ -367,7 +392,7 @@ def check_duration(name: str, seconds: float) -> float:
 
 def check_variable(name: str, value: str) -> None:
     """Raise InvalidArgument unless this can be an environment variable."""
-    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", name):
+    if not VARIABLE_NAME.fullmatch(name):
         raise invalid("env", f"{name!r} is not the name of a variable; use letters, digits and underscores")
     if "\0" in value:
         raise invalid("env", f"the value of {name} contains a NUL character")

@@ -26,6 +26,7 @@ from tenfold.chaos.programs.runtime.experiment import (
     DEFAULT_TIMEOUT_S,
     DURATION_S_MAX,
     FAULT_NAMES,
+    VARIABLE_NAME,
     Command,
     Experiment,
     Fault,
@@ -39,7 +40,7 @@ from tenfold.chaos.programs.runtime.experiment import (
     parse_fault_name,
 )
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document, read_exploration
-from tenfold.chaos.programs.runtime.yaml_fields import Value, read_yaml
+from tenfold.chaos.programs.runtime.yaml_fields import BOOLEANS, Value, read_yaml
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction
@@ -55,7 +56,7 @@ EXPERIMENT_KEYS = (
     *("faults", "timeline", "seed", "duration", "until", "timeout", "explore", "plan", "standard_ports"),
     "aws_fallback",
 )
-PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait")
+PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait", "serves")
 TIMING_KEYS = ("at", "every")
 REQUEST_KEYS = (*(parameter.name for parameter in REQUEST_CHOICE), "positions")
 """The keys that select requests. Like TIMING_KEYS, they are valid only in `timeline`; in `faults` the seed decides."""
@@ -203,7 +204,15 @@ def _read_process(value: Value) -> Process:
         env=_read_env(fields.get("env")),
         ready=_read_command(fields["ready"]) if "ready" in fields else None,
         wait="wait" in fields and fields["wait"].boolean(),
+        serves=_read_served_variable(fields["serves"]) if "serves" in fields else "",
     )
+
+
+def _read_served_variable(value: Value) -> str:
+    variable = value.text()
+    if not VARIABLE_NAME.fullmatch(variable) or variable.lower() in BOOLEANS:
+        raise value.error(f"{variable!r} must be the name of the variable that gets the server's URL, such as APP_URL")
+    return variable
 
 
 def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, overrides: Overrides) -> Experiment:
@@ -367,6 +376,7 @@ def _process_document(process: Process) -> dict[str, object]:
             "env": dict(process.env),
             "ready": process.ready,
             "wait": process.wait or None,
+            "serves": process.serves,
         }
     )
 

@@ -23,6 +23,7 @@ from tenfold.chaos.programs.runtime.experiment import (
     Fault,
     check_duration,
     check_fault,
+    check_servers,
     check_variable,
     parse_fault_name,
 )
@@ -126,6 +127,7 @@ def build_experiment(options: Options, existing_nodes: list[str] | None) -> Expe
             duration_s=duration_s or DEFAULT_DURATION_S,
         )
     experiment = _with_options(experiment, options)
+    check_servers(experiment)
     if options.faults is not None:
         experiment = _with_faults(experiment, options.faults, existing_nodes or experiment.node_names)
     replicas = experiment.replicas or min(experiment.nodes, DEFAULT_REPLICAS)

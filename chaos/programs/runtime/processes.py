@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 import psutil
 
 from tenfold.chaos.programs.runtime.commands import Commands, RunningCommand
-from tenfold.chaos.programs.runtime.experiment import Process
+from tenfold.chaos.programs.runtime.experiment import PORT_VARIABLE, Process
 
 RESTART_DELAY_S = 0.2
 RESTART_DELAY_S_MAX = 2.0
@@ -33,15 +33,17 @@ CRASHES_WITHOUT_FAULTS_MAX = 3
 
 
 class Replica:
-    """One copy of a process, across its restarts. It starts when it is created."""
+    """One copy of a process, across its restarts. It starts when it is created. A server gets a `port`."""
 
-    def __init__(self, name: str, number: int, process: Process, commands: Commands) -> None:
+    def __init__(self, name: str, number: int, process: Process, commands: Commands, port: int | None = None) -> None:
         self.name = f"{name}.{number}"
         self.process = process
         self.crashes: list[RunningCommand] = []
         """The executions that exited with an error."""
         self._commands = commands
-        self._variables = {**process.env, "TENFOLD_REPLICA": str(number)}
+        self.variables = {**process.env, "TENFOLD_REPLICA": str(number)}
+        if port is not None:
+            self.variables[PORT_VARIABLE] = str(port)
         self._crashes_left: int | None = None  # None while there is no limit
         self._last_started_up: RunningCommand | None = None  # the last execution that got past its start-up
         self._may_restart = asyncio.Event()
@@ -73,7 +75,7 @@ class Replica:
         self._crashes_left = None
 
     def _start(self) -> RunningCommand:
-        return self._commands.start(self.name, self.process.command, self._variables)
+        return self._commands.start(self.name, self.process.command, self.variables)
 
     async def _supervise(self) -> None:
         """Restart the command until it exits with 0 or turns out to be broken.

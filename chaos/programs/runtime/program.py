@@ -3,18 +3,23 @@
 The program is the part of an experiment that runs under faults: the main `command`, and long-running `processes` such
 as workers. A step is a command that runs without faults: `setup` before the program, and `drain`, `invariant` and
 `check` after it. The drain lets the program finish its pending work, and the other two verify the data.
+
+A server is a process with `serves`. Its clients reach its replicas through a front proxy.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from tenfold.chaos.programs.dependencies.ports import DependencyPorts
 from tenfold.chaos.programs.runtime.commands import Commands, RunningCommand, search_path
 from tenfold.chaos.programs.runtime.experiment import Command, Experiment, Process
+from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
 from tenfold.chaos.programs.runtime.process_run import Failure, describe_ending
 from tenfold.chaos.programs.runtime.processes import Replica, wait_until_started
@@ -22,10 +27,15 @@ from tenfold.client.testing.environment import program_environment
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import ClusterHandle
 
+if TYPE_CHECKING:
+    from tenfold.chaos.programs.serving.backend import Backend
+    from tenfold.chaos.programs.serving.front_proxy import FrontProxy
+
 Progress = Callable[[str], None]
 """Shows the user a line about what the run is doing."""
 
 READY_POLL_S = 0.1
+SERVER_POLL_S = 0.01
 SCRATCH = "scratch"
 
 
@@ -33,7 +43,7 @@ def prepare_commands(
     experiment: Experiment,
     cluster: ClusterHandle,
     out: Path,
-    ports: DependencyPorts,
+    ports: ExperimentPorts,
     preloader: Preloader | None = None,
     shortcuts: Shortcuts | None = None,
 ) -> Commands:
@@ -56,14 +66,39 @@ def prepare_commands(
 class Program:
     """The user's commands during one run. `failures` has those that failed it."""
 
-    def __init__(self, experiment: Experiment, commands: Commands, progress: Progress) -> None:
+    def __init__(self, experiment: Experiment, commands: Commands, ports: ExperimentPorts, progress: Progress) -> None:
         self.failures: list[Failure] = []
         self.commands = commands
         self.replicas_by_name: dict[str, list[Replica]] = {}
         self.command: RunningCommand | None = None
         """The latest execution of the main command."""
         self._experiment = experiment
+        self._ports = ports
         self._progress = progress
+        self.front_proxies = {name: self._create_front_proxy(name) for name in experiment.servers}
+
+    def _create_front_proxy(self, name: str) -> FrontProxy:
+        # Most experiments have no server, and need not wait for aiohttp to load.
+        from tenfold.chaos.programs.serving.backend import Backend
+        from tenfold.chaos.programs.serving.front_proxy import FrontProxy
+
+        backends = [
+            Backend(replica, self._ports.replicas[replica], partial(self._pids_of, replica))
+            for replica in self._experiment.processes[name].replica_names(name)
+        ]
+        return FrontProxy(name, self._ports.front[name].address, backends)
+
+    def _pids_of(self, replica_name: str) -> list[int]:
+        executions = [replica.current for replica in self.replicas if replica.name == replica_name]
+        return [process.pid for execution in executions for process in execution.processes()]
+
+    @asynccontextmanager
+    async def serving(self) -> AsyncIterator[None]:
+        """Run the front proxies during the block, which must include `start`."""
+        async with AsyncExitStack() as stack:
+            for name, proxy in self.front_proxies.items():
+                await stack.enter_async_context(self._ports.front[name].serving(proxy))
+            yield
 
     @property
     def replicas(self) -> list[Replica]:
@@ -89,23 +124,24 @@ class Program:
     async def start(self, on_ready: Callable[[], Awaitable[None]]) -> bool:
         """Start the processes, and then the command once they are past their start-up. Return False on failure.
 
-        A process may have a `ready` command, which succeeds once the process has started. `on_ready` is called when the
-        last of those has, which is the earliest moment for faults.
+        A server is ready when all its replicas answer, and a process with a `ready` command when that succeeds.
+        `on_ready` is called when the last of those is ready, which is the earliest moment for faults.
         """
         processes = list(self._experiment.processes.items())
-        # The processes up to the last one with a `ready` command start without faults.
-        numbers_with_ready = [number for number, (_, process) in enumerate(processes, 1) if process.ready]
-        unfaulted_count = max(numbers_with_ready, default=0)
+        # The processes up to the last one whose readiness can be seen start without faults.
+        probed = [number for number, (_, process) in enumerate(processes, 1) if process.ready or process.serves]
+        unfaulted_count = max(probed, default=0)
         for name, process in processes[:unfaulted_count]:
             self._start_process(name, process)
-            if process.ready is not None and not await self._wait_until_ready(name, process.ready):
+            if not await self._wait_until_ready(name, process):
                 return False
         await on_ready()
         self._progress("running the program")
         for name, process in processes[unfaulted_count:]:
             self._start_process(name, process)
         if self._experiment.command is not None:
-            await asyncio.gather(*(wait_until_started([replica.current]) for replica in self.replicas))
+            workers = [replica for replica in self.replicas if not replica.process.serves]
+            await asyncio.gather(*(wait_until_started([replica.current]) for replica in workers))
             self.start_command()
         return True
 
@@ -119,24 +155,61 @@ class Program:
 
     def _start_process(self, name: str, process: Process) -> None:
         """Start all replicas of a process. A `Replica` starts when it is created."""
-        numbers = range(1, process.replicas + 1)
-        self.replicas_by_name[name] = [Replica(name, number, process, self.commands) for number in numbers]
+        self.replicas_by_name[name] = [
+            Replica(name, number, process, self.commands, self._ports.replicas.get(replica_name))
+            for number, replica_name in enumerate(process.replica_names(name), 1)
+        ]
 
-    async def _wait_until_ready(self, name: str, ready: Command) -> bool:
-        """Repeat a process's `ready` command until it succeeds.
+    async def _wait_until_ready(self, name: str, process: Process) -> bool:
+        """Wait until every replica of a server answers, and until the `ready` command succeeds, if there is one.
 
-        Record a failure and return False if it does not succeed within the timeout, or if a replica is broken, which
+        Record a failure and return False if that does not happen within the timeout, or if a replica is broken, which
         means that it cannot be executed or keeps crashing without faults.
         """
         deadline_s = time.monotonic() + self._experiment.timeout_s
         replicas = self.replicas_by_name[name]
         for replica in replicas:
             replica.limit_crashes()
-        while True:
-            probe = self.commands.start(f"{name}.ready", ready)
+        if process.serves:
+            for replica in replicas:
+                if not await self.wait_until_answering(replica, deadline_s):
+                    return False
+                if not await self._repeat_ready_command(name, deadline_s, replica.variables):
+                    return False
+        elif not await self._repeat_ready_command(name, deadline_s, {}):
+            return False
+        for replica in replicas:
+            replica.allow_crashes()
+        return True
+
+    def backend_of(self, replica: Replica) -> Backend:
+        """Return how the front proxy sees a replica of a server."""
+        return self.front_proxies[replica.current.process_name].backends[replica.name]
+
+    async def wait_until_answering(self, replica: Replica, deadline_s: float) -> bool:
+        """Wait until a replica answers. At the monotonic time `deadline_s`, or if it ends, record a failure."""
+        backend = self.backend_of(replica)
+        while not backend.is_ready:
+            if replica.has_ended:
+                self.fail(replica.current, f"{describe_ending(replica.current.record())} before it answered on $PORT")
+                return False
+            if time.monotonic() >= deadline_s:
+                replica.stop_restarting()
+                await replica.current.kill("timed out")
+                limit = f"within {self._experiment.timeout_s:g} s"
+                self.fail(replica.current, f"did not answer HTTP on its $PORT ({backend.port}) of loopback {limit}")
+                return False
+            await asyncio.sleep(SERVER_POLL_S)
+        return True
+
+    async def _repeat_ready_command(self, name: str, deadline_s: float, variables: Mapping[str, str]) -> bool:
+        """Repeat a process's `ready` command, if it has one, until it succeeds. Otherwise record a failure."""
+        ready = self._experiment.processes[name].ready
+        while ready is not None:
+            probe = self.commands.start(f"{name}.ready", ready, variables)
             if await probe.finish(max(READY_POLL_S, deadline_s - time.monotonic())):
                 break
-            if broken := next((replica for replica in replicas if replica.is_broken), None):
+            if broken := next((replica for replica in self.replicas_by_name[name] if replica.is_broken), None):
                 self.fail(broken.current)
                 return False
             if time.monotonic() >= deadline_s:
@@ -144,8 +217,6 @@ class Program:
                 return False
             await self.commands.discard(probe)
             await asyncio.sleep(READY_POLL_S)
-        for replica in replicas:
-            replica.allow_crashes()
         return True
 
     def describe_crashes(self) -> list[str]:
