@@ -22,7 +22,7 @@ from tenfold.bench.peers import etcd
 from tenfold.bench.peers.servers import enter_temporary_directory
 from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
 from tenfold.bench.targets import Target, describe_missed, render_targets
-from tenfold.chaos.selftest.checkers.statistics import quantiles
+from tenfold.chaos.base.statistics import quantiles
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
 from tenfold.cluster.errors import Code, TenfoldError

@@ -24,7 +24,7 @@ from functools import partial
 
 import psutil
 
-from tenfold.chaos.selftest.checkers.statistics import percentile
+from tenfold.chaos.base.statistics import percentile
 from tenfold.client.cli.output import note
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError

@@ -37,7 +37,7 @@ from tenfold.bench.peers import zookeeper
 from tenfold.bench.peers.servers import enter_temporary_directory
 from tenfold.bench.report import DEFAULT_OUT, Column, Document, OutOption, publish, render_rows
 from tenfold.bench.targets import Target, describe_missed, ratio_at_least, render_targets
-from tenfold.chaos.selftest.checkers.statistics import quantiles
+from tenfold.chaos.base.statistics import quantiles
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.client.core.tasks import map_concurrently

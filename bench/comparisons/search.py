@@ -20,7 +20,7 @@ from tenfold.bench.cluster import BenchCluster
 from tenfold.bench.load import Figures, LoadGenerator, Phase, ProcessUsage, log_figures, measure_window
 from tenfold.bench.peers.servers import describe_missing_package, enter_temporary_directory
 from tenfold.bench.targets import Target, median_target
-from tenfold.chaos.selftest.checkers.statistics import percentile
+from tenfold.chaos.base.statistics import percentile
 from tenfold.client.core.tasks import map_concurrently
 
 LOAD_PER_S_MIN = 2500.0

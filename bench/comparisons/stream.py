@@ -21,7 +21,7 @@ from tenfold.bench.peers import nats
 from tenfold.bench.peers.disk import measure_plain_files
 from tenfold.bench.peers.servers import describe_missing_package, enter_temporary_directory
 from tenfold.bench.targets import Target, ratio_at_least
-from tenfold.chaos.selftest.checkers.statistics import percentile
+from tenfold.chaos.base.statistics import percentile
 from tenfold.client.cli.output import note
 from tenfold.client.stream import Stream
 from tenfold.cluster.formats.record_batches import HEADER, split

@@ -19,7 +19,7 @@ from tenfold.bench.peers import tcp
 from tenfold.bench.peers.rabbitmq import QuorumQueue
 from tenfold.bench.peers.servers import ServerGroup
 from tenfold.bench.peers.zookeeper import ZooKeeperClient
-from tenfold.chaos.selftest.checkers.statistics import percentile
+from tenfold.chaos.base.statistics import percentile
 from tenfold.cluster.errors import Code, TenfoldError
 
 LIMIT_S = 20.0

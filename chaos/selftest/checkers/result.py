@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.availability import Outage, find_outages, injected_faults
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
-from tenfold.chaos.selftest.checkers.statistics import percentile
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
 

@@ -28,9 +28,9 @@ from tenfold.chaos.base.report.markup import (
     table,
 )
 from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
+from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.result import LONG_OUTAGE_MS, CheckResult, Result, Witness, counts_as_failed
-from tenfold.chaos.selftest.checkers.statistics import percentile
 from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.history import Header, History, Operation
 from tenfold.chaos.selftest.report.operation_series import (

@@ -19,8 +19,8 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.page import DASHED, DOTTED, FIRST_TONE, THIRD_TONE, Series
+from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
-from tenfold.chaos.selftest.checkers.statistics import percentile
 from tenfold.chaos.selftest.faults.periods import FaultPeriod
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
