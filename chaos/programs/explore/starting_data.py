@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from tenfold.chaos.programs.explore.sources import mentioned_protocols
 from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.source_files import mentioned_protocols
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
 from tenfold.cluster.protocols import PROTOCOLS

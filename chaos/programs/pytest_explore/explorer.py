@@ -15,7 +15,7 @@ from dataclasses import asdict
 
 import msgspec
 
-from tenfold.chaos.programs.explore.starting_data import WARM_UP_S_MAX, started_protocols, warm_up
+from tenfold.chaos.programs.explore.starting_data import started_protocols, warm_up
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Case,
     CheckFaults,
@@ -31,6 +31,7 @@ from tenfold.chaos.programs.pytest_explore.options import Options, check_faults,
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess, Stopped
 from tenfold.chaos.programs.pytest_explore.runner import Bench
 from tenfold.chaos.programs.pytest_explore.suite_search import SuiteSearch
+from tenfold.chaos.programs.runtime.postgres_start import start_postgres
 from tenfold.client.clusters import create_client
 from tenfold.client.testing.cluster import ClusterFixture
 from tenfold.client.testing.environment import program_environment
@@ -85,15 +86,6 @@ def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Clus
     )
 
 
-async def _wait_for_postgres(cluster: LocalCluster) -> None:
-    """Wait for its primary, without which the first snapshot would be refused."""
-    import psycopg  # It takes long to import.
-
-    with suppress(psycopg.Error):  # The tests will show the error.
-        url = cluster.env()["DATABASE_URL"]
-        await (await psycopg.AsyncConnection.connect(url, connect_timeout=int(WARM_UP_S_MAX))).close()
-
-
 async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | Refused:
     match request:
         case CheckFaults():
@@ -104,7 +96,7 @@ async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | R
         case WarmUp():
             await warm_up(bench.cluster, request.protocols)
             if "postgres" in started_protocols(bench.cluster):
-                await _wait_for_postgres(bench.cluster)
+                await start_postgres(bench.cluster)  # Without a primary, the first snapshot would be refused.
         case Case():
             result = await suite.run_once(request)
             return Done(result and asdict(result))

@@ -1,0 +1,65 @@
+"""Find the source files of an experiment, and guess from them which services it uses."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.cluster.protocols import PROTOCOLS
+
+SOURCE_SUFFIXES = re.compile(r"\.(?:c|cc|class|cs|ex|go|h|jar|java|[cm]?[jt]sx?|kt|lua|php|py|rb|rs|scala|sh|sql)")
+GENERATED_DIRECTORIES = ("__pycache__", "node_modules")
+SKIPPED_DIRECTORY_MARKS = frozenset({"journal.jsonl", "report.html", "pyvenv.cfg"})
+"""These files are in the results of a search or a run, and in a virtual environment."""
+HINT_BYTES_MAX = 1 << 20
+AWS_SDKS = (b"boto3", b"aws-sdk", b"awssdk")
+"""They read their variables by themselves, so a program that uses one names none."""
+POSTGRES_HINT = re.compile(rb"DATABASE_URL|PGHOST|postgres|psycopg|psql|tenfold sql")
+SEARCHED_FILES_MAX = 2000
+"""Reading this many takes well under a second."""
+
+
+def mentioned_protocols(experiment: Experiment) -> set[str]:
+    """Guess the protocols that a program uses from the variables that the files of its commands name."""
+    text = b"".join(_read_beginnings(named_files(experiment)))
+    named = {name for name, spec in PROTOCOLS.items() if any(variable.encode() in text for variable in spec.variables)}
+    return named | ({"aws"} if any(sdk in text for sdk in AWS_SDKS) else set())
+
+
+def seems_to_use_postgres(experiment: Experiment) -> bool:
+    """Guess from the commands and their files whether a program uses Postgres. A wrong yes costs only a few seconds."""
+    files = named_files(experiment)
+    if experiment.processes:  # A command such as `gunicorn shop.wsgi` or `npm start` names none of its files.
+        nearby = islice(walk(experiment.directory), SEARCHED_FILES_MAX)
+        files += [path for path in nearby if SOURCE_SUFFIXES.fullmatch(path.suffix) and os.path.isfile(path)]
+    commands = ascii(experiment.commands()).encode()
+    return bool(POSTGRES_HINT.search(commands)) or any(map(POSTGRES_HINT.search, _read_beginnings(files)))
+
+
+def _read_beginnings(paths: Iterable[Path]) -> Iterator[bytes]:
+    for path in paths:
+        with suppress(OSError), path.open("rb") as file:
+            yield file.read(HINT_BYTES_MAX)
+
+
+def named_files(experiment: Experiment) -> list[Path]:
+    """Return the files that the commands name."""
+    commands = (command.split() if isinstance(command, str) else command for command in experiment.commands())
+    words = {word.strip("'\"") for command in commands for word in command} | set(experiment.arguments)
+    paths = (experiment.directory / word for word in sorted(words))
+    return [path for path in paths if os.path.isfile(path) and not path.name.startswith("python")]
+
+
+def walk(directory: Path) -> Iterator[Path]:
+    """Yield the files below a directory, without virtual environments, results and hidden directories."""
+    for parent, directories, files in os.walk(directory):
+        if parent != str(directory) and not SKIPPED_DIRECTORY_MARKS.isdisjoint(files):
+            directories.clear()
+            continue
+        directories[:] = sorted(name for name in directories if name[0] != "." and name not in GENERATED_DIRECTORIES)
+        yield from (Path(parent, name) for name in sorted(files))
