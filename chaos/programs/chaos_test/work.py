@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from tenfold.chaos.programs.chaos_test.tracing import watching_requests
+from tenfold.chaos.programs.gating.ids_and_times import LONG_ID
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
-from tenfold.chaos.programs.gating.trace import LONG_ID
 from tenfold.chaos.programs.runtime.attribution import find_sender
 from tenfold.chaos.programs.runtime.commands import Commands, RunningCommand
 from tenfold.cluster.handle import ClusterHandle

@@ -1,4 +1,9 @@
-"""A plan that the search may run, with its place in the order."""
+"""A candidate is a plan that the search may run, together with what decides how early it runs.
+
+A *plan* is a fault at one call of the program, or two such faults. The planner creates the candidates, and the agenda
+orders them by round and then by rank. For a loop of twenty equal writes, the lost replies at calls 2 to 20 are nineteen
+candidates of one *class*. One is in the first round, two are in the second, and the rest run only in a thorough search.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +15,12 @@ from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.trace import Request
 
 DIGEST_DIGITS = 16
+"""64 bits, so that no two of a search's plans or classes collide."""
 
 
 class Round(IntEnum):
+    """A search finishes one round before it begins the next, so that a short one still visits every class."""
+
     FIRST = 1
     """The first call of each class."""
     SECOND = 2
@@ -23,6 +31,8 @@ class Round(IntEnum):
 
 @dataclass(eq=False)
 class Candidate:
+    """Candidates are compared by identity. Across searches, `plan_id` identifies them."""
+
     plan: Plan
     class_id: str
     """Equal for one fault at calls that have the same shape and context, and so probably run the same code."""
@@ -30,11 +40,9 @@ class Candidate:
     rank: int
     """Within a round, lower ranks run first."""
     request: Request | None = None
-    """The call at the point of the last fault, from the run that suggested the plan."""
+    """The call at the point of the last fault, from the run that suggested the plan. A journal does not keep it."""
     is_speculative: bool = False
     """Whether it is a hold without a known rival, so that the process may well have nothing to run meanwhile."""
-    priority: tuple[float, ...] = ()
-    """The sort key that the agenda has given it."""
 
     @property
     def plan_id(self) -> str:

@@ -1,22 +1,37 @@
-"""Run a program without faults, to learn its requests, its pace, its data, and which shortcuts leave it unchanged."""
+"""Run a program without faults, to learn what is normal for it.
+
+Such a run is a *clean run*. A run with a fault is judged by comparison with the clean ones, so they have to show:
+
+- the program's requests, from which the plans are made;
+- its final data, and which values in it vary by themselves, such as times and random ids;
+- its pace: how long it may pause with work left, and which writes are only heartbeats;
+- which shortcuts leave it unchanged (`shortcuts.py`).
+
+A search usually begins with three: one without shortcuts and with a long wait at its end, and two with all shortcuts.
+If the user has given a check, two are enough. More follow during the search, whenever a failure must be told from
+something that the program also does without a fault.
+
+If a clean run fails, no fault can be blamed for anything, and the search ends with the verdict `unknown`. The exception
+is a failure that looks like a race. The search then goes on with its holds, since one of them may show that race.
+"""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
 
 from tenfold.chaos.programs.explore.evidence import CleanTraces, find_interleaving
-from tenfold.chaos.programs.explore.excuses import Excuse, Rule
-from tenfold.chaos.programs.explore.exploration import Ending, Exploration
+from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, find_premature_check
-from tenfold.chaos.programs.explore.planner import generic_operations, serial_orders
 from tenfold.chaos.programs.explore.runs import Run, Runner
 from tenfold.chaos.programs.explore.samples import Samples
 from tenfold.chaos.programs.explore.sentences import describe_failure, describe_shape
+from tenfold.chaos.programs.explore.shortcuts import EXACT_SHORTCUTS, NO_SHORTCUTS, ShortcutTrial
 from tenfold.chaos.programs.gating.holds import HOLD_S_MAX
-from tenfold.chaos.programs.gating.pacing import PATIENCE_S, Pacing, Shortcut
-from tenfold.chaos.programs.gating.plan import Plan
-from tenfold.chaos.programs.gating.trace import Operation
+from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
+from tenfold.chaos.programs.gating.plan import Action, GateFault, Plan, PlannedFault, Point, Shape
+from tenfold.chaos.programs.gating.trace import Operation, Trace
 from tenfold.cluster.ports import Clock
 
 RUNS = 3
@@ -31,15 +46,15 @@ QUIET_S_MIN = 0.3
 """Covers the time that a busy host takes to wake a process."""
 QUIET_MARGIN = 1.5
 """Multiplies the longest pause of a clean run. Less reports slow work as lost, and more lengthens every run."""
-EXACT_SHORTCUTS = frozenset({Shortcut.PRELOAD})
-"""The run that confirms a finding takes only these. It has the real setup and the real back-off."""
-NO_SHORTCUTS = frozenset[Shortcut]()
+RESOURCES_PER_OPERATION_MAX = 30
+"""A program has fewer tables or kinds of key than this, so more names than this are values."""
 
 Perform = Callable[[Runner, Plan, Pacing], Awaitable[Run]]
+"""Runs the program once, and counts that for the search."""
 
 
 class CleanRuns:
-    """Fills `exploration.clean`, and sets its obstacle if the program fails by itself."""
+    """Fills `exploration.clean`, and sets its `unknown_reason` if the program fails by itself."""
 
     def __init__(
         self,
@@ -51,17 +66,20 @@ class CleanRuns:
         shortcuts: frozenset[Shortcut],
     ) -> None:
         self.pacing = Pacing(quiet_s=FIRST_QUIET_S, shortcuts=shortcuts)
+        """The settings for the next run, according to all that has been learned."""
         self.compensated: set[Hashable] = set()
+        """For `Knowledge.compensated`. The search adds to it."""
         self._perform = perform
         self._exploration = exploration
         self._criteria = criteria
         self._samples = Samples(ignored, clock)
         self._has_tried_variations = False
         self._failure_count = 0
-        self._knowledge: Knowledge | None = None
+        self._knowledge: Knowledge | None = None  # None when it has to be computed again
 
     @property
     def knowledge(self) -> Knowledge:
+        """The traces and the data with which the judge compares a run."""
         if self._knowledge is None:
             traces = CleanTraces([run.trace for run in self._exploration.clean])
             self._knowledge = Knowledge(traces, self._samples.baseline(), self.compensated)
@@ -69,45 +87,93 @@ class CleanRuns:
 
     @property
     def exact_pacing(self) -> Pacing:
+        """The settings for a run with the real setup and the real back-off."""
         return replace(self.pacing, shortcuts=self.pacing.shortcuts & EXACT_SHORTCUTS)
 
     async def run(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
-        """Perform a run. If its check came while a process was still at work, perform it again with more patience."""
+        """Perform a run of any plan. If its check came while a process was at work, repeat it with a longer wait."""
         run = await self._perform(runner, plan, pacing)
-        if not pacing.is_patient and (excuse := find_premature_check(run, self._exploration.clean)):
-            self._exploration.add_excuses([excuse], tuple(run.trace.hits))
-            quiet_s = max(pacing.quiet_s, QUIET_MARGIN * run.trace.longest_pause_s) + PATIENCE_S
-            run = await self._perform(runner, plan, replace(pacing, quiet_s=quiet_s, is_patient=True))
+        if pacing.has_extra_wait:
+            return run
+        excuse = find_premature_check(run, self._exploration.clean)
+        if excuse is None:
+            return run
+        self._exploration.add_excuses([excuse], tuple(run.trace.hits))
+        quiet_s = max(pacing.quiet_s, QUIET_MARGIN * run.trace.longest_pause_s) + EXTRA_WAIT_S
+        return await self._perform(runner, plan, replace(pacing, quiet_s=quiet_s, has_extra_wait=True))
+
+    async def run_until_passed(self, runner: Runner, pacing: Pacing) -> Run | None:
+        """Return a clean run that has passed, or None if the search must end. Only a race leads to a further try."""
+        while True:
+            run = await self.run(runner, (), pacing)
+            self._samples.initial = run.initial_data or self._samples.initial
+            if not run.failure:
+                break
+            self.note_failure(run)
+            if self._exploration.cut_short:
+                return None
+        if not run.trace.shapes:
+            self._exploration.unknown_reason = (
+                "the program sent no request to the cluster; it must use the variables of `tenfold env`"
+            )
+            return None
+        self._learn_background_requests(run.trace)
         return run
 
     # -- before the plans ----------------------------------------------------------------------------------------------
 
     async def record(self, runners: Sequence[Runner], generic: frozenset[Operation] | None = None) -> bool:
-        """Return False if there is nothing to explore. A replay gives the `generic` operations of its plan."""
+        """Make the first clean runs, and return False if there is nothing to explore.
+
+        The `generic` operations are those whose shapes have no resource. A replay gives those of its plan, and a search
+        learns them here.
+        """
         self.pacing = replace(self.pacing, generic=generic or ())
         plain = []
         for runner in runners:  # Each runner learns what its shortcuts need from a run without them.
-            if (run := await self._run_first(runner)) is None:
+            run = await self._run_first(runner)
+            if run is None:
                 return False
             plain.append(run)
-        count = (RUNS_WITH_CHECK if self._criteria.has_check else RUNS) - 1
-        later = await self._choose_shortcuts(runners[0], plain, count)
-        if later is None:
+        self._learn_pace(plain)
+        has_check = self._criteria.has_check
+        trial = ShortcutTrial(self, self._exploration, self._samples, plain, has_check=has_check)
+        with_shortcuts = await trial.choose(runners[0], count=(RUNS_WITH_CHECK if has_check else RUNS) - 1)
+        if with_shortcuts is None:
             return False
-        runs = [*plain, *later]
-        for run in runs:
-            self._learn(run)
-        self._exploration.clean = runs
-        if generic is None and (learned := generic_operations([run.trace for run in runs])):
-            self.pacing = replace(self.pacing, generic=learned)
-            if (run := await self._run_or_stop(runners[0], self.pacing)) is None:
-                return False
-            self._learn(run)
-            self._exploration.clean = [run]  # The others have the shapes with resources.
-        return self._criteria.has_check or await self._seek_runs_without_race(runners[0])
+        for run in (*plain, *with_shortcuts):
+            self._keep(run)
+        if generic is None and not await self._drop_varying_resources(runners[0]):
+            return False
+        return has_check or await self._add_runs_without_race(runners[0])
 
-    async def _seek_runs_without_race(self, runner: Runner) -> bool:
-        """Add clean runs while a race among them hides what the right data is."""
+    async def _run_first(self, runner: Runner) -> Run | None:
+        run = await self.run_until_passed(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
+        if run is None or self._criteria.has_check:
+            return run
+        # The first request to a service is slow, and so may have put the result of a race into the data.
+        if run.was_cold and run.trace.is_concurrent:
+            return await self.run_until_passed(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
+        return run
+
+    async def _drop_varying_resources(self, runner: Runner) -> bool:
+        """Leave the resources out of shapes if their names change from run to run. Return False if the search must end.
+
+        A plan for the key `session:qzx` would otherwise never find its request again.
+        """
+        generic = _find_generic_operations([run.trace for run in self._exploration.clean])
+        if not generic:
+            return True
+        self.pacing = replace(self.pacing, generic=generic)
+        run = await self.run_until_passed(runner, self.pacing)
+        if run is None:
+            return False
+        self._keep(run)
+        self._exploration.clean = [run]  # The traces of the others have the old shapes.
+        return True
+
+    async def _add_runs_without_race(self, runner: Runner) -> bool:
+        """Add clean runs while a race among them hides what the right data is. Return False if the search must end."""
         for _ in range(RACES_MAX):
             if not self._samples.describe_race():
                 break
@@ -115,96 +181,14 @@ class CleanRuns:
                 return False
         return True
 
-    async def _run_first(self, runner: Runner) -> Run | None:
-        run = await self._run_or_stop(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
-        # The first request to a service is slow, and so may have put the result of a race into the data.
-        if run is not None and run.was_cold and run.trace.is_concurrent and not self._criteria.has_check:
-            return await self._run_or_stop(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
-        return run
+    def _keep(self, run: Run) -> None:
+        """Add a run to those from which plans are made."""
+        self._exploration.clean.append(run)
+        self._learn_pace(self._exploration.clean)
+        self._learn_data(run)
 
-    async def _run_or_stop(self, runner: Runner, pacing: Pacing) -> Run | None:
-        """Return a clean run that has passed, or None if the search must end."""
-        while True:
-            run = await self.run(runner, (), pacing)
-            self._samples.initial = run.initial_data or self._samples.initial
-            if self._accept(run):
-                return run
-            if not run.failure or self._exploration.cut_short:
-                return None
-
-    def _accept(self, run: Run) -> bool:
-        if run.failure:
-            self.note_failure(run)
-        elif not run.trace.shapes:
-            self._exploration.obstacle = (
-                "the program sent no request to the cluster; it must use the variables of `tenfold env`"
-            )
-        else:
-            self._learn_habits(run)
-            return True
-        return False
-
-    async def _choose_shortcuts(self, runner: Runner, plain: list[Run], count: int) -> list[Run] | None:
-        """Return `count` further clean runs, with as many shortcuts as leave them like the `plain` ones."""
-        wanted = self.pacing.shortcuts
-        self._learn_pace(plain)
-        for dropped in (set(), {Shortcut.SNAPSHOT}, {Shortcut.PRELOAD}, {Shortcut.SNAPSHOT, Shortcut.PRELOAD}, wanted):
-            if dropped and dropped.isdisjoint(wanted):
-                continue
-            pacing = replace(self.pacing, shortcuts=wanted - dropped)
-            runs: list[Run] = []
-            while len(runs) < count and not any(run.failure for run in runs):
-                runs.append(await self.run(runner, (), pacing))
-            change = await self._describe_change(runner, plain, runs, pacing)
-            if self._exploration.cut_short:
-                return None
-            if not change:
-                self.pacing = replace(self.pacing, shortcuts=pacing.shortcuts)
-                return [run for run in runs if not run.failure]
-            if not dropped:
-                names = " and ".join(sorted(runs[-1].shortcuts - {Shortcut.SHORT_BACKOFF} or runs[-1].shortcuts))
-                evidence = f"that happens only when {names}, so the search does without what causes it"
-                self._exploration.add_excuses([Excuse(Rule.SHORTCUT, f"without a fault, {change}", evidence)])
-        raise AssertionError("a run without shortcuts is never blamed on them")
-
-    async def _describe_change(self, runner: Runner, plain: list[Run], runs: list[Run], pacing: Pacing) -> str:
-        """Return what the shortcuts have changed, if anything. End the search if the program fails without them."""
-        last = runs[-1]
-        if last.failure and (len(runs) > 1 or not last.shortcuts):
-            self.note_failure(last)
-            return ""
-        if not last.failure and (not last.shortcuts or (last.trace.shapes and not self._differs(plain[-1], runs))):
-            return ""
-        # A value may vary only between runs that are further apart in time, so a second plain run decides.
-        if (again := await self._run_or_stop(runner, replace(pacing, shortcuts=NO_SHORTCUTS))) is None:
-            return ""
-        plain.append(again)
-        if not last.failure:
-            return self._differs(last, plain) or (self._differs(again, runs) if self._criteria.has_check else "")
-        # A failure is that of the shortcuts only if it went away without them, and now comes back with them.
-        if (await self.run(runner, (), pacing)).failure:
-            return describe_failure(last.failure)
-        self.note_failure(last)
-        return ""
-
-    def _differs(self, run: Run, others: Sequence[Run]) -> str:
-        """Return how a run differs from what the others agree on, or ""."""
-        if not run.trace.shapes:
-            return "the program sent no request"
-        if self._criteria.has_check:  # It has passed, and so vouches for the data.
-            known = {shape[:3] for other in others for shape in other.trace.shapes}
-            new = [shape for shape in run.trace.shapes if shape[:3] not in known and not run.trace.is_concurrent]
-            return f"only some runs send {describe_shape(new[0])}" if new else ""
-        dumps = [other.data for other in others if other.data is not None]
-        if run.data is None or not dumps:
-            return ""
-        differences = self._samples.baseline_of(dumps).compare(run.data)
-        # Processes that are forked start closer together, which may legally change who gets which job.
-        is_order = run.trace.is_concurrent
-        return next((entry.text for entry in differences if entry.is_whole_record or not is_order), "")
-
-    def _learn_habits(self, run: Run) -> None:
-        trace = run.trace
+    def _learn_background_requests(self, trace: Trace) -> None:
+        """Let later runs know the program's heartbeats and job queues from their first request on."""
         heartbeats = {*self.pacing.heartbeats, *trace.heartbeats}
         self.pacing = replace(self.pacing, heartbeats=heartbeats, job_queues=tuple(trace.job_queues))
         for shape in trace.heartbeats:
@@ -212,15 +196,10 @@ class CleanRuns:
             self._exploration.add_note(text, text)
 
     def _learn_pace(self, runs: Sequence[Run]) -> None:
-        pause_s = max(run.trace.longest_pause_s for run in (*self._exploration.clean, *runs))
-        self.pacing = replace(
-            self.pacing, pause_s=min(pause_s, HOLD_S_MAX), quiet_s=QUIET_S_MIN + QUIET_MARGIN * pause_s
-        )
-
-    def _learn(self, run: Run) -> None:
-        self._exploration.clean.append(run)
-        self._learn_pace([run])
-        self._learn_data(run)
+        """Let later runs wait only a little longer than the longest pause in these."""
+        pause_s = max(run.trace.longest_pause_s for run in runs)
+        quiet_s = QUIET_S_MIN + QUIET_MARGIN * pause_s
+        self.pacing = replace(self.pacing, pause_s=min(pause_s, HOLD_S_MAX), quiet_s=quiet_s)
 
     def _learn_data(self, run: Run) -> None:
         self._samples.add_clean(run)
@@ -229,32 +208,33 @@ class CleanRuns:
     # -- during the search ---------------------------------------------------------------------------------------------
 
     def note_failure(self, run: Run) -> None:
-        """Rule out `ok`, and end the search unless a race may be the cause, which a plan could then show."""
+        """Record that a run has failed without a fault. That rules out `ok`, and mostly ends the search."""
         assert run.failure is not None
         exploration = self._exploration
         exploration.failed_clean_run = run
         self._failure_count += 1
-        is_racy = run.trace.is_concurrent and (run.was_cold or find_interleaving(run.trace) is not None)
-        if run.violation is None or not is_racy or self._failure_count > RACES_MAX:
-            exploration.cut_short = Ending.FAILS_BY_ITSELF
-        exploration.obstacle = f"the program fails by itself, without any fault: {describe_failure(run.failure)}"
+        if not _may_have_lost_race(run) or self._failure_count > RACES_MAX:
+            exploration.cut_short = StopReason.FAILS_BY_ITSELF
+        reason = f"the program fails by itself, without any fault: {describe_failure(run.failure)}"
         if exploration.runs > self._failure_count:
-            exploration.obstacle += "; another run passed, so look for a race, or for files or ports that runs share"
+            reason += "; another run passed, so look for a race, or for files or ports that runs share"
+        exploration.unknown_reason = reason
+        # A failure that came only once may have been this one, and have had nothing to do with its fault.
         for finding in [finding for finding in exploration.findings if finding.is_intermittent]:
             exploration.findings.remove(finding)
             exploration.add_note(finding.summary, f"this happened once, perhaps by itself too: {finding.summary}")
 
     async def recheck(self, runner: Runner) -> bool:
         """Return whether the program still passes without faults, and learn from its data which values vary."""
-        run = await self._run_or_stop(runner, self.exact_pacing)
+        run = await self.run_until_passed(runner, self.exact_pacing)
         if run is not None:
             self._learn_data(run)
         return run is not None
 
     def rule_out_ok_after_race(self) -> None:
-        """Without a check, nothing says which of the results that a race has left in the clean runs is right."""
-        if not self._criteria.has_check and not self._exploration.obstacle:
-            self._exploration.obstacle = self._samples.describe_race()
+        """Make the verdict `unknown` if clean runs have raced, and no check says which of their results is right."""
+        if not self._criteria.has_check and not self._exploration.unknown_reason:
+            self._exploration.unknown_reason = self._samples.describe_race()
 
     def drop_shortcuts(self, shortcuts: frozenset[Shortcut]) -> None:
         self.pacing = replace(self.pacing, shortcuts=self.pacing.shortcuts - shortcuts)
@@ -262,19 +242,17 @@ class CleanRuns:
     async def learn_variations(self, runner: Runner) -> list[Run]:
         """Learn once how legal changes of timing and numbering show in the data. Return the runs that failed.
 
-        Most searches have no difference to explain, so this waits until one has.
+        A fault also delays a process, or uses up an id, and the data may differ for that reason alone. Most searches
+        have no difference to explain, so these runs wait until one has.
         """
         if self._has_tried_variations:
             return []
         self._has_tried_variations = True
         clean = self.knowledge.clean.latest
         if any(shape.protocol == "postgres" for shape in clean.shapes):
-            run = await self.run(runner, (), replace(self.pacing, shifts_sequences=True))
-            # A program that assumes particular ids takes another course, and its data then shows nothing.
-            if not run.failure and _course_of(run) in map(_course_of, self._exploration.clean):
-                self._learn_data(run)
+            await self._learn_sequence_values(runner)
         failed = []
-        for plan in serial_orders(clean):
+        for plan in _late_start_plans(clean):
             run = await self.run(runner, plan, self.pacing)
             if run.violation:
                 failed.append(run)
@@ -283,8 +261,46 @@ class CleanRuns:
                 self._knowledge = None
         return failed
 
+    async def _learn_sequence_values(self, runner: Runner) -> None:
+        """Run with Postgres's sequences shifted, so that the values which come from them are seen to vary."""
+        run = await self.run(runner, (), replace(self.pacing, shifts_sequences=True))
+        # A program that assumes particular ids behaves differently, and its data then shows nothing.
+        has_usual_writes = any(_write_outcomes(run) == _write_outcomes(clean) for clean in self._exploration.clean)
+        if has_usual_writes and not run.failure:
+            self._learn_data(run)
 
-def _course_of(run: Run) -> list[tuple[object, ...]]:
+
+def _may_have_lost_race(run: Run) -> bool:
+    """Return whether a failed check of a clean run may be due to the order in which its clients happened to run."""
+    if run.violation is None or not run.trace.is_concurrent:
+        return False
+    return run.was_cold or find_interleaving(run.trace) is not None
+
+
+def _find_generic_operations(traces: Sequence[Trace]) -> set[Operation]:
+    """Return the operations whose resources are values: there are many of them, or they change from run to run."""
+    resources_by_run: dict[Operation, list[set[str]]] = defaultdict(lambda: [set() for _ in traces])
+    for number, trace in enumerate(traces):
+        for shape in trace.shapes:
+            resources_by_run[shape.protocol, shape.operation][number].add(shape.resource)
+    generic = set()
+    for operation, (first, *others) in resources_by_run.items():
+        # If one run merely has more names than another, it has only taken a further branch.
+        has_other_names = any(first - other and other - first for other in others)
+        if has_other_names or len(first) > RESOURCES_PER_OPERATION_MAX:
+            generic.add(operation)
+    return generic
+
+
+def _late_start_plans(trace: Trace) -> list[Plan]:
+    """Return a plan for each actor in which it starts late. Their results are as valid as that of a clean run."""
+    if not trace.is_concurrent:
+        return []
+    late_start = Action(GateFault.LATE_START.value)
+    return [(PlannedFault(Point(Shape(actor)), late_start),) for actor in sorted(trace.actors)]
+
+
+def _write_outcomes(run: Run) -> list[tuple[Shape, str, bool]]:
     """Return the writes of a run and whether each changed anything, without their values and their order."""
-    writes = (request for request in run.trace.requests if request.message.is_write)
-    return sorted((request.point.shape, request.outcome, request.is_miss) for request in writes if not request.is_empty)
+    writes = (request for request in run.trace.requests if request.message.is_write and not request.is_empty)
+    return sorted((write.point.shape, write.outcome, write.is_miss) for write in writes)

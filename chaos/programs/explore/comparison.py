@@ -15,7 +15,7 @@ from enum import StrEnum
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore.excuses import Excuse, Rule
 from tenfold.chaos.programs.explore.masking import Group, Groups, Masks, Precision, Row, to_text, type_of
-from tenfold.chaos.programs.gating.trace import mask_ids
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.client.dump import Contract, Record
 
 VALUE_CHARACTERS_MAX = 120

@@ -55,7 +55,7 @@ def find_obstacle(
     plan: Plan, on_tenfold: Assessment | None, exploration: Exploration, names: Mapping[RealServer, str]
 ) -> Confirmation | None:
     """Return why the plan, given its result on Tenfold, is not to be run on the servers."""
-    if on_tenfold is None or exploration.obstacle:
+    if on_tenfold is None or exploration.unknown_reason:
         return Confirmation(Answer.UNKNOWN, f"nothing to confirm: {exploration.reason}")
     if on_tenfold.result is not Result.VIOLATION:
         return Confirmation(Answer.UNKNOWN, "nothing to confirm: with this plan, no check fails on Tenfold")
@@ -84,8 +84,8 @@ def conclude(
     """Compare the result of a plan on Tenfold with that on the servers, whose search is `exploration`."""
     servers = " and ".join(names.values())
     if exploration.failed_clean_run is not None:
-        return Confirmation(Answer.UNKNOWN, f"unknown on {servers}: {exploration.obstacle}. {NEVER_EMPTIED}")
-    if real is None or exploration.obstacle or not real.is_judged:
+        return Confirmation(Answer.UNKNOWN, f"unknown on {servers}: {exploration.unknown_reason}. {NEVER_EMPTIED}")
+    if real is None or exploration.unknown_reason or not real.is_judged:
         return Confirmation(Answer.UNKNOWN, f"unknown on {servers}: {exploration.reason}")
     if real.result is not Result.VIOLATION and (shape := _find_shifted_point(on_tenfold, real)):
         problem = f"the program had sent other requests before {describe_shape(shape)}, so the fault hit another call"

@@ -1,4 +1,15 @@
-"""Count what has become of the plans of a search."""
+"""Count what has become of the plans of a search, so that a report can say what its verdict rests on.
+
+Each plan has one result at any moment, at first "not run". The counts are nested:
+
+- *Planned* are all plans, except those that are assumed to behave like another one, or whose fault had no effect.
+- *Tried* are those of them whose fault took effect in a run that came to a result.
+- *Judged* are those of them in which something was also checked or compared. A run in which the command merely gave up
+  is tried, but could not have shown a bug.
+
+"Nothing was found in 35 of 40 plans" thus means that 35 were tried and 40 planned. Without a judged plan, the verdict
+is never `ok`.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +21,7 @@ from tenfold.chaos.programs.gating.plan import Shape
 from tenfold.chaos.programs.runtime.selection import name_of
 
 SECOND_FAULTS = "second faults"
+"""The column for all plans with two faults."""
 
 
 class Coverage:
@@ -17,6 +29,7 @@ class Coverage:
 
     def __init__(self) -> None:
         self.cells: dict[Shape, dict[str, Counter[Result]]] = defaultdict(lambda: defaultdict(Counter))
+        """The table of the report, with a row for each shape of request and a column for each kind of fault."""
         self.totals: Counter[Result] = Counter()
         self.judged = 0
         """The tried plans in which something was checked or compared."""
@@ -25,7 +38,8 @@ class Coverage:
         self.reused = 0
         """The plans whose results come from the search that this one resumes."""
         self.in_other_shards = 0
-        self._classes: dict[str, Counter[Result]] = defaultdict(Counter)
+        """The plans that `--shard` leaves to other searches. They are in no other count."""
+        self._classes: dict[str, Counter[Result]] = defaultdict(Counter)  # by class id
         self._results: dict[Candidate, Result] = {}
 
     @property
@@ -38,6 +52,7 @@ class Coverage:
 
     @property
     def classes(self) -> int:
+        """The number of classes with a planned plan. A class is one fault at the calls that come from the same code."""
         return sum(count_planned(results) > 0 for results in self._classes.values())
 
     @property
@@ -47,8 +62,12 @@ class Coverage:
     @property
     def undisturbed(self) -> list[Shape]:
         """The shapes that have plans left, and at which no plan was tried."""
-        totals = {shape: sum(row.values(), Counter[Result]()) for shape, row in self.cells.items()}
-        return [shape for shape, results in totals.items() if results[Result.WAITING] and not count_tried(results)]
+        shapes = []
+        for shape, row in self.cells.items():
+            results = sum(row.values(), Counter[Result]())
+            if results[Result.WAITING] and not count_tried(results):
+                shapes.append(shape)
+        return shapes
 
     def record(self, candidate: Candidate, result: Result) -> None:
         """Count a plan under this result instead of its previous one."""

@@ -9,8 +9,9 @@ from functools import cached_property
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault, Shape
-from tenfold.chaos.programs.gating.trace import EVENTS_MAX, IncidentKind, Request, Status, Trace, mask_ids
+from tenfold.chaos.programs.gating.trace import EVENTS_MAX, IncidentKind, Request, Status, Trace
 from tenfold.cluster.faults.kinds import Kind
 
 WORD = re.compile(r"[A-Za-z]{2,}")

@@ -1,4 +1,17 @@
-"""What an exploration has found and tried so far, and the verdict that follows."""
+"""The state of a search: what it has found and tried so far, and the verdict that follows from that.
+
+The search writes to an `Exploration`, and the reports only read it. The first of these rules that applies is the
+verdict:
+
+    violation   a finding has a failed check, invariant or process
+    differs     a finding has other data than the runs without faults
+    unknown     the absence of findings means nothing: the program fails by itself, or no plan was judged
+    ok          at least one plan was judged, and nothing was found
+
+`reason` puts the verdict into one sentence with its limits, such as "nothing was found in 35 of 35 plans for 5
+requests; the program gave up in 15". An *excuse* is a reason why a failure or a difference did not count as a finding.
+Each one is kept here, so that the user can disagree with it.
+"""
 
 from __future__ import annotations
 
@@ -12,17 +25,34 @@ from tenfold.chaos.programs.explore.excuses import MAY_BE_INTENDED, Excuse, Rule
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Plan
-from tenfold.chaos.programs.gating.trace import mask_ids
 from tenfold.client.cli.output import Exit
 
-INTERRUPTED = "the search was interrupted"
 EXAMPLES_MAX = 100
 """Bounds each list of a report. A reader who needs more has a problem that the first hundred show."""
 UNDISTURBED_SHOWN = 5
+"""Keeps the line about an incomplete search short. The JSON has more."""
+RESULT_REMARKS = (
+    (Result.GAVE_UP, "the program gave up in {:,}"),
+    (Result.DELAYED, "{:,} left work delayed by a lock or a timeout"),
+    (Result.ACCEPTED, "{:,} showed an accepted finding"),
+    (Result.UNCONFIRMED, "the data of {:,} differed once but not again"),
+    (Result.INCONCLUSIVE, "a job queue itself lost a job in {:,} more"),
+    (Result.NOT_REACHED, "{:,} did not reach their request"),
+    (Result.SKIPPED, "{:,} would only repeat a finding"),
+)
+"""How `reason` mentions the number of plans with each of these results."""
 
 
-class Ending(StrEnum):
+class Verdict(StrEnum):
+    OK = "ok"
+    UNKNOWN = "unknown"
+    DIFFERS = "differs"
+    VIOLATION = "violation"
+
+
+class StopReason(StrEnum):
     """Why a search ended while plans were left."""
 
     BUDGET = "the budget ended first"
@@ -49,6 +79,7 @@ class Exploration:
     """It is consistent at every moment, so an interrupted search can be reported."""
 
     clean: list[Run] = field(default_factory=list)
+    """The runs without faults from which the plans are made."""
     findings: list[Finding] = field(default_factory=list)
     accepted: dict[str, str] = field(default_factory=dict)
     """The summary of each accepted finding that occurred, by id."""
@@ -59,16 +90,20 @@ class Exploration:
     """By rule and topic, so that a loop does not list each of its rounds."""
     notes: dict[str, str] = field(default_factory=dict)
     """By topic, so that each is made once."""
-    obstacle: str = ""
-    """Why the absence of findings means nothing."""
+    unknown_reason: str = ""
+    """If it is not empty, why the absence of findings means nothing. Findings still count."""
     failed_clean_run: Run | None = None
-    cut_short: Ending | None = None
+    """The latest run that failed although it had no fault."""
+    cut_short: StopReason | None = None
+    """None while the search goes on, and if it has come to its end."""
+    was_interrupted: bool = False
     requires_complete: bool = False
     is_of_test: bool = False
     """Whether pytest runs the program, so that advice must name its options."""
     runs: int = 0
     elapsed_s: float = 0.0
     own_cost_s: float = 0.0
+    """The part of the runs' time in which none of the user's commands was running."""
     remaining_s: float = 0.0
     """An estimate of the time that the waiting plans need."""
 
@@ -77,6 +112,7 @@ class Exploration:
             self.notes.setdefault(topic, text)
 
     def add_excuses(self, excuses: Iterable[Excuse], plan: Plan | str = "") -> None:
+        """List excuses that were made under a plan, or only count those whose rule and topic are listed already."""
         for excuse in excuses:
             key = (str(excuse.rule), excuse.place or mask_ids(excuse.subject))
             if key in self.excused:
@@ -84,37 +120,43 @@ class Exploration:
             else:
                 self.excused[key] = Excused(excuse, plan if isinstance(plan, str) else describe_plan(plan))
 
+    def note_interruption(self) -> None:
+        """Record that the user has ended the search."""
+        self.was_interrupted = True
+        self.unknown_reason = "the search was interrupted"
+
     def excused_by(self, *rules: Rule) -> list[Excused]:
         return [entry for entry in self.excused.values() if entry.excuse.rule in rules]
 
     @property
     def call_count(self) -> int:
+        """How many requests a clean run has, without retries, empty polls and housekeeping."""
         return max((run.trace.call_count for run in self.clean), default=0)
 
     @property
-    def was_interrupted(self) -> bool:
-        return self.obstacle == INTERRUPTED
-
-    @property
     def is_complete(self) -> bool:
-        return self.cut_short is None and not self.obstacle
+        return self.cut_short is None and not self.unknown_reason
 
     @property
-    def verdict(self) -> str:
-        results = {finding.evidence.result for finding in self.findings}
-        if results:
-            return (Result.VIOLATION if Result.VIOLATION in results else Result.DIFFERS).value
-        is_refused = self.requires_complete and not self.is_complete
-        return "unknown" if self.obstacle or not self.coverage.judged or is_refused else "ok"
+    def verdict(self) -> Verdict:
+        if any(finding.evidence.result is Result.VIOLATION for finding in self.findings):
+            return Verdict.VIOLATION
+        if self.findings:
+            return Verdict.DIFFERS
+        if self.unknown_reason or not self.coverage.judged:
+            return Verdict.UNKNOWN
+        if self.requires_complete and not self.is_complete:
+            return Verdict.UNKNOWN
+        return Verdict.OK
 
     @property
     def exit_code(self) -> Exit:
-        return {"ok": Exit.OK, "unknown": Exit.UNKNOWN}.get(self.verdict, Exit.FAILED)
+        return {Verdict.OK: Exit.OK, Verdict.UNKNOWN: Exit.UNKNOWN}.get(self.verdict, Exit.FAILED)
 
     @property
     def shortfall(self) -> str:
         """What a search that ran out of time has left out, or "" for any other search."""
-        if self.cut_short is not Ending.BUDGET:
+        if self.cut_short is not StopReason.BUDGET:
             return ""
         coverage = self.coverage
         text = f"the budget ended with {format_count(coverage.totals[Result.WAITING], 'plan')} left"
@@ -130,8 +172,8 @@ class Exploration:
     def reason(self) -> str:
         """What was found and what was tried, with neither an initial capital nor a full stop."""
         coverage = self.coverage
-        if self.obstacle and not self.findings:
-            return self.obstacle
+        if self.unknown_reason and not self.findings:
+            return self.unknown_reason
         if not coverage.judged and not self.findings:
             return self._explain_nothing_judged()
         outcome = format_count(len(self.findings), "finding") if self.findings else "nothing was found"
@@ -139,19 +181,12 @@ class Exploration:
             f"{outcome} in {coverage.tried:,} of {format_count(coverage.planned, 'plan')} "
             f"for {format_count(self.call_count, 'request')}"
         ]
-        remarks = {
-            Result.GAVE_UP: "the program gave up in {:,}",
-            Result.DELAYED: "{:,} left work delayed by a lock or a timeout",
-            Result.ACCEPTED: "{:,} showed an accepted finding",
-            Result.UNCONFIRMED: "the data of {:,} differed once but not again",
-            Result.INCONCLUSIVE: "a job queue itself lost a job in {:,} more",
-            Result.NOT_REACHED: "{:,} did not reach their request",
-            Result.SKIPPED: "{:,} would only repeat a finding",
-        }
-        clauses += [text.format(coverage.totals[result]) for result, text in remarks.items() if coverage.totals[result]]
+        for result, remark in RESULT_REMARKS:
+            if count := coverage.totals[result]:
+                clauses.append(remark.format(count))
         if not self.findings:
             clauses += self._reservations()
-        return "; ".join(filter(None, (*clauses, self.cut_short, self.obstacle)))
+        return "; ".join(filter(None, (*clauses, self.cut_short, self.unknown_reason)))
 
     def _reservations(self) -> list[str]:
         """Return what a verdict without findings rests on, apart from the plans that ran."""
@@ -166,15 +201,13 @@ class Exploration:
         return clauses
 
     def _explain_nothing_judged(self) -> str:
+        """Return why no plan could have shown a bug, and what the user can do about it."""
         coverage = self.coverage
         if not coverage.planned and coverage.in_other_shards:
             plans = format_count(coverage.in_other_shards, "plan")
             return f"no plan was tried, because this shard has none of the program's {plans}; use fewer shards"
         if not coverage.tried:
-            cause = (
-                "no fault met its request" if coverage.planned else "the chosen faults apply to none of the requests"
-            )
-            return f"no plan was tried, because {self.cut_short or cause}"
+            return f"no plan was tried, because {self._explain_nothing_tried()}"
         tried = (
             "the only plan that was tried" if coverage.tried == 1 else f"all {coverage.tried:,} plans that were tried"
         )
@@ -189,6 +222,13 @@ class Exploration:
             f"no plan was judged, because the program gave up or was still waiting for a timeout in {tried}; "
             "shorten that timeout, wait for it in a `drain`, or add --strict"
         )
+
+    def _explain_nothing_tried(self) -> str:
+        if self.cut_short:
+            return self.cut_short
+        if self.coverage.planned:
+            return "no fault met its request"
+        return "the chosen faults apply to none of the requests"
 
 
 def _describe_estimate(seconds: float) -> str:

@@ -15,7 +15,7 @@ from tenfold.chaos.programs.explore.comparison import Change, Difference
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis, diagnose
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.judge import Assessment
-from tenfold.chaos.programs.explore.planner import plan_to_repeat
+from tenfold.chaos.programs.explore.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.sentences import (
     as_sentence,
     describe_actor,
@@ -23,8 +23,9 @@ from tenfold.chaos.programs.explore.sentences import (
     describe_condition,
     describe_failure,
 )
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, GateFault, Plan, PlannedFault, Shape
-from tenfold.chaos.programs.gating.trace import Request, Trace, mask_ids
+from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.cluster.faults.kinds import Kind
 

@@ -1,4 +1,18 @@
-"""Turn a failed run into a finding: repeat it, simplify its plan, and make sure that the fault is to blame."""
+"""Turn a failed run into a finding, after making sure that its fault is to blame.
+
+A run with a fault has *failed* if a check of the user's failed (a violation), or if its data differs from that of the
+*clean runs*, which have no faults. One such run proves little. The program may also fail by itself, the value may vary
+by itself, the check may have come too early, or a shortcut such as a restored snapshot may have caused it. So:
+
+1. If the user has accepted this failure, or a finding has the same cause, it needs no further run.
+2. If only the data differs, more clean runs show whether it also varies without faults.
+3. If the plan has several faults, the last one is tried alone, which gives a simpler finding.
+4. The plan is repeated up to three times, with the real setup and back-off, until it fails again.
+5. After a violation, the program must pass again without faults.
+
+In the usual case that takes two more runs: the repeat fails, and the clean run passes. If no repeat fails, a violation
+is still reported, as intermittent, because a check has said that the data was wrong. A mere difference is not.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +20,16 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 
 from tenfold.chaos.programs.explore.accepted import finding_id
-from tenfold.chaos.programs.explore.clean_runs import EXACT_SHORTCUTS, CleanRuns
+from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.excuses import Excuse, Rule
 from tenfold.chaos.programs.explore.exploration import Exploration
+from tenfold.chaos.programs.explore.fault_options import RACE
 from tenfold.chaos.programs.explore.findings import Finding, describe_damage
 from tenfold.chaos.programs.explore.judge import Assessment, Criteria, assess
-from tenfold.chaos.programs.explore.planner import RACE, plan_to_repeat
+from tenfold.chaos.programs.explore.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
-from tenfold.chaos.programs.gating.pacing import PATIENCE_S, Pacing, Shortcut
+from tenfold.chaos.programs.explore.shortcuts import EXACT_SHORTCUTS
+from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan, PlannedFault
 
 REPEATS_MAX = 3
@@ -40,41 +56,23 @@ class Investigation:
         self._on_finding = on_finding
 
     def assess(self, run: Run) -> Assessment:
-        """Judge a run. If it failed although no fault took effect, end the search."""
+        """Judge a run. If it failed although no fault took effect, it counts as a failed clean run."""
         if run.failure and not run.trace.hits:
             self._clean.note_failure(run)
         return assess(run, self._clean.knowledge, self._criteria)
 
-    async def repeat(self, runner: Runner, plan: Plan, *, is_patient: bool) -> Assessment:
-        """Run a plan with the real setup and the real back-off."""
+    async def repeat(self, runner: Runner, plan: Plan, *, extra_wait: bool) -> Assessment:
+        """Run and judge a plan with the real setup and back-off. `extra_wait` gives its workers longer to finish."""
         pacing = self._clean.exact_pacing
-        if is_patient:
-            pacing = replace(pacing, quiet_s=pacing.quiet_s + PATIENCE_S, is_patient=True)
-        return await self._try(runner, plan, pacing)
+        if extra_wait:
+            pacing = replace(pacing, quiet_s=pacing.quiet_s + EXTRA_WAIT_S, has_extra_wait=True)
+        return await self._run_and_assess(runner, plan, pacing)
 
-    async def _try(self, runner: Runner, plan: Plan, pacing: Pacing) -> Assessment:
+    async def _run_and_assess(self, runner: Runner, plan: Plan, pacing: Pacing) -> Assessment:
         return self.assess(await self._clean.run(runner, plan, pacing))
 
-    async def explain_difference(self, runner: Runner, first: Assessment) -> Assessment:
-        """Judge a run that differs again, after further runs have shown what else varies without faults."""
-        if not await self._clean.recheck(runner):
-            return replace(first, result=Result.WAITING, is_judged=False)
-        assessment = self.assess(first.run)
-        if assessment.result is Result.DIFFERS:
-            for run in await self._clean.learn_variations(runner):
-                await self._investigate_late_start(runner, run)
-            assessment = self.assess(first.run)
-        return assessment
-
-    async def _investigate_late_start(self, runner: Runner, run: Run) -> None:
-        """An invariant has failed because a process started late, which is a race at its first request."""
-        run.trace.hits = {PlannedFault(hit.point, RACE): hit for hit in run.trace.hits.values()}
-        run.plan = tuple(run.trace.hits)
-        if (assessment := self.assess(run)).result in FINDINGS:
-            await self.investigate(runner, assessment)
-
     async def investigate(self, runner: Runner, first: Assessment) -> Assessment:
-        """Return what a failed run comes to. It may join a finding with its cause, or become a new one."""
+        """Return the final assessment of a failed run. It may join a finding with its cause, or become a new one."""
         identifier = finding_id(first.run.trace)
         if identifier in self._accepted:
             self._exploration.accepted.setdefault(identifier, Finding(first, self._clean.knowledge.clean).summary)
@@ -85,82 +83,118 @@ class Investigation:
             first = await self.explain_difference(runner, first)
             if first.result is not Result.DIFFERS:
                 return first
-        # After a failed check, the runner has already waited to see whether a process was still at work.
-        is_patient = first.result is Result.DIFFERS and first.run.was_stopped
-        first = await self._simplify(runner, first, is_patient)
+        # A worker may only have been slow. After a failed check, the runner has already waited to see that.
+        extra_wait = first.result is Result.DIFFERS and first.run.was_stopped
+        first = await self._simplify(runner, first, extra_wait=extra_wait)
+        return await self._confirm(runner, first, extra_wait=extra_wait)
+
+    async def explain_difference(self, runner: Runner, first: Assessment) -> Assessment:
+        """Judge a run that differs again, after further runs have shown what else varies without faults."""
+        if not await self._clean.recheck(runner):
+            return _without_verdict(first, Result.WAITING)
+        assessment = self.assess(first.run)
+        if assessment.result is not Result.DIFFERS:
+            return assessment
+        for run in await self._clean.learn_variations(runner):
+            await self._investigate_late_start(runner, run)
+        return self.assess(first.run)
+
+    async def _investigate_late_start(self, runner: Runner, run: Run) -> None:
+        """Investigate a run that failed only because a process started late. That is a race at its first request."""
+        run.trace.hits = {PlannedFault(hit.point, RACE): hit for hit in run.trace.hits.values()}
+        run.plan = tuple(run.trace.hits)
+        assessment = self.assess(run)
+        if assessment.result in FINDINGS:
+            await self.investigate(runner, assessment)
+
+    async def _simplify(self, runner: Runner, first: Assessment, *, extra_wait: bool) -> Assessment:
+        """Return a failure of the last fault alone if there is one, and otherwise `first`."""
+        *earlier, last = plan_to_repeat(first.run.trace)
+        comes_without_faults = self._clean.knowledge.clean.latest.request_at(last.point) is not None
+        if not earlier or not comes_without_faults:
+            return first
+        alone = await self.repeat(runner, (last,), extra_wait=extra_wait)
+        return alone if alone.result in FINDINGS else first
+
+    async def _confirm(self, runner: Runner, first: Assessment, *, extra_wait: bool) -> Assessment:
+        """Repeat a failed plan until it fails again, or shows that its work had only been late."""
         plan = plan_to_repeat(first.run.trace)
         for repeats in range(1, REPEATS_MAX + 1):
-            again = await self.repeat(runner, plan, is_patient=is_patient)
-            if self._exploration.failed_clean_run is again.run:
+            again = await self.repeat(runner, plan, extra_wait=extra_wait)
+            has_failed_without_fault = self._exploration.failed_clean_run is again.run
+            if has_failed_without_fault:
                 return replace(again, result=Result.WAITING)
             if again.result in FINDINGS:
                 return await self._report(runner, again, runs=1 + repeats, failures=2)
             if again.result is Result.DELAYED:
                 return again
-            if is_patient and again.run.trace.longest_pause_s > self._clean.pacing.quiet_s:
-                pause = f"a repeat that waited longer passed, with a pause of {again.run.trace.longest_pause_s:.1f} s"
-                return _excused(again, Excuse(Rule.TOO_EARLY, describe_damage(first), pause))
+            pause_s = again.run.trace.longest_pause_s
+            if extra_wait and pause_s > self._clean.pacing.quiet_s:  # The first run had ended during that pause.
+                evidence = f"a repeat that waited longer passed, with a pause of {pause_s:.1f} s"
+                return _with_excuse(again, Excuse(Rule.TOO_EARLY, describe_damage(first), evidence))
         return await self._conclude_unrepeated(runner, first, plan)
 
-    async def _simplify(self, runner: Runner, first: Assessment, is_patient: bool) -> Assessment:
-        """Return a failure of the last fault alone, if that fault can do without the others."""
-        *earlier, last = plan_to_repeat(first.run.trace)
-        if not earlier or not self._clean.knowledge.clean.latest.request_at(last.point):
-            return first
-        alone = await self.repeat(runner, (last,), is_patient=is_patient)
-        return alone if alone.result in FINDINGS else first
-
     async def _conclude_unrepeated(self, runner: Runner, first: Assessment, plan: Plan) -> Assessment:
-        trace = first.run.trace
-        suspects = first.run.shortcuts - EXACT_SHORTCUTS - (set() if trace.retries else {Shortcut.SHORT_BACKOFF})
-        runs, failures = 1 + REPEATS_MAX, 1
+        """Decide about a failure that no repeat has shown. They took fewer shortcuts, which may be the reason."""
+        suspects = _suspect_shortcuts(first.run)
         pacing = replace(self._clean.pacing, shortcuts=first.run.shortcuts)
-        for _ in range(SHORTCUT_REPEATS if suspects else 0):
+        runs, failures = 1 + REPEATS_MAX, 1
+        while suspects and failures <= SHORTCUT_REPEATS:
             runs += 1
-            if (await self._try(runner, plan, pacing)).result not in FINDINGS:
+            if (await self._run_and_assess(runner, plan, pacing)).result not in FINDINGS:
                 break
             failures += 1
+        damage = describe_damage(first)
         if failures > SHORTCUT_REPEATS:
             self._clean.drop_shortcuts(suspects)
-            observed = (
-                f"that happened in all {failures} runs when {' and '.join(sorted(suspects))}, and in none without"
-            )
-            return _excused(
-                replace(first, result=Result.PASSED), Excuse(Rule.SHORTCUT, describe_damage(first), observed)
-            )
+            names = " and ".join(sorted(suspects))
+            evidence = f"that happened in all {failures} runs when {names}, and in none without"
+            return _with_excuse(replace(first, result=Result.PASSED), Excuse(Rule.SHORTCUT, damage, evidence))
         if first.result is Result.DIFFERS and failures == 1:
             # Without a check, nothing says that the data is wrong, and a value may vary this rarely by itself.
-            excuse = Excuse(
-                Rule.NOT_REPEATED, describe_damage(first), f"that happened in 1 of {runs} runs of this plan"
-            )
-            return _excused(replace(first, result=Result.UNCONFIRMED), excuse)
+            evidence = f"that happened in 1 of {runs} runs of this plan"
+            return _with_excuse(replace(first, result=Result.UNCONFIRMED), Excuse(Rule.NOT_REPEATED, damage, evidence))
         return await self._report(runner, first, runs=runs, failures=failures)
 
     async def _report(self, runner: Runner, evidence: Assessment, *, runs: int, failures: int) -> Assessment:
         """Add a finding, unless the program now fails without faults. State outside the cluster can cause that."""
+        is_intermittent = failures == 1
         if evidence.result is Result.VIOLATION:
             # A failure that came once needs more runs to tell it from one that comes by itself now and then.
-            for _ in range(1 if failures > 1 else REPEATS_MAX):
+            for _ in range(REPEATS_MAX if is_intermittent else 1):
                 if not await self._clean.recheck(runner):
-                    return replace(evidence, result=Result.WAITING, is_judged=False)
+                    return _without_verdict(evidence, Result.WAITING)
             evidence = self.assess(evidence.run)  # The rechecks have shown more of what varies.
         if evidence.result not in FINDINGS or self._join_finding(evidence):
             return evidence
+        if is_intermittent and self._exploration.failed_clean_run is not None:
+            return _without_verdict(evidence, Result.INCONCLUSIVE)
         finding = Finding(evidence, self._clean.knowledge.clean, runs, failures)
-        if failures == 1 and self._exploration.failed_clean_run is not None:
-            return replace(evidence, result=Result.INCONCLUSIVE, is_judged=False)
         self._exploration.findings.append(finding)
         self._on_finding(finding.plan)
         return evidence
 
     def _join_finding(self, assessment: Assessment) -> bool:
-        finding = next((finding for finding in self._exploration.findings if finding.has_same_cause(assessment)), None)
-        if finding is not None:
-            finding.variants.append(tuple(assessment.run.trace.hits))
-            finding.variant_ids.add(finding_id(assessment.run.trace))
-            self._on_finding(finding.variants[-1])
-        return finding is not None
+        """Add a failure to the finding with the same cause, and return whether there is one."""
+        for finding in self._exploration.findings:
+            if finding.has_same_cause(assessment):
+                plan = tuple(assessment.run.trace.hits)
+                finding.variants.append(plan)
+                finding.variant_ids.add(finding_id(assessment.run.trace))
+                self._on_finding(plan)
+                return True
+        return False
 
 
-def _excused(assessment: Assessment, excuse: Excuse) -> Assessment:
+def _suspect_shortcuts(run: Run) -> frozenset[Shortcut]:
+    """Return the shortcuts of a run that its repeats did not take, and that may have had an effect."""
+    suspects = run.shortcuts - EXACT_SHORTCUTS
+    return suspects if run.trace.retries else suspects - {Shortcut.SHORT_BACKOFF}
+
+
+def _with_excuse(assessment: Assessment, excuse: Excuse) -> Assessment:
     return replace(assessment, excused=[(None, excuse), *assessment.excused])
+
+
+def _without_verdict(assessment: Assessment, result: Result) -> Assessment:
+    return replace(assessment, result=result, is_judged=False)

@@ -1,6 +1,17 @@
-"""The file in which a search records each result, so that a later search can resume it or begin with other plans.
+"""The journal is the file in which a search records the result of each plan, for later searches to use.
 
-It has one JSON object on each line: a header, and then an entry for each plan as it ends.
+A search often ends at its time budget with plans left. Its journal helps the next one in two ways:
+
+- With `--resume`, and if the program is unchanged, the plans that passed are not run again. The header has a
+  *fingerprint* of the program to decide that.
+- In any case, the next search begins with the plans that had findings, and goes on with those tried longest ago.
+
+The file has one JSON object on each line, and is only appended to, so a killed search leaves a usable one:
+
+    {"format": 1, "name": "shop", "fingerprint": {...}, "started_s": 1798520400.0}
+    {"plan_id": "3f0c...", "result": "passed", "is_judged": true, "follow_ups": [...]}
+
+An entry includes the plans that its run suggested, its *follow-ups*, since a resumed search does not repeat that run.
 """
 
 from __future__ import annotations
@@ -35,7 +46,10 @@ class Fingerprint(msgspec.Struct):
     """Of each data file that is not empty, by path."""
 
     def still_holds(self, current: Fingerprint) -> bool:
-        """A data file that has appeared since is taken for output, such as the JSON of the earlier search."""
+        """Return whether the program is unchanged.
+
+        A data file that has appeared since is taken for output, such as the JSON of the earlier search.
+        """
         return self.code == current.code and self.data.items() <= current.data.items()
 
 
@@ -48,6 +62,8 @@ class Header(msgspec.Struct):
 
 
 class _StoredCandidate(msgspec.Struct):
+    """A `Candidate` without its request, which belongs to a trace."""
+
     plan: Plan
     class_id: str
     round: Round
@@ -55,6 +71,8 @@ class _StoredCandidate(msgspec.Struct):
 
 
 class _StoredEntry(msgspec.Struct, omit_defaults=True):
+    """An `Entry` as the file has it."""
+
     plan_id: str
     result: Result
     is_judged: bool = False
@@ -73,6 +91,7 @@ class Entry:
     excuses: list[Excuse] = field(default_factory=list)
     follow_ups: list[Candidate] = field(default_factory=list)
     gave_up: str = ""
+    """If the command exited with an error, how it did."""
 
     @classmethod
     def of(
@@ -109,6 +128,7 @@ class Journal:
         self._write(self._resumed[plan_id] for plan_id in self._written)
 
     def reusable(self, candidate: Candidate) -> Entry | None:
+        """Return the resumed search's result for a plan, or None if the plan has to run."""
         entry = self._resumed.get(candidate.plan_id) if self._resumed else None
         return entry if entry is not None and entry.result in REUSABLE else None
 

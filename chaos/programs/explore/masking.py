@@ -11,7 +11,7 @@ from enum import Enum
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from tenfold.chaos.programs.gating.trace import DATE_AND_TIME, EPOCH_NUMBER, LONG_ID, mask_ids
+from tenfold.chaos.programs.gating.ids_and_times import DATE_AND_TIME, EPOCH_NUMBER, LONG_ID, mask_ids
 from tenfold.client.dump import Record
 
 WORD = re.compile(r"[\w+=-]+")

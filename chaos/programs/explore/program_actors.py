@@ -1,4 +1,12 @@
-"""Present the running commands of an experiment as the actors that the driver works with."""
+"""Tell the driver of a run which of an experiment's commands has sent a request, and let it kill that command.
+
+The driver works with *actors*: the main command, and each replica of a background process. Only their requests are
+traced and get faults. Those of the setup, the checks and the readiness probes are spared.
+
+A program needs no instrumentation for this. The node reports both ends of a request's connection, and we look for that
+socket among the open files of each running command. The request waits meanwhile, so its sender is still there. The
+search is slow, so its result is remembered for each connection.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +34,8 @@ class CommandActor:
 
     @property
     def name(self) -> str:
-        return self.execution.name if self.replica and self.replica.process.replicas > 1 else self.process
+        has_siblings = self.replica is not None and self.replica.process.replicas > 1
+        return self.execution.name if has_siblings else self.process
 
     @property
     def process(self) -> str:
@@ -37,12 +46,13 @@ class CommandActor:
         return describe_ending(self.execution.record()) if self.execution.exit_code else ""
 
     def is_concurrent(self) -> bool:
+        # A thread with children is mostly a shell or a supervisor that only waits for them.
         has_threads = sum(not thread.has_children for thread in self.execution.threads()) > 1
         return has_threads or any(has_event_loop(process.pid) for process in self.execution.processes())
 
     @asynccontextmanager
     async def killed(self) -> AsyncIterator[None]:
-        if self.replica is None or self.replica.current is not self.execution:
+        if self.replica is None or self.replica.current is not self.execution:  # No restart has to be held back.
             await self.execution.kill("killed")
             yield
         else:
@@ -51,17 +61,18 @@ class CommandActor:
 
 
 class ProgramActors:
-    """Attributes requests to the main command and the replicas. Those of steps and readiness probes are spared."""
+    """Implements `gating.actors.Actors` for a running experiment."""
 
     def __init__(self, program: Program) -> None:
         self.is_ready = False
         self._program = program
-        self._senders: dict[tuple[str, str, int], CommandActor | None] = {}
+        self._senders: dict[tuple[str, str, int], CommandActor | None] = {}  # by connection, oldest first
 
     async def mark_ready(self) -> None:
         self.is_ready = True
 
     def sender_of(self, message: TracedRequest) -> CommandActor | None:
+        """Return the actor that sent a request, or None if another command did."""
         connection = (message.client, message.server, message.pid)
         known = self._senders.get(connection)
         if known is not None and known.execution.ending is None:
@@ -82,7 +93,10 @@ class ProgramActors:
         return [*actors, CommandActor(self._program.command, None)] if self._program.command else actors
 
     def is_busy(self) -> bool:
-        if any(replica.current.ending is not None and not replica.has_ended for replica in self._program.replicas):
-            return True
+        """Return whether any actor is computing or waiting for its restart."""
+        for replica in self._program.replicas:
+            awaits_restart = replica.current.ending is not None and not replica.has_ended
+            if awaits_restart:
+                return True
         executions = [actor.execution for actor in self._actors() if actor.execution.ending is None]
         return any(thread.is_running for execution in executions for thread in execution.threads())

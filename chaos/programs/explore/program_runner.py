@@ -1,4 +1,19 @@
-"""Run the commands of an experiment under one plan after another, on a cluster of their own."""
+"""Run the commands of an experiment under one plan of faults after another, on a cluster of their own.
+
+This is the `Runner` of `tenfold chaos explore`. The search hands it a plan, and gets back a `Run` with the trace, the
+final data and any failure. Judging that is left to the search. One run has these steps:
+
+1. Restore the data after the setup, or empty the cluster and run the setup.
+2. Put a *gate* into each node and proxy, at which requests wait so that the plan's faults can be injected.
+3. Start the background processes, which are also called *workers* here, and then the main command.
+4. Wait for the command, for the processes that exit by themselves, and for the `drain` command.
+5. Wait until the remaining workers are idle. No fault is injected after this.
+6. Read all data, and run the invariant and the check.
+7. If those have failed, watch the workers a little longer. A write that still comes shows that we checked too early.
+
+If the command exits with an error, it *gave up*. Its work is then not expected to be complete, so only the invariant is
+checked.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +35,7 @@ from tenfold.chaos.programs.explore.sentences import describe_shape
 from tenfold.chaos.programs.explore.starting_data import StartingData, started_protocols
 from tenfold.chaos.programs.gating.driver import Driver, Observer
 from tenfold.chaos.programs.gating.node_gate import open_gates
-from tenfold.chaos.programs.gating.pacing import PATIENCE_S, Pacing, Shortcut
+from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.waiting_work import awaited_keys
 from tenfold.chaos.programs.runtime.clusters import temporary_cluster
@@ -38,9 +53,9 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 
 POLL_S = 0.005
 """A preloaded command may take only 50 ms, so its end must be noticed quickly."""
-NAMING_WAIT_S = 5.0
+ANNOUNCE_AFTER_S = 5.0
 """After this long, the user is told what the first run is waiting for. It is more than the first run's silence."""
-RESTLESS_WAIT_S = 3.0
+NEVER_IDLE_WAIT_S = 3.0
 """How long later runs wait for a program that never became idle. It lets a restarted worker catch up."""
 
 
@@ -58,6 +73,8 @@ async def program_runner(
 
 
 class ProgramRunner:
+    """Runs one experiment again and again on `cluster`. `directory` has the files of the latest run."""
+
     def __init__(
         self,
         experiment: Experiment,
@@ -75,8 +92,8 @@ class ProgramRunner:
         self._directory = directory
         self._quiet_timeout_s = experiment.timeout_s
         self._is_first_run = True
-        self._always_awaited: set[str] = set()  # also at the end of a clean run
         self._ports = ExperimentPorts(experiment)
+        self._always_awaited: set[str] = set()  # the keys that the program also waits for without a fault
         self._proxies: Collection[GatedServer] = ()
         self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
         self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
@@ -97,7 +114,8 @@ class ProgramRunner:
         program = Program(experiment, commands, self._ports, progress=lambda _: None)
         actors = ProgramActors(program)
         driver = Driver(plan, actors, pacing, self.observer)
-        run = Run(plan, driver.trace, shortcuts=pacing.shortcuts - (set() if is_restored else {Shortcut.SNAPSHOT}))
+        taken_shortcuts = pacing.shortcuts if is_restored else pacing.shortcuts - {Shortcut.SNAPSHOT}
+        run = Run(plan, driver.trace, shortcuts=taken_shortcuts)
         try:
             async with (
                 self._ports.dependencies.serving(self._directory / SCRATCH) as proxies,
@@ -117,23 +135,25 @@ class ProgramRunner:
         return run
 
     async def _set_up(self, run: Run, program: Program) -> bool:
+        """Run the setup, and return whether it succeeded. The first run also keeps its data for the later ones."""
         if not await program.run_step("setup", self._experiment.setup):
             run.obstacle = program.failures[0]
             return False
         if self._is_first_run:
             has_called_dependency = any(proxy.request_count for proxy in self._proxies)
             has_left_process = any(command.processes() for command in program.commands.started)
-            if not has_called_dependency and not has_left_process:
+            if not has_called_dependency and not has_left_process:  # A snapshot could restore neither.
                 await self._starting_data.save()
             with suppress(TenfoldError):  # It only shows the direction in which a number moves.
                 run.initial_data = await self._read_data()
         return True
 
     async def _perform(self, run: Run, program: Program, actors: ProgramActors, driver: Driver, pacing: Pacing) -> None:
+        """Run the program behind the gates, from the start of its processes to its check."""
         experiment = self._experiment
         if pacing.shifts_sequences:
             await self._starting_data.shift_sequences()
-        protocols = started_protocols(self._cluster) if self._is_first_run else None
+        protocols_before = started_protocols(self._cluster) if self._is_first_run else None
         async with self._gated(driver), driver.running():
             if not await program.start(actors.mark_ready):
                 run.obstacle = program.failures[0]
@@ -141,26 +161,31 @@ class ProgramRunner:
             driver.note_start()
             for replica in program.replicas:
                 replica.limit_crashes()
-            is_complete = await self._finish_command(run, program, driver)
-            if is_complete:
-                is_complete = await self._finish_processes(program, driver)
-            if is_complete:
-                is_complete = await program.run_step("drain", experiment.drain)
+            is_complete = (
+                await self._finish_command(run, program, driver)
+                and await self._finish_processes(program, driver)
+                and await program.run_step("drain", experiment.drain)
+            )
             if is_complete or experiment.invariant is not None:
                 await self._settle(run, program, driver)
             driver.note_end()
-            run.was_cold = protocols is not None and protocols != started_protocols(self._cluster)
-            has_failed_before = bool(program.failures)
-            if is_complete:
-                await self._dump(run)
-            await program.run_step("invariant", experiment.invariant)
-            if is_complete and not program.failures:
-                await program.run_step("check", experiment.check)
-            run.violation = next(iter(program.failures), None)
-            if run.violation and not has_failed_before and not pacing.is_patient and _has_workers(program):
+            run.was_cold = protocols_before is not None and protocols_before != started_protocols(self._cluster)
+            has_failed_before_check = bool(program.failures)
+            await self._check(run, program, is_complete=is_complete)
+            has_failed_check = run.violation is not None and not has_failed_before_check
+            if has_failed_check and _has_workers(program) and not pacing.has_extra_wait:
                 with suppress(TimeoutError):  # A write that still comes shows that the check was too early.
-                    await asyncio.wait_for(driver.wait_until_quiet(PATIENCE_S), PATIENCE_S)
+                    await asyncio.wait_for(driver.wait_until_quiet(EXTRA_WAIT_S), EXTRA_WAIT_S)
         await self._find_waiting_work(run, program)
+
+    async def _check(self, run: Run, program: Program, *, is_complete: bool) -> None:
+        """Run the invariant. If the program has done all its work, also read the data and run the check."""
+        if is_complete:
+            await self._dump(run)
+        await program.run_step("invariant", self._experiment.invariant)
+        if is_complete and not program.failures:
+            await program.run_step("check", self._experiment.check)
+        run.violation = next(iter(program.failures), None)
 
     async def _find_waiting_work(self, run: Run, program: Program) -> None:
         """Record the keys for which the program is still waiting, unless it also does so without faults."""
@@ -173,11 +198,13 @@ class ProgramRunner:
                 data = await self._read_data()
         run.awaited_keys = awaited_keys(data or (), run.trace) - self._always_awaited
         only_results_are_wrong = all(failure.run.name in ("drain", "check") for failure in program.failures)
-        if run.awaited_keys and _has_workers(program) and only_results_are_wrong and not run.gave_up:
+        is_still_waiting = bool(run.awaited_keys) and _has_workers(program)
+        if is_still_waiting and only_results_are_wrong and not run.gave_up:
             run.may_catch_up = True
             run.data = data
 
     async def _read_data(self) -> Dump:
+        """Return all records of the cluster, and the calls that the proxies have recorded."""
         return [*await dump(self._client), *(record for proxy in self._proxies for record in proxy.records)]
 
     @asynccontextmanager
@@ -209,8 +236,9 @@ class ProgramRunner:
             await driver.finish_faults()
             if command.succeeded:
                 break
-            if not self._experiment.explore.rerun or reruns >= len(run.trace.hits):
-                if command.ending == "exited":
+            may_rerun = self._experiment.explore.rerun and reruns < len(run.trace.hits)
+            if not may_rerun:
+                if command.ending == "exited":  # Giving up is no violation, so the failure is kept apart.
                     program.fail(command)
                     run.gave_up = program.failures.pop()
                 return False
@@ -236,29 +264,33 @@ class ProgramRunner:
         """Let the remaining processes finish their work."""
         if program.failures or not _has_workers(program):
             return
-        naming = asyncio.get_running_loop().call_later(NAMING_WAIT_S, self._name_worker, driver)
+        announcement = asyncio.get_running_loop().call_later(ANNOUNCE_AFTER_S, self._announce_wait, driver)
         try:
             await asyncio.wait_for(driver.wait_until_quiet(), self._quiet_timeout_s + driver.delay_s)
         except TimeoutError:
             if not run.plan:
-                self._quiet_timeout_s = RESTLESS_WAIT_S
-                wait = f"so each run waits only {RESTLESS_WAIT_S:g} s for it; add a `drain` that waits for its work"
+                self._quiet_timeout_s = NEVER_IDLE_WAIT_S
+                wait = f"so each run waits only {NEVER_IDLE_WAIT_S:g} s for it; add a `drain` that waits for its work"
                 run.notes.append(f"the program never becomes idle ({_describe_work(driver)}), {wait}")
         finally:
-            naming.cancel()
+            announcement.cancel()
         _fail_broken_replica(program)
 
-    def _name_worker(self, driver: Driver) -> None:
+    def _announce_wait(self, driver: Driver) -> None:
         if self._is_first_run:
             note(f"waiting up to {self._quiet_timeout_s:g} s for the program to become idle: {_describe_work(driver)}")
 
     async def _dump(self, run: Run) -> None:
         """Read the final data before a check can change it. With a check, the run can do without."""
-        with suppress(*([TenfoldError] if self._experiment.check else [])):
+        try:
             run.data = await self._read_data()
+        except TenfoldError:
+            if not self._experiment.check:
+                raise
 
 
 def _has_workers(program: Program) -> bool:
+    """Return whether a background process is still running, or is about to restart."""
     return not all(replica.has_ended for replica in program.replicas)
 
 
@@ -268,6 +300,7 @@ def _describe_work(driver: Driver) -> str:
 
 
 def _fail_broken_replica(program: Program) -> bool:
+    """Record a failure if a replica keeps crashing, and return whether one does."""
     broken = next((replica for replica in program.replicas if replica.is_broken), None)
     if broken is not None:
         program.fail(broken.current, "keeps crashing")

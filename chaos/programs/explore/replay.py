@@ -80,9 +80,9 @@ async def _run_plan(
         assessment = await search.replay(experiment.plan)
     exploration = search.exploration
     if assessment is not None and assessment.result is Result.INCONCLUSIVE:
-        exploration.obstacle = f"{assessment.excuses[0].evidence}, which may explain the failure; run it again"
-    elif assessment is not None and not exploration.obstacle and assessment.result not in TRIED:
-        exploration.obstacle = (
+        exploration.unknown_reason = f"{assessment.excuses[0].evidence}, which may explain the failure; run it again"
+    elif assessment is not None and not exploration.unknown_reason and assessment.result not in TRIED:
+        exploration.unknown_reason = (
             f"the plan did not take effect ({describe_plan(experiment.plan)}); "
             "if the program has changed, run `tenfold chaos explore` on this file"
         )

@@ -17,7 +17,7 @@ from tenfold.chaos.programs.explore import journal
 from tenfold.chaos.programs.explore.accepted import read_accepted
 from tenfold.chaos.programs.explore.advice import advise_on_failure
 from tenfold.chaos.programs.explore.agenda import Scope, Shard
-from tenfold.chaos.programs.explore.exploration import INTERRUPTED, Exploration
+from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.journal import Journal
 from tenfold.chaos.programs.explore.page import Replay
 from tenfold.chaos.programs.explore.program_runner import program_runner
@@ -93,7 +93,7 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
             await search.explore()
         except asyncio.CancelledError:
             clear_cancellation()
-            exploration.obstacle = INTERRUPTED
+            exploration.note_interruption()
     if (unused := settings.accepted - exploration.accepted.keys()) and exploration.is_complete and not options.shard:
         first, count = min(unused), format_count(len(unused), "accepted id")
         exploration.add_note("accepted", f"this program had no finding for {count}, such as {first}")

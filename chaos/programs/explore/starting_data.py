@@ -1,4 +1,13 @@
-"""Bring a cluster into the state from which each run of an experiment starts."""
+"""Bring a cluster into the state from which each run of an experiment starts.
+
+Runs can be compared only if they begin with the same data, which is what the experiment's setup command leaves. The
+plain way is to empty the cluster and run the setup again. That is slow, so the first run takes a snapshot after its
+setup, and later runs restore it. The cluster refuses a snapshot that it could not restore faithfully, such as one with
+a held lock, and the setup then runs each time.
+
+A node starts a protocol only at its first connection, and that delay could open a race in the first run. The protocols
+that the program seems to use are therefore *warmed up* before it.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +37,13 @@ class StartingData:
         self._experiment = experiment
         self._cluster = cluster
         self._scratch = scratch
-        self._is_used = False
+        self._is_fresh = True  # whether no run has used the cluster yet
         self._snapshot: Snapshot | None = None
 
     async def prepare(self, *, may_restore: bool) -> bool:
-        """Return True if the data is that after the setup, and False if the setup has to run."""
-        if not self._is_used:
-            self._is_used = True
+        """Prepare for a run. Return True if the snapshot was restored, and False if the setup has to run."""
+        if self._is_fresh:
+            self._is_fresh = False
             await warm_up(self._cluster, mentioned_protocols(self._experiment))
             return False
         if may_restore and self._snapshot is not None:
@@ -53,7 +62,10 @@ class StartingData:
                 self._snapshot = await self._cluster.snapshot(self._scratch)
 
     async def shift_sequences(self) -> None:
-        """Make the sequences of Postgres skip numbers, as transactions that roll back do."""
+        """Make the sequences of Postgres skip numbers, as transactions that roll back do.
+
+        A run without faults then shows which values are generated ids, so that other ids after a fault are no finding.
+        """
         import psycopg  # Only a few searches get here, and it takes long to import.
 
         with suppress(psycopg.Error):  # The run is then an ordinary one.

@@ -1,4 +1,11 @@
-"""The roles of the services' operations that a trace does not state. They never come from a program's own names."""
+"""Say what a request means to its service: whether it commits, takes a job, acknowledges one, or pages through a list.
+
+A trace says only whether a request writes. The planner, the judge and the diagnosis need more, such as that SQS's
+`DeleteMessage` and Kafka's `OffsetCommit` both acknowledge work. This module is their one table of such roles.
+
+A role follows from the service's own operation, and never from a name that the program has chosen. A table called
+`jobs` is not taken for a queue, since a verdict must not change when the program renames it.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +23,7 @@ ACKNOWLEDGEMENTS = ("DeleteMessage", "DeleteMessageBatch", "OffsetCommit", "XACK
 FETCHES = ("Fetch", "GetRecords", "ReceiveMessage", "XREAD", "XREADGROUP")
 """These deliver messages that stay until they are acknowledged, or for ever."""
 POPS = re.compile(r"B?(?:[LR]POP|LMPOP|LMOVE|RPOPLPUSH|ZPOPMIN|ZPOPMAX|ZMPOP)|SPOP")
+"""The commands of Redis that remove an element and return it, with their blocking variants."""
 INCREMENTS = ("INCR", "INCRBY", "HINCRBY")
 INSERTIONS = ("INSERT", "insert")
 OFFSET_CLAUSE = re.compile(r"(?i)\b(?:OFFSET|SKIP) [?$]")
@@ -29,6 +37,7 @@ MESSAGE_SERVICES = (*LOGS, "sqs", "sns", "kinesis", "queue")
 VOLATILE_SERVICES = ("lock", "memcached", "s3", "zookeeper")
 """What expires there is a cache entry, a claim or an unfinished upload. Other services also give lasting data a TTL."""
 PROTOCOL_OF_SERVICE = MappingProxyType({"neo4j": "graph", "kv": "native", "lock": "native", "queue": "native"})
+"""For the services that have another name in a dump than their protocol has in a trace."""
 
 
 def is_commit(request: Request) -> bool:
@@ -54,19 +63,23 @@ def is_insertion(request: Request) -> bool:
 
 
 def pages_by_offset(request: Request) -> bool:
+    """Return whether a request reads a page by its position, so that a write between two pages shifts the rows."""
     message = request.message
+    if message.is_write:
+        return False
     has_offset = OFFSET_CLAUSE.search(message.shape) or OFFSET_FIELD.search(message.shape)
-    return not message.is_write and (message.operation in RANGES_BY_POSITION or bool(has_offset))
+    return message.operation in RANGES_BY_POSITION or bool(has_offset)
 
 
 def is_dependency(name: str) -> bool:
-    """Return whether the protocol of a request is one of the program's own services, behind a proxy."""
+    """Return whether the protocol of a request names an HTTP service that the program calls, such as `payments`."""
     return name not in PROTOCOL_NAMES
 
 
 def is_volatile(record: Record) -> bool:
     """Return whether the place of an expiring record is one in which no program can keep data."""
-    return record.service in VOLATILE_SERVICES or (record.service, record.resource) == ("redis", f"db{CACHE_DATABASE}")
+    is_in_redis_cache = record.service == "redis" and record.resource == f"db{CACHE_DATABASE}"
+    return record.service in VOLATILE_SERVICES or is_in_redis_cache
 
 
 def touches(request: Request, record: Record, mask: Callable[[str], str] = str) -> bool:
@@ -77,5 +90,13 @@ def touches(request: Request, record: Record, mask: Callable[[str], str] = str) 
     message = request.message
     if message.protocol != PROTOCOL_OF_SERVICE.get(record.service, record.service):
         return False
-    names = {record.key, record.resource, re.split(r"[./ ]", record.resource)[-1], record.resource.partition(" ")[2]}
-    return not message.resources or not set(map(mask, names)).isdisjoint(map(mask, message.resources))
+    if not message.resources:
+        return True
+    return not set(map(mask, _names_of(record))).isdisjoint(map(mask, message.resources))
+
+
+def _names_of(record: Record) -> set[str]:
+    """Return the names by which a request may refer to a record. A dump qualifies them more than a request does."""
+    unqualified = re.split(r"[./ ]", record.resource)[-1]  # such as `orders` of `public.orders`
+    after_first_word = record.resource.partition(" ")[2]  # such as `/charges` of `POST /charges`
+    return {record.key, record.resource, unqualified, after_first_word}

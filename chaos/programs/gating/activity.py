@@ -1,12 +1,31 @@
-"""Tell a program that is working from one that only waits or polls. This is a heuristic."""
+"""Tell a program that is working from one that only waits or polls.
+
+A worker never exits, and nothing tells us that it has finished its jobs. A run therefore ends once the program has been
+*idle* for long enough, which means that it has made no *progress*. Progress is any of these:
+
+- a request that is new: it differs from the recent ones, or gets another answer;
+- a write that changes data, unless it is a *heartbeat*, which is a write that the program repeats for ever;
+- computing, as seen in the state of the program's threads.
+
+For example:
+
+    GET job -> nil        progress, because it is new
+    GET job -> nil        no progress: the worker polls
+    GET job -> 7          progress, because the answer has changed
+    INCR done             progress, however often it comes, unless it has turned out to be a heartbeat
+
+This is a heuristic. A worker that sleeps for long with work left looks idle, so the runner keeps watching after a
+failed check, and repeats the run with a longer wait if a write still comes.
+"""
 
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Collection
+from collections.abc import Collection, Hashable
 
+from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_times
 from tenfold.chaos.programs.gating.plan import Shape
-from tenfold.chaos.programs.gating.trace import DATE_AND_TIME, EPOCH_NUMBER, LONG_ID, Request
+from tenfold.chaos.programs.gating.trace import Request
 from tenfold.cluster.ports import Clock
 
 REMEMBERED_MAX = 2000
@@ -20,16 +39,20 @@ BUSY_SAMPLES_MIN = 2
 
 
 class Activity:
-    """Measures for how long the program has made no progress."""
+    """Measures for how long the program has made no progress. `heartbeats` are those that earlier runs have shown."""
 
     def __init__(self, clock: Clock, heartbeats: Collection[Shape] = ()) -> None:
         self.heartbeats = set(heartbeats)
         """The shapes whose repeated writes are no progress."""
         self.last_progress: Request | None = None
         self._clock = clock
-        self._progress_s = self._busy_s = self._request_s = self._novelty_s = clock.monotonic()
-        self._busy_samples = 0
-        self._seen: OrderedDict[tuple[object, ...], None] = OrderedDict()
+        now_s = clock.monotonic()
+        self._last_new_s = now_s  # of a new request, or of an incident such as a restart
+        self._last_progress_s = now_s  # of those, or of a repeated write
+        self._last_request_s = now_s  # of any request but an empty poll or a heartbeat
+        self._last_busy_s = now_s
+        self._busy_samples = 0  # in a row
+        self._seen: OrderedDict[Hashable, None] = OrderedDict()  # the fingerprints of requests, oldest first
         self._polls = Counter[str]()  # by resource, since the last progress
         self._repeated_writes = Counter[Shape]()  # since the last request that was new
 
@@ -41,41 +64,44 @@ class Activity:
     @property
     def idle_s(self) -> float:
         """The time since the program last changed data, learned something new, or computed."""
-        return self._clock.monotonic() - max(self._progress_s, self._busy_s)
+        return self._clock.monotonic() - max(self._last_progress_s, self._last_busy_s)
 
     @property
     def silent_s(self) -> float:
-        """Like `idle_s`, but a repeated read also counts, such as a further try for a lock."""
-        return min(self.idle_s, self._clock.monotonic() - self._request_s)
+        """Like `idle_s`, but a repeated request also ends the silence, such as a further try for a lock."""
+        return min(self.idle_s, self._clock.monotonic() - self._last_request_s)
 
     def note_progress(self) -> None:
-        self._progress_s = self._novelty_s = self._clock.monotonic()
+        """Measure idleness from now on, because something has happened to which the program may react."""
+        self._last_progress_s = self._last_new_s = self._clock.monotonic()
         self._repeated_writes.clear()
 
     def note_sample(self, is_busy: bool) -> None:
         """Record whether any process of the program is running at this moment."""
         now_s = self._clock.monotonic()
         self._busy_samples = self._busy_samples + 1 if is_busy else 0
-        if self._busy_samples >= BUSY_SAMPLES_MIN and now_s - self._progress_s < BUSY_S_MAX:
-            self._busy_s = now_s
+        is_computing = self._busy_samples >= BUSY_SAMPLES_MIN
+        if is_computing and now_s - self._last_progress_s < BUSY_S_MAX:
+            self._last_busy_s = now_s
 
     def note_reply(self, request: Request) -> bool:
         """Record a finished request, and return whether it was progress."""
-        message, shape = request.message, request.point.shape
-        if request.is_empty and message.may_block:
+        shape = request.point.shape
+        if request.is_empty and request.message.may_block:
             return False
-        is_new = self._is_new(request) or request.fault is not None
-        is_heartbeat = shape in self.heartbeats and not is_new
-        if not request.is_empty and not is_heartbeat:
-            self._request_s = self._clock.monotonic()
+        was_seen = self._remember(_fingerprint(request))
+        is_new = not was_seen or request.fault is not None
+        if shape in self.heartbeats and not is_new:
+            return False
+        if not request.is_empty:
+            self._last_request_s = self._clock.monotonic()
         if is_new:
             self.note_progress()
-        elif request.has_changed_data and not is_heartbeat:
-            self._progress_s = self._clock.monotonic()
+        elif request.has_changed_data:
+            self._last_progress_s = self._clock.monotonic()
             self._repeated_writes[shape] += 1
         else:
-            if len(self._polls) < REMEMBERED_MAX and not is_heartbeat:
-                self._polls.update(message.resources)
+            self._note_poll(request)
             return False
         self._polls.clear()
         self.last_progress = request
@@ -83,17 +109,25 @@ class Activity:
 
     def learn_heartbeats(self, after_s: float) -> None:
         """Take writes for heartbeats if the program has done nothing for `after_s` but repeat them."""
-        if self._clock.monotonic() - self._novelty_s > after_s:
+        if self._clock.monotonic() - self._last_new_s > after_s:
             self.heartbeats |= {shape for shape, count in self._repeated_writes.items() if count >= REPETITIONS_MIN}
 
-    def _is_new(self, request: Request) -> bool:
-        """Return whether a request differs from the recent ones in more than the time, or got another result."""
-        question = "" if request.is_empty else EPOCH_NUMBER.sub("*", DATE_AND_TIME.sub("*", request.message.summary))
-        if not request.has_changed_data:  # Each try for a lock may have a new token.
-            question = LONG_ID.sub("*", question)
-        fingerprint = (request.actor, request.point.shape, question, request.outcome, request.result)
-        is_new = fingerprint not in self._seen
+    def _note_poll(self, request: Request) -> None:
+        if len(self._polls) < REMEMBERED_MAX:
+            self._polls.update(request.message.resources)
+
+    def _remember(self, fingerprint: Hashable) -> bool:
+        """Remember the fingerprint of a request, and return whether it was known already."""
+        was_seen = fingerprint in self._seen
         self._seen[fingerprint] = None
         if len(self._seen) > REMEMBERED_MAX:
             self._seen.popitem(last=False)
-        return is_new
+        return was_seen
+
+
+def _fingerprint(request: Request) -> Hashable:
+    """Return a value that is equal for two rounds of a loop that asks the same question and gets the same answer."""
+    question = "" if request.is_empty else mask_times(request.message.summary)
+    if not request.has_changed_data:  # Each try for a lock may have a new token.
+        question = LONG_ID.sub("*", question)
+    return request.actor, request.point.shape, question, request.outcome, request.result

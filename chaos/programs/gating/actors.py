@@ -1,4 +1,11 @@
-"""What the driver needs from the program under test, and from the places where its requests wait."""
+"""What the driver needs from the program under test, and from the places where its requests wait.
+
+An *actor* is a part of the program that sends requests and can be killed as a whole: the main command, or one replica
+of a background process. A *gate* is a place where requests wait until the scheduler has decided about them.
+
+The driver uses only these interfaces, so it works alike for the processes of an experiment
+(`explore/program_actors.py`), for a pytest process, and for the programs in memory that our own tests use.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +55,8 @@ class Actors(Protocol):
 class Gate(Protocol):
     """A place where requests wait for decisions. proto/trace.proto describes the exchange."""
 
-    def decide(self, decision: GateDecision) -> None: ...
+    def decide(self, decision: GateDecision) -> None:
+        """Pass on the decision about a waiting request or reply, without blocking."""
 
     async def expire(self, request_ids: Sequence[int]) -> Sequence[str]:
         """End what these requests acquired, and return a description of all that was still held."""

@@ -1,4 +1,8 @@
-"""The place in a program's source from which a request was sent."""
+"""The place in a program's source from which a request was sent.
+
+Only `tenfold pytest` knows it, because it runs inside the program. It lets the planner tell apart two equal requests
+that come from different code, and lets a report name the line.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,8 @@ from typing import NamedTuple
 
 
 class CallSite(NamedTuple):
+    """Prints as `shop/orders.py:42 in place_order`."""
+
     path: str
     line: int
     function: str

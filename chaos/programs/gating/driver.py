@@ -1,4 +1,21 @@
-"""Connect a scheduler to a real run: report what the gates and the processes do, and carry out its commands."""
+"""Connect a scheduler to a real run: report what the gates and the processes do, and carry out its commands.
+
+The scheduler decides which request gets which fault, but does no I/O. The driver is the part around it that does. It
+turns three sources into the scheduler's events: the gates, where requests wait; the actors, which are the program's
+processes; and a timer. It then carries out each command, by sending a decision to a gate, killing a process, or having
+a lock expire. The last two take time, so they run as tasks, and their end is a further event.
+
+A runner uses one driver for each run:
+
+    driver = Driver(plan, actors, pacing)
+    async with open_gates(cluster, driver), driver.running():
+        ...                               # Start the program.
+        driver.note_start()
+        await driver.wait_until_quiet()   # Its workers have nothing left to do.
+        driver.note_end()
+        ...                               # Check the data.
+    return driver.trace
+"""
 
 from __future__ import annotations
 
@@ -35,6 +52,7 @@ class _EventClock:
         self._now_s = 0.0
 
     def advance(self) -> None:
+        """Move to the present. The time is rounded, so that a recording of it is short and exact."""
         self._now_s = round(self._source.monotonic() - self._start_s, 4)
 
     def monotonic(self) -> float:
@@ -53,12 +71,12 @@ class Driver:
         self.trace = self.scheduler.trace
         self._actors = actors
         self._observer = observer
-        self._gates: list[Gate] = []
+        self._gates: list[Gate] = []  # Events and commands name a gate by its index here.
         self._senders: dict[Actor, Sender] = {}
         self._watched: dict[Sender, Actor] = {}  # those whose end has not been reported
-        self._inspections: Counter[tuple[Sender, str]] = Counter()
-        self._may_restart: dict[Sender, asyncio.Event] = {}
-        self._tasks: list[asyncio.Task[None]] = []
+        self._inspections: Counter[tuple[Sender, str]] = Counter()  # by sender and operation
+        self._may_restart: dict[Sender, asyncio.Event] = {}  # for each killed sender
+        self._tasks: list[asyncio.Task[None]] = []  # the kills and expiries
 
     @property
     def delay_s(self) -> float:
@@ -103,32 +121,43 @@ class Driver:
     # -- events --------------------------------------------------------------------------------------------------------
 
     def on_request(self, gate: Gate, message: TracedRequest) -> None:
+        """Report a request that has arrived at a gate, and waits there for a decision."""
         actor = self._actors.sender_of(message)
-        if actor is None:
+        if actor is None:  # It comes from a setup, a check or a readiness probe.
             gate.decide(GateDecision(id=message.id))
             return
-        if actor not in self._senders:
-            self._senders[actor] = Sender(len(self._senders), actor.name, actor.process)
-            self._watched[self._senders[actor]] = actor
-        sender = self._senders[actor]
-        has_tasks = self._should_inspect(sender, message) and actor.is_concurrent()
+        sender = self._sender_for(actor)
+        has_tasks = self._take_inspection(sender, message) and actor.is_concurrent()
         self._step(events.Arrived(self._number_of(gate), message, sender, self._actors.is_ready, has_tasks))
 
     def on_reply(self, gate: Gate, reply: TracedReply) -> None:
+        """Report the result of a request, before the gate writes its reply."""
         self._step(events.Replied(self._number_of(gate), reply))
 
-    def _should_inspect(self, sender: Sender, message: TracedRequest) -> bool:
+    def _sender_for(self, actor: Actor) -> Sender:
+        """Return the value by which the scheduler knows an actor. From its first request on, its end is watched for."""
+        if actor not in self._senders:
+            sender = Sender(len(self._senders), actor.name, actor.process)
+            self._senders[actor] = sender
+            self._watched[sender] = actor
+        return self._senders[actor]
+
+    def _take_inspection(self, sender: Sender, message: TracedRequest) -> bool:
+        """Return whether to look for the sender's threads at this request, and count it if so."""
         if not message.is_write or message.is_housekeeping or sender.name in self.trace.concurrent_actors:
             return False
         self._inspections[sender, message.operation] += 1
         return self._inspections[sender, message.operation] <= INSPECTIONS_PER_OPERATION
 
     def _number_of(self, gate: Gate) -> int:
-        if not any(known is gate for known in self._gates):
-            self._gates.append(gate)
-        return next(number for number, known in enumerate(self._gates) if known is gate)
+        for number, known in enumerate(self._gates):
+            if known is gate:
+                return number
+        self._gates.append(gate)
+        return len(self._gates) - 1
 
     async def _watch(self) -> None:
+        """Report at each tick which processes have died, and whether any is computing."""
         while True:
             await asyncio.sleep(TICK_S)
             self._report_deaths()
@@ -143,6 +172,7 @@ class Driver:
     # -- commands ------------------------------------------------------------------------------------------------------
 
     def _step(self, event: Input) -> None:
+        """Give the scheduler an event, and carry out or start the commands that it returns."""
         self._clock.advance()
         commands = self.scheduler.step(event)
         if self._observer is not None:
@@ -164,6 +194,7 @@ class Driver:
         self._tasks.append(asyncio.create_task(work))
 
     async def _kill(self, sender: Sender, actor: Actor) -> None:
+        """Kill an actor, and keep it down until the scheduler has had its locks and messages expired."""
         may_restart = self._may_restart[sender] = asyncio.Event()
         async with actor.killed():
             self._step(events.Killed(sender))

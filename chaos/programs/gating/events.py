@@ -1,4 +1,18 @@
-"""What the scheduler is told about a run, and what it asks for in return. Gates and senders are known by number."""
+"""The inputs and outputs of the scheduler, which carries out a plan of faults during one run.
+
+An *event* tells the scheduler what has happened, and a *command* is what it wants done. `driver.py` produces the events
+and carries out the commands. A *gate* is the place in a node or proxy where a request waits for a decision.
+
+    events                              commands, and the events that answer them
+    Started                             Decide     none, or `Replied` once the request has run
+    Arrived, Replied, Died, Tick        Kill       Killed
+    Settling                            Expire     Expired
+    Ended                               Restart    none
+
+All of them are plain values, in which numbers stand for gates and senders. A run can therefore be recorded as a list of
+events, and replayed without any process. tests/chaos/programs/explore/transcripts has such recordings, which contain
+the names of these classes and fields.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +30,9 @@ class Sender(NamedTuple):
     """Such as `worker.2`."""
     process: str
     """Such as `worker`."""
+
+
+# -- events ------------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True)
@@ -76,7 +93,7 @@ class Expired:
 
 @dataclass(frozen=True)
 class Settling:
-    """The runner is waiting for the background processes, and allows them `extra_s` more than the usual silence."""
+    """The runner now waits for the background processes to become idle, for `extra_s` longer than usual."""
 
     extra_s: float = 0.0
 
@@ -89,8 +106,13 @@ class Ended:
 Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended
 
 
+# -- commands ----------------------------------------------------------------------------------------------------------
+
+
 @dataclass(frozen=True)
 class Decide:
+    """Tell a gate what to do with a request or a reply that waits there: let it pass, drop it, or inject a fault."""
+
     gate: int
     decision: GateDecision
 
@@ -104,6 +126,8 @@ class Kill:
 
 @dataclass(frozen=True)
 class Restart:
+    """Allow the process of a killed sender to start again."""
+
     sender: Sender
 
 
@@ -112,6 +136,7 @@ class Expire:
     """End what these requests have acquired, as if its timeout had passed."""
 
     number: int
+    """The answer repeats it."""
     gate: int
     request_ids: tuple[int, ...]
 

@@ -1,10 +1,24 @@
-"""Decide for how long a request is held so that others overtake it, and impose the order that a replay names."""
+"""Provoke a race by delaying one request, and repeat a race by fixing the order of its requests.
+
+A *hold* keeps one request at the gate while those of other clients *overtake* it. Suppose that two workers each read a
+counter and write it back, and that their timing normally keeps them apart:
+
+    worker.1  GET n -> 0    SET n 1 .......... held .......... runs
+    worker.2                           GET n -> 0    SET n 1
+
+The hold makes the second worker read the old value, so one increment is lost. We cannot know whether a rival will come.
+`Hold` therefore ends the wait when the other clients have fallen silent, and before the held client would time out.
+
+Whether a hold leads to the same race again depends on timing. The plan of a finding therefore also lists the calls that
+took part, and `Order` lets them run only in that order.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from tenfold.chaos.programs.gating.pending import Pending
 from tenfold.chaos.programs.gating.plan import Point
 from tenfold.chaos.programs.gating.trace import Request
 
@@ -22,33 +36,42 @@ ORDER_WAIT_S_MAX = 4.5
 
 @dataclass
 class Hold:
-    """What has happened since a request was held."""
+    """A held request, and what has happened since it was held."""
 
-    request: Request
+    pending: Pending
     first_overtaken_s: float | None = None
     has_conflict: bool = False
+    """Whether a request has passed that may concern the same record, so that the race has taken place."""
 
     def note_reply(self, other: Request, now_s: float, *, is_progress: bool) -> None:
+        """Record that another request has finished. `is_progress` is false for one that a polling loop repeats."""
         if not other.is_empty and self.first_overtaken_s is None:
             self.first_overtaken_s = now_s
-        self.has_conflict |= is_progress and other.conflicts_with(self.request)
+        if is_progress and other.conflicts_with(self.pending.request):
+            self.has_conflict = True
 
     def is_over(self, now_s: float, *, silent_s: float, pause_s: float, is_serving: bool) -> bool:
-        """Return whether waiting longer is unlikely to bring another request. `pause_s` is that of the clean runs."""
+        """Return whether waiting longer is unlikely to bring another request.
+
+        `silent_s` is the time since the program's last activity, and `pause_s` is its longest pause in a run without
+        faults. `is_serving` says whether a service is still working on another request.
+        """
         if self.first_overtaken_s is not None and now_s - self.first_overtaken_s > HOLD_S_MAX:
             return True
         if is_serving:
             return silent_s > BLOCKED_SILENCE_S
-        return silent_s > pause_s + (OVERTAKEN_SILENCE_S if self.has_conflict else UNCONTESTED_SILENCE_S)
+        allowed_silence_s = OVERTAKEN_SILENCE_S if self.has_conflict else UNCONTESTED_SILENCE_S
+        return silent_s > pause_s + allowed_silence_s
 
 
 class Order:
-    """Lets each of some calls run only after those before it have."""
+    """Lets each of the calls at `points` run only after those before it have. Other calls are not affected."""
 
     def __init__(self, points: Sequence[Point]) -> None:
         self._remaining = list(points)
 
     def blocks(self, point: Point) -> bool:
+        """Return whether the call at a point must wait, because it is in the order and is not the next one."""
         return point in self._remaining[1:]
 
     def note_reply(self, point: Point) -> None:

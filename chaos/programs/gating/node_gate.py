@@ -1,4 +1,15 @@
-"""Connect a driver to the gates of a cluster's nodes."""
+"""Connect a driver to the gates of a cluster's nodes.
+
+A node has a *gate* for as long as a `Trace.Gate` stream is open to it (proto/trace.proto). It then reports each request
+of a client before it runs it, waits for a decision, and reports the result before it writes the reply. This module
+opens that stream to every node, hands the reports to the driver, and sends the driver's decisions back:
+
+    async with open_gates(cluster, driver), driver.running():
+        ...  # Run the program.
+
+When the stream ends, the node lets all waiting requests run. A failure on our side therefore never leaves a client
+hanging.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +42,12 @@ async def open_gates(cluster: ClusterHandle, driver: Driver) -> AsyncIterator[No
 
 
 class NodeGate:
-    """The runner's end of a `Trace.Gate` stream."""
+    """Our end of the `Trace.Gate` stream to one node. It implements `actors.Gate`."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._stream = channel.stream("Trace", "Gate")
+        # The scheduler cannot await, and a stream allows one write at a time, so a task writes the decisions.
         self._decisions: asyncio.Queue[GateDecision] = asyncio.Queue()
 
     def decide(self, decision: GateDecision) -> None:
@@ -47,12 +59,13 @@ class NodeGate:
 
     @asynccontextmanager
     async def serving(self, driver: Driver) -> AsyncIterator[None]:
+        """Exchange events and decisions during the block. Raises at its end if the stream has broken."""
         await self._stream.read()  # The first event says that the gate is in place.
         tasks = [asyncio.create_task(self._read_events(driver)), asyncio.create_task(self._write_decisions())]
         try:
             yield
             for task in tasks:
-                if task.done():
+                if task.done():  # Both run for ever, unless they fail.
                     task.result()
         finally:
             for task in tasks:

@@ -1,4 +1,9 @@
-"""How a run is carried out, apart from its plan. The search derives this from the earlier runs."""
+"""How a run is carried out, apart from its plan: how long to wait for the program, and how to save time.
+
+The first run of a program uses cautious defaults. The search then learns from the runs without faults how the program
+behaves (`explore/clean_runs.py`), and gives each later run a `Pacing` with that knowledge. If the longest pause of a
+worker was 0.2 s, for example, later runs end after 0.6 s of idleness instead of 2.5 s.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +15,12 @@ from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Plan, Shape
 from tenfold.chaos.programs.gating.trace import Operation
 
-PATIENCE_S = 4.0
+EXTRA_WAIT_S = 4.0
 """A failed run gives its background processes this much longer, since a retry may well sleep for three seconds."""
 
 
 class Shortcut(StrEnum):
-    """A way in which a runner may save time. A runner ignores those that it does not have."""
+    """A way in which a runner may save time. A runner ignores those that it does not have. Reports print the values."""
 
     SNAPSHOT = "restoring a snapshot instead of running the setup"
     PRELOAD = "preloading the program's imports"
@@ -24,20 +29,22 @@ class Shortcut(StrEnum):
 
 @dataclass(frozen=True)
 class Pacing:
+    """The settings of one run."""
+
     generic: Collection[Operation] = ()
-    """The operations whose resources have other names in each run."""
+    """The operations whose resources have other names in each run, so that their shapes leave the resource out."""
     pause_s: float = 0.0
     """How long the program may rest between two steps of its work. A hold waits this much longer."""
     quiet_s: float = 1.0
     """The background processes count as done once the program has been idle for this long."""
-    is_patient: bool = False
-    """Whether `quiet_s` already includes `PATIENCE_S`."""
+    has_extra_wait: bool = False
+    """Whether `quiet_s` already includes `EXTRA_WAIT_S`, so that a failed check needs no further wait."""
     heartbeats: Collection[Shape] = ()
     """The writes that the program repeats for ever. Their repetition is no progress."""
     job_queues: Collection[JobQueue] = ()
     """The libraries that earlier runs have shown, so that their rules apply from the first request."""
     chain: Plan = ()
-    """Further faults, each of which is injected only if retries have absorbed all faults before it."""
+    """Further faults, each of which is injected only if retries have absorbed all faults before it (`chain.py`)."""
     shortcuts: frozenset[Shortcut] = frozenset()
     shifts_sequences: bool = False
     """Whether the sequences of Postgres skip numbers after the setup, which shows the values that come from them."""

@@ -1,4 +1,21 @@
-"""A plan: the faults of one run, each at an exact point among the program's requests."""
+"""A plan says which faults to inject in one run of a program, and at which of its requests.
+
+A plan is made from one run and carried out in another, in which ids, times and the order of processes differ. It
+therefore cannot name a request by its bytes or by its position in the run, and uses these terms instead:
+
+- A *call* is one use of a client library by the program. It consists of one request, or of several *attempts* if the
+  client retries.
+- The *shape* of a call is what remains without its values. `SET order:17 paid` and `SET order:18 new` have one shape.
+- A *point* is a shape and a number, such as "the second `SET order:*` of the worker".
+- An *action* is what happens at a point, such as a lost reply or a crash.
+
+This plan runs the worker's second `SET order:*`, and then loses its reply:
+
+    shape = Shape("worker", "redis", "SET", "order:*")
+    plan = (PlannedFault(Point(shape, occurrence=2), Action("lose-reply")),)
+
+Finding files, journals and the ids of findings contain shapes and labels, so their text must not change.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +34,7 @@ class Shape(NamedTuple):
     protocol: str = ""
     operation: str = ""
     resource: str = ""
-    """The resources, with `*` in place of numbers and ids."""
+    """The tables, queues or keys, with `*` in place of numbers and ids."""
     form: str = ""
     """The arguments without their values, such as an update expression."""
 
@@ -27,23 +44,35 @@ class Point(NamedTuple):
 
     shape: Shape
     occurrence: int = 1
-    """The number of the call among those of its shape, from 1, over all replicas and restarts of the process."""
+    """The number of the call among those of its shape, from 1.
+
+    All replicas and restarts of a process share one count, because chance decides which of them gets a job.
+    """
 
 
 class GateFault(StrEnum):
-    """The faults that the runner produces itself, by holding or dropping a request."""
+    """The faults that need no knowledge of a protocol, because they only hold or drop a request, or kill its sender.
+
+    All others are *endpoint faults* (`Kind`). The node injects those, since it has to form the protocol's own reply.
+    """
 
     LOSE_REQUEST = "lose-request"
+    """The connection breaks before the request runs."""
     CRASH_BEFORE = "crash-before"
+    """The sender is killed, and the request does not run."""
     CRASH_AFTER = "crash-after"
+    """The request runs, and the sender is killed before it gets the reply."""
     RACE = "race"
+    """The request waits while those of other clients overtake it."""
     STALL = "stall"
+    """A race in which the sender first loses its locks, leases and received messages, as after a long pause."""
     LATE_START = "late-start"
-    """Holds the first request of a replica, which the point's shape names, so that the others go first."""
+    """The first request of a replica waits, so that the others go first. The point's shape names only the replica."""
 
 
 CRASHES = (GateFault.CRASH_BEFORE, GateFault.CRASH_AFTER)
 HOLDS = (GateFault.RACE, GateFault.STALL, GateFault.LATE_START)
+"""The faults that delay a request, and then let it run unchanged."""
 
 
 class Action(NamedTuple):
@@ -51,11 +80,15 @@ class Action(NamedTuple):
 
     kind: str
     code: str = ""
+    """For an error, the protocol's code, such as Postgres's 40001. It is empty for the protocol's usual error."""
     applied: bool = False
+    """For an error, whether the request takes effect all the same."""
     mode: str = ""
+    """The variant of a kind that has several, such as how a reply is cut."""
 
     @classmethod
     def of(cls, rule: FaultRule) -> Action:
+        """Return the action of a rule that a node offers for a request."""
         return cls(rule.kind, rule.code, rule.applied, rule.mode)
 
     @property
@@ -64,7 +97,8 @@ class Action(NamedTuple):
         return self.applied or self.kind in (Kind.LOSE_REPLY, Kind.CUT_REPLY)
 
     def __str__(self) -> str:
-        return " ".join(filter(None, (self.kind, self.mode, self.code, "applied" if self.applied else "")))
+        words = (self.kind, self.mode, self.code, "applied" if self.applied else "")
+        return " ".join(word for word in words if word)
 
 
 @dataclass(frozen=True)
@@ -74,14 +108,18 @@ class PlannedFault:
     point: Point
     action: Action
     fails_retries: bool = False
-    """Whether the later attempts fail too, without taking effect."""
+    """Whether the later attempts fail too, without taking effect. Such an *outage* reaches the application."""
     order: tuple[Point, ...] = field(default=(), compare=False)
-    """For a race that is to repeat, the conflicting calls in the order in which they must take effect."""
+    """For a race that is to repeat, the conflicting calls in the order in which they must take effect.
+
+    It only makes the same race more reliable, so two faults that differ in nothing else are equal.
+    """
 
     @property
     def label(self) -> str:
+        """The fault without its point, such as "throttle, all retries"."""
         return f"{self.action}, all retries" if self.fails_retries else str(self.action)
 
 
 Plan = tuple[PlannedFault, ...]
-"""A run with the empty plan is a clean run."""
+"""A run with the empty plan is a *clean run*."""

@@ -1,31 +1,53 @@
-"""Carry out a plan during one run: decide about each request at the gate, and record the trace.
+"""Carry out a plan during one run: decide about each request of the program, and record the trace.
 
-This is a state machine without I/O. `driver.py` feeds it the events of a real run, and tests feed it recorded ones.
+A *gate* is the place in a node or proxy where a request waits for our decision. The scheduler is a state machine
+without I/O: `step` takes an event, such as the arrival of a request, and returns commands, such as "let it run".
+`driver.py` connects it to a real run, and tests feed it recorded events. A *sender* is one execution of a process, from
+its start to its end. `plan.py` defines call, shape and point.
+
+The scheduler sees each request twice:
+
+1. When it has arrived, the request gets its point. If the plan has a fault there, the request is failed or held, or
+   its sender is killed. Otherwise it is released, which means that it may run.
+2. When it has run, but before its reply is written, it enters the trace. The gate holds the reply for a second decision
+   if a fault may be due at that moment.
+
+With the plan "kill the worker after its first INSERT", a run goes like this:
+
+    event                                       commands
+    Arrived(ReceiveMessage)                     Decide(run)
+    Replied(ok, the worker holds a message)
+    Arrived(INSERT)                             Decide(run, hold the reply)
+    Replied(ok)                                 Kill(worker)
+    Killed(worker)                              Decide(drop the reply), Expire(the ReceiveMessage)
+    Expired(a message of queue jobs)            Restart(worker)
+
+Ticks let the scheduler end holds, and notice that the program has nothing left to do. It relies on `retries.py` to
+recognise a retry, `holds.py` for the length of a hold, `holdings.py` for skipping timeouts, `chain.py` for several
+faults in one run, and `activity.py` to tell work from waiting.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from enum import Enum, auto
 from typing import assert_never
 
 from tenfold.chaos.programs.gating import events
 from tenfold.chaos.programs.gating.activity import Activity
 from tenfold.chaos.programs.gating.chain import Chain
-from tenfold.chaos.programs.gating.events import Command, Decide, Expire, Input, Kill, Restart, Sender
+from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, Restart, Sender
+from tenfold.chaos.programs.gating.holdings import Acquisitions, AfterExpiry, Expiries, Expiry
 from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order
 from tenfold.chaos.programs.gating.pacing import Pacing
+from tenfold.chaos.programs.gating.pending import Pending
 from tenfold.chaos.programs.gating.plan import HOLDS, Action, GateFault, Plan, PlannedFault
+from tenfold.chaos.programs.gating.retries import FailedCall, FailedCalls
 from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request, Status, Trace
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply
 
-FAILED_ATTEMPTS_MAX = 12
-"""More than the common clients make by default, and few enough that a program which retries for ever gets through."""
-OUTAGE_S_MAX = 30.0
-"""Ends an outage for a client with a long back-off. It is half of a command's default timeout."""
 BACKOFF_GROWTH = 3
 """A doubling back-off sleeps once more for as long as the whole outage has lasted, and jitter may double that."""
 ABANDONED_IDLE_S = 1.0
@@ -34,52 +56,14 @@ FIRST_REQUEST_S = 10.0
 """A node starts a protocol at its first connection, and the client looks idle meanwhile."""
 HEARTBEAT_S = 3.0
 """A write that is all the program does for this long is a heartbeat. Real work seldom repeats itself so exactly."""
-HOLDINGS_PER_SENDER_MAX = 1000
-"""Bounds memory. Earlier holdings have almost always been released."""
 
 
-@dataclass(eq=False)
-class _Pending:
-    """A request whose reply has not been written yet."""
-
-    gate: int
-    sender: Sender
-    request: Request
-    pause_s: float
-    """For how long the program had been idle when the request arrived."""
-    offered_fault: PlannedFault | None = None
-    """The fault that the node was asked to inject."""
-    retried_fault: PlannedFault | None = None
-    """The fault that hit the previous attempt of this call."""
-    holds_reply: bool = False
-    waits_since_s: float | None = None
-    """Set while the scheduler keeps the request from running."""
-
-    @property
-    def id(self) -> int:
-        return self.request.message.id
-
-
-@dataclass
-class _FailedCall:
-    """A call whose last attempt was hit, so that an equal request is its retry."""
-
-    fault: PlannedFault
-    last_attempt: Request
-    since_s: float
-
-
-@dataclass
-class _Expiry:
-    """The end of one sender's holdings, which has an `Expire` command for each gate."""
-
-    actor: str
-    position: int
-    """Where it belongs in the trace. Others may get hold of what expires before the gate has answered."""
-    on_done: Callable[[bool], None] | None
-    """Is told whether anything was still held."""
-    unanswered: set[int] = field(default_factory=set)
-    holdings: list[str] = field(default_factory=list)
+class _SenderState(Enum):
+    RUNNING = auto()
+    BACKING_OFF = auto()
+    """It has sent nothing since a request of it failed, so it may be sleeping before a retry."""
+    DEAD = auto()
+    """This state is final, because a restarted process is a new sender."""
 
 
 class Scheduler:
@@ -91,24 +75,24 @@ class Scheduler:
         """For how long the faults have kept the program waiting, which does not count against its timeout."""
         self._pacing = pacing
         self._clock = clock
-        self._activity = Activity(clock, pacing.heartbeats)
-        self._chain = Chain()
-        self._order = Order([point for fault in plan for point in fault.order])
         self._commands: list[Command] = []  # for the current event
-        self._unused = [*plan, *pacing.chain]  # the faults that have not taken effect yet
-        self._pending: dict[tuple[int, int], _Pending] = {}  # by gate and id
-        self._failed_calls: dict[tuple[Sender, str | bytes], _FailedCall] = {}
-        self._acquisitions: dict[Sender, deque[_Pending]] = defaultdict(lambda: deque(maxlen=HOLDINGS_PER_SENDER_MAX))
-        self._abandoned: dict[Sender, list[_Pending]] = {}  # acquired before a fault, and perhaps never released
-        self._in_backoff: set[Sender] = set()  # living, and has sent nothing since its request failed
-        self._living: set[Sender] = set()
-        self._dead: set[Sender] = set()
-        self._dying: dict[Sender, _Pending] = {}  # with the request at which it is being killed
-        self._hold: tuple[_Pending, Hold] | None = None
-        self._out_of_turn: list[_Pending] = []  # waiting for their place in the order
-        self._expiries: dict[int, _Expiry] = {}  # by the number of each unanswered command
-        self._expire_count = 0
-        self._extra_quiet_s: float | None = None  # None until the runner waits for the background processes
+
+        self._unused_faults = [*plan, *pacing.chain]
+        self._chain = Chain()
+        self._failed_calls = FailedCalls()
+
+        self._pending: dict[tuple[int, int], Pending] = {}  # by gate and id
+        self._hold: Hold | None = None
+        self._order = Order([point for fault in plan for point in fault.order])
+        self._out_of_turn: list[Pending] = []  # waiting for their place in the order
+
+        self._senders: dict[Sender, _SenderState] = {}
+        self._dying: dict[Sender, Pending] = {}  # with the request at which each is being killed
+        self._acquisitions = Acquisitions()
+        self._expiries = Expiries()
+
+        self._activity = Activity(clock, pacing.heartbeats)
+        self._settling: events.Settling | None = None  # set once the runner waits for the background processes
         self._has_ended = False
 
     def step(self, event: Input) -> list[Command]:
@@ -129,88 +113,113 @@ class Scheduler:
             case events.Expired():
                 self._on_expired(event.number, event.holdings)
             case events.Settling():
-                self._extra_quiet_s = event.extra_s
+                self._settling = event
             case events.Ended():
                 self._on_ended()
             case _:
                 assert_never(event)
-        assert self._living.isdisjoint(self._dead), "a restarted process is a new sender"
-        assert self._in_backoff <= self._living, "only a living sender can retry"
         commands, self._commands = self._commands, []
         return commands
 
     @property
     def has_fault_under_way(self) -> bool:
         """Whether a crash, a hold or an expiry has begun and not ended."""
-        return bool(self._dying or self._hold or self._out_of_turn or self._expiries)
+        return bool(self._dying or self._hold or self._out_of_turn or self._expiries.is_waiting)
 
     @property
     def is_quiet(self) -> bool:
         """Whether the background processes seem to have nothing left to do. This needs the event `Settling`."""
-        return self._is_idle_for_long() and not self._abandoned and not self.has_fault_under_way
+        # The expiry of an abandoned message gives a worker new work, so the run cannot end before it.
+        return self._is_idle_for_long() and not self._acquisitions.abandoned and not self.has_fault_under_way
 
     @property
     def last_progress(self) -> Request | None:
+        """The latest request that counted as work."""
         return self._activity.last_progress
 
-    def _decide(self, pending: _Pending, *, drop: bool = False) -> None:
-        self._commands.append(Decide(pending.gate, GateDecision(id=pending.id, drop=drop)))
+    def _let_pass(self, pending: Pending) -> None:
+        """Let the request or the reply that waits at the gate go on."""
+        self._commands.append(Decide(pending.gate, GateDecision(id=pending.id)))
+
+    def _drop(self, pending: Pending) -> None:
+        """Close the connection in place of running the request, or of writing its reply."""
+        self._commands.append(Decide(pending.gate, GateDecision(id=pending.id, drop=True)))
 
     def _armed_faults(self) -> list[PlannedFault]:
-        return self._unused if not self._pacing.chain or self._chain.allows_fault else []
+        """Return the faults that may be injected now."""
+        is_chain_blocked = bool(self._pacing.chain) and not self._chain.allows_fault
+        return [] if is_chain_blocked else self._unused_faults
+
+    def _is_dead(self, sender: Sender) -> bool:
+        return self._senders.get(sender) is _SenderState.DEAD
+
+    def _is_serving(self) -> bool:
+        """Return whether a service is working on a request. A held request and a long poll only wait."""
+        released = (pending for pending in self._pending.values() if pending.waits_since_s is None)
+        return any(not pending.request.message.may_block for pending in released)
 
     # -- before a request runs -----------------------------------------------------------------------------------------
 
     def _on_arrived(self, event: events.Arrived) -> None:
-        sender, message = event.sender, event.message
-        if sender in self._dead:
-            self._commands.append(Decide(event.gate, GateDecision(id=message.id, drop=True)))
+        if self._is_dead(event.sender):  # It had sent the request before it was killed.
+            self._commands.append(Decide(event.gate, GateDecision(id=event.message.id, drop=True)))
             return
-        assert (event.gate, message.id) not in self._pending, "a gate reports each request once"
-        pause_s = 0.0 if self._is_serving() else self._activity.idle_s
-        pending = _Pending(event.gate, sender, self._describe(sender, event), pause_s)
-        self._pending[event.gate, message.id] = pending
-        if message.is_housekeeping or self._has_ended:
-            self._decide(pending)
+        pending = self._register(event)
+        request = pending.request
+        if request.message.is_housekeeping or self._has_ended:
+            self._let_pass(pending)
             return
-        self._in_backoff.discard(sender)
-        if failed_call := self._failed_calls.pop(_call_key(pending), None):
+        self._senders[event.sender] = _SenderState.RUNNING
+        if failed_call := self._failed_calls.take(pending):
             self._on_retry(pending, failed_call)
             return
-        self._chain.note_call(pending.request)
-        if not message.may_block:  # A poll is counted only once it has returned something.
-            self.trace.add_call(pending.request)
-        fault = next((fault for fault in self._armed_faults() if _is_due_before(fault, pending.request)), None)
-        if fault is None:
-            self._release(pending)
-        else:
-            self._inject_before(pending, fault)
+        self._chain.note_call(request)
+        if not request.message.may_block:  # A long poll is counted only once it has returned something.
+            self.trace.add_call(request)
+        for fault in self._armed_faults():
+            if _is_due_before(fault, request):
+                self._inject_before(pending, fault)
+                return
+        self._release(pending)
 
-    def _describe(self, sender: Sender, event: events.Arrived) -> Request:
-        """Note the sender of a request in the trace, and return the request with its provisional point."""
-        trace, message = self.trace, event.message
+    def _register(self, event: events.Arrived) -> Pending:
+        """Remember a request that has arrived. Its point is provisional until the trace counts it as a call."""
+        trace, sender, message = self.trace, event.sender, event.message
+        assert (event.gate, message.id) not in self._pending, "a gate reports each request once"
         trace.job_queues.observe(message)
         message.is_housekeeping |= trace.job_queues.is_housekeeping(message)
-        if sender not in self._living and any(dead.name == sender.name for dead in self._dead):
-            trace.add_event(Incident(sender.name, IncidentKind.RESTART, "has started again"))
-        self._living.add(sender)
-        if not self._has_ended:
-            trace.request_count += 1
-            trace.actors[sender.name] = sender.process
-        in_flight = (other.request.message.client for other in self._pending.values() if other.sender == sender)
-        if not message.is_housekeeping and (event.has_tasks or any(client != message.client for client in in_flight)):
-            trace.concurrent_actors.add(sender.name)
-        return Request(
+        self._note_sender(event)
+        request = Request(
             sender.name,
             message,
             trace.next_point(trace.shape_of(sender.process, message)),
             offered=tuple(map(Action.of, message.faults)),
+            # A worker's first long poll begins before it is ready, and returns real work afterwards.
             is_startup=not event.is_ready and not message.may_block,
             is_handover=trace.job_queues.is_handover(message),
-            may_hold_lease=bool(self._acquisitions.get(sender)),
+            may_hold_lease=self._acquisitions.has_any(sender),
         )
+        pause_s = 0.0 if self._is_serving() else self._activity.idle_s
+        pending = Pending(event.gate, sender, request, pause_s)
+        self._pending[event.gate, message.id] = pending
+        return pending
 
-    def _release(self, pending: _Pending) -> None:
+    def _note_sender(self, event: events.Arrived) -> None:
+        """Record what a request shows about its sender: that it exists, has restarted, or is concurrent."""
+        trace, sender, message = self.trace, event.sender, event.message
+        if sender not in self._senders:
+            if any(self._is_dead(other) and other.name == sender.name for other in self._senders):
+                trace.add_event(Incident(sender.name, IncidentKind.RESTART, "has started again"))
+            self._senders[sender] = _SenderState.RUNNING
+        if not self._has_ended:
+            trace.request_count += 1
+            trace.actors[sender.name] = sender.process
+        in_flight = (other.request.message for other in self._pending.values() if other.sender == sender)
+        uses_two_connections = any(other.client != message.client for other in in_flight)
+        if not message.is_housekeeping and (event.has_tasks or uses_two_connections):
+            trace.concurrent_actors.add(sender.name)
+
+    def _release(self, pending: Pending) -> None:
         """Let a request run once it is its turn. Its reply is held if a fault may be due there."""
         request = pending.request
         if not request.message.may_block and self._order.blocks(request.point):
@@ -221,8 +230,9 @@ class Scheduler:
             self.delay_s += self._clock.monotonic() - pending.waits_since_s
             pending.waits_since_s = None
             self._activity.note_progress()
+        # Only the shape is compared, because a poll gets its number with its reply.
         pending.holds_reply = any(
-            fault.point.shape == request.point.shape and _acts_on_reply(fault, request) for fault in self._unused
+            fault.point.shape == request.point.shape and _acts_on_reply(fault, request) for fault in self._unused_faults
         )
         self._commands.append(Decide(pending.gate, GateDecision(id=pending.id, hold_reply=pending.holds_reply)))
 
@@ -231,118 +241,124 @@ class Scheduler:
         for pending in waiting:
             self._release(pending)
 
-    def _inject_before(self, pending: _Pending, fault: PlannedFault) -> None:
+    def _inject_before(self, pending: Pending, fault: PlannedFault) -> None:
+        """Inject a fault at a request that has not run yet."""
+        now_s = self._clock.monotonic()
         self.trace.reached.add(fault)
-        self._chain.note_fault(fault, pending.request, self._clock.monotonic())
+        self._chain.note_fault(fault, pending.request, now_s)
         if fault.action.kind in HOLDS:
-            self._unused.remove(fault)
+            self._unused_faults.remove(fault)
             self._begin_hold(pending, fault)
         elif fault.action.kind == GateFault.CRASH_BEFORE:
             self._record_hit(pending, fault)
             self._crash(pending)
         else:
-            self._fail(pending, fault, drops=fault.action.kind == GateFault.LOSE_REQUEST)
+            self._fail(pending, fault, now_s, drops=fault.action.kind == GateFault.LOSE_REQUEST)
 
-    def _fail(self, pending: _Pending, fault: PlannedFault, *, drops: bool) -> None:
-        """Drop a request, or have the node inject a fault. Its reply shows whether that had an effect."""
+    def _fail(self, pending: Pending, fault: PlannedFault, first_failed_s: float, *, drops: bool) -> None:
+        """Drop a request, or have the node inject an endpoint fault. Its reply shows whether that had an effect."""
         request = pending.request
         rule = None if drops else request.message.faults[request.offered.index(fault.action)]
-        pending.offered_fault = fault
-        # The retry may arrive before the event of this reply does.
-        self._failed_calls.setdefault(_call_key(pending), _FailedCall(fault, request, self._clock.monotonic()))
+        pending.requested_fault = fault
+        # This cannot wait for the reply, because the retry may arrive before the event of that reply does.
+        self._failed_calls.expect_retry(pending, fault, first_failed_s)
         self._commands.append(Decide(pending.gate, GateDecision(id=pending.id, drop=drops, fault=rule)))
 
-    def _on_retry(self, pending: _Pending, call: _FailedCall) -> None:
-        """Fail the retry of a call too if its fault says so, and otherwise let it run."""
-        request = pending.request
+    def _on_retry(self, pending: Pending, call: FailedCall) -> None:
+        """Fail the retry of a call during an outage, and otherwise let it run."""
+        request, now_s = pending.request, self._clock.monotonic()
         request.point = call.last_attempt.point
         request.attempt = call.last_attempt.attempt + 1
         self.trace.retries.setdefault(call.fault, []).append(request)
-        outage_s = self._clock.monotonic() - call.since_s
-        if not call.fault.fails_retries or request.attempt > FAILED_ATTEMPTS_MAX or outage_s > OUTAGE_S_MAX:
+        if not call.is_in_outage(now_s):
             pending.retried_fault = call.fault
-            self._decide(pending)
+            self._let_pass(pending)
             return
-        self.delay_s = max(self.delay_s, BACKOFF_GROWTH * outage_s)
-        self._failed_calls[_call_key(pending)] = _FailedCall(call.fault, request, call.since_s)
+        self.delay_s = max(self.delay_s, BACKOFF_GROWTH * (now_s - call.first_failed_s))
+        # No retry of an outage takes effect. Losing its reply would run it, so it is dropped instead.
         action = call.fault.action
-        self._fail(pending, call.fault, drops=action.hides_success or action not in request.offered)
+        must_drop = action.hides_success or action not in request.offered
+        self._fail(pending, call.fault, call.first_failed_s, drops=must_drop)
 
-    def _record_hit(self, pending: _Pending, fault: PlannedFault) -> None:
-        if fault in self._unused:
-            self._unused.remove(fault)
+    def _record_hit(self, pending: Pending, fault: PlannedFault) -> None:
+        """Record that a fault has taken effect on a request. During an outage, that happens once for each attempt."""
+        if fault in self._unused_faults:
+            self._unused_faults.remove(fault)
         pending.request.fault = fault
         self.trace.reached.add(fault)
         self.trace.hits.setdefault(fault, pending.request)
         if fault.action.kind not in HOLDS:  # A held client is waiting, and has abandoned nothing yet.
-            self._abandon_holdings(pending.sender)
-
-    def _abandon_holdings(self, sender: Sender) -> None:
-        """After any fault, the sender may leave a message or a lock to its timeout."""
-        if held := [pending for pending in self._acquisitions[sender] if not pending.request.message.is_housekeeping]:
-            self._abandoned[sender] = held
+            self._acquisitions.mark_abandoned(pending.sender)
 
     # -- before a reply is written -------------------------------------------------------------------------------------
 
     def _on_replied(self, gate: int, reply: TracedReply) -> None:
         pending = self._pending.pop((gate, reply.id), None)
-        if pending is None:
+        if pending is None:  # It belongs to a setup, a check or a dead sender.
             return
         request = pending.request
         request.record_reply(reply)
         if reply.holdings:
-            self._acquisitions[pending.sender].append(pending)
-            if pending.sender in self._dead:  # Its long poll has outlived it.
-                self._expire([pending])
+            self._note_acquisition(pending)
         if request.message.is_housekeeping:
             return
-        if pending.offered_fault is not None:
-            self._confirm_fault(pending, pending.offered_fault, reply)
-        elif pending.retried_fault and self._chain.note_retry(pending.retried_fault, self._clock.monotonic()):
-            self.trace.absorbed.add(pending.retried_fault)
+        if pending.requested_fault is not None:
+            self._confirm_fault(pending, pending.requested_fault, reply)
+        elif pending.retried_fault is not None:
+            is_absorbed = self._chain.note_retry(pending.retried_fault, self._clock.monotonic())
+            if is_absorbed:
+                self.trace.absorbed.add(pending.retried_fault)
         is_idle_poll = reply.is_empty and request.fault is None
-        if request.attempt == 1 and is_idle_poll:
-            self.trace.withdraw_call(request)
-        elif request.attempt == 1 and request.message.may_block and not self._has_ended:
-            self.trace.add_call(request)
+        self._correct_call_count(request, is_idle_poll=is_idle_poll)
         if pending.holds_reply:
             self._decide_about_reply(pending)
-        is_progress = self._note_activity(pending)
-        if self._has_ended:
-            if is_progress and request.has_changed_data:
-                self.trace.late_writes[request.point.shape] += 1
-        elif is_progress or not is_idle_poll:
-            self.trace.add_event(request)
+        self._record_finished(pending, is_idle_poll=is_idle_poll)
         if not is_idle_poll:
             self._order.note_reply(request.point)
             self._release_those_in_turn()
 
-    def _confirm_fault(self, pending: _Pending, fault: PlannedFault, reply: TracedReply) -> None:
-        """Record whether the fault that the node was asked for took effect, and whether a retry may follow."""
+    def _note_acquisition(self, pending: Pending) -> None:
+        self._acquisitions.add(pending)
+        if self._is_dead(pending.sender):  # Its long poll has outlived it, and nobody will work on the message.
+            self._expire([pending])
+
+    def _confirm_fault(self, pending: Pending, fault: PlannedFault, reply: TracedReply) -> None:
+        """Record whether the fault that the gate was asked for took effect, and whether a retry may follow."""
         request = pending.request
         took_effect = bool(reply.fault) or request.status is Status.DROPPED
         if took_effect:
             self._record_hit(pending, fault)
         else:
             self._chain.note_no_effect()
-        if took_effect and (request.status is not Status.OK or fault.action.hides_success):
+        # Some faults, such as a stale read, look like a success.
+        client_sees_failure = request.status is not Status.OK or fault.action.hides_success
+        if took_effect and client_sees_failure:
             self._note_failure(pending)
         else:
-            self._failed_calls.pop(_call_key(pending), None)
+            self._failed_calls.take(pending)  # An equal request would be a new call.
 
-    def _note_failure(self, pending: _Pending) -> None:
+    def _note_failure(self, pending: Pending) -> None:
         """Expect a back-off of the sender, and expire what only the failed reply would have told it about."""
-        if pending.sender in self._living:
-            self._in_backoff.add(pending.sender)
+        if not self._is_dead(pending.sender):
+            self._senders[pending.sender] = _SenderState.BACKING_OFF
         if pending.request.is_delivery:  # The client never learned what the server had chosen to hand out.
             self._expire([pending])
 
-    def _decide_about_reply(self, pending: _Pending) -> None:
+    def _correct_call_count(self, request: Request, *, is_idle_poll: bool) -> None:
+        """Count a poll only if it found work. How often a program polls in vain depends on timing."""
+        if request.attempt > 1:
+            return
+        if is_idle_poll:
+            self.trace.withdraw_call(request)
+        elif request.message.may_block and not self._has_ended:
+            self.trace.add_call(request)
+
+    def _decide_about_reply(self, pending: Pending) -> None:
+        """Write a held reply, lose it, or kill its receiver."""
         request = pending.request
-        due = (fault for fault in self._armed_faults() if fault.point == request.point)
-        fault = None if request.is_empty else next((fault for fault in due if _acts_on_reply(fault, request)), None)
+        fault = next((fault for fault in self._armed_faults() if _is_due_after(fault, request)), None)
         if fault is None:
-            self._decide(pending)
+            self._let_pass(pending)
             return
         self._chain.note_fault(fault, request, self._clock.monotonic())
         self._record_hit(pending, fault)
@@ -350,113 +366,120 @@ class Scheduler:
             self._crash(pending)
         else:
             self._note_failure(pending)
-            self._decide(pending, drop=True)
+            self._drop(pending)
 
-    def _note_activity(self, pending: _Pending) -> bool:
-        """Update what is known about the program's progress and the current hold. Return whether it progressed."""
-        request = pending.request
+    def _record_finished(self, pending: Pending, *, is_idle_poll: bool) -> None:
+        """Add a finished request to the trace, and to what is known about the program's progress."""
+        trace, request = self.trace, pending.request
         is_progress = self._activity.note_reply(request)
-        if is_progress and not request.message.may_block and self.trace.events and not self._has_ended:
-            self.trace.longest_pause_s = max(self.trace.longest_pause_s, pending.pause_s)
         if self._hold is not None:
-            self._hold[1].note_reply(request, self._clock.monotonic(), is_progress=is_progress)
-        return is_progress
-
-    def _is_serving(self) -> bool:
-        """Return whether a request is running that is neither held nor a poll."""
-        running = (pending for pending in self._pending.values() if pending.waits_since_s is None)
-        return any(not pending.request.message.may_block for pending in running)
+            self._hold.note_reply(request, self._clock.monotonic(), is_progress=is_progress)
+        if self._has_ended:
+            if is_progress and request.has_changed_data:
+                trace.late_writes[request.point.shape] += 1
+            return
+        # The time before the first event is the program's start, and that before a long poll is spent without work.
+        ends_pause = is_progress and bool(trace.events) and not request.message.may_block
+        if ends_pause:
+            trace.longest_pause_s = max(trace.longest_pause_s, pending.preceding_pause_s)
+        if is_progress or not is_idle_poll:
+            trace.add_event(request)
 
     # -- crashes -------------------------------------------------------------------------------------------------------
 
-    def _note_death(self, sender: Sender) -> None:
-        self._living.discard(sender)
-        self._in_backoff.discard(sender)
-        self._abandoned.pop(sender, None)
-        self._dead.add(sender)
-        self._activity.note_progress()
-
-    def _crash(self, pending: _Pending) -> None:
-        """Kill the sender of a request or a reply, which waits meanwhile and is then dropped."""
-        if pending.sender in self._dead:  # Its reply has outlived it.
-            self._decide(pending, drop=True)
+    def _crash(self, pending: Pending) -> None:
+        """Kill the sender of a request or a reply. That waits meanwhile, so that the sender gets no further."""
+        if self._is_dead(pending.sender):  # Its reply has outlived it.
+            self._drop(pending)
             return
         self._note_death(pending.sender)
         self._dying[pending.sender] = pending
         self._commands.append(Kill(pending.sender))
 
     def _on_killed(self, sender: Sender) -> None:
+        """Finish a crash: drop what waited, expire what the sender held, and only then let it restart."""
         pending = self._dying.pop(sender)
-        self._decide(pending, drop=True)
-        if self._pending.pop((pending.gate, pending.id), None):
+        self._drop(pending)
+        has_not_run = self._pending.pop((pending.gate, pending.id), None) is not None
+        if has_not_run:
             pending.request.outcome = Status.DROPPED.value
             self.trace.add_event(pending.request)
         self.trace.add_event(Incident(sender.name, IncidentKind.DEATH, "is killed"))
 
-        def restart(_has_expired: bool) -> None:
+        def restart(_had_holdings: bool) -> None:
             self._activity.note_progress()
             self._commands.append(Restart(sender))
 
-        self._expire(self._acquisitions.pop(sender, ()), restart)
+        self._expire(self._acquisitions.take_all(sender), on_done=restart)
 
     def _on_died(self, sender: Sender, ending: str) -> None:
-        if sender in self._living:
+        """Handle a sender that has ended by itself with an error."""
+        if sender in self._senders and not self._is_dead(sender):
             self._note_death(sender)
             self.trace.add_event(Incident(sender.name, IncidentKind.DEATH, ending))
-            self._expire(self._acquisitions.pop(sender, ()))
+            self._expire(self._acquisitions.take_all(sender))
+
+    def _note_death(self, sender: Sender) -> None:
+        self._senders[sender] = _SenderState.DEAD
+        self._acquisitions.abandoned.pop(sender, None)  # All that it held is about to expire.
+        self._activity.note_progress()  # A restart takes time, which is no idleness.
 
     # -- holds ---------------------------------------------------------------------------------------------------------
 
-    def _begin_hold(self, pending: _Pending, fault: PlannedFault) -> None:
-        """Hold a request while other clients go on. A stall first ends all that its sender holds."""
+    def _begin_hold(self, pending: Pending, fault: PlannedFault) -> None:
+        """Hold a request while other clients go on. A stall first expires all that its sender holds."""
         self._end_hold()  # This lets a plan with two holds put a write between another client's read and write.
         request = pending.request
         pending.waits_since_s = self._clock.monotonic()
-        hold = self._hold = pending, Hold(request)
+        hold = self._hold = Hold(pending)
         self._activity.note_progress()
         is_stall = fault.action.kind == GateFault.STALL
         text = f"{'stalls' if is_stall else 'is delayed'} before its {request.message.operation}"
         self.trace.add_event(Incident(pending.sender.name, IncidentKind.HOLD, text, request))
+        if not is_stall:
+            self._record_hit(pending, fault)
+            return
 
-        def confirm(has_effect: bool) -> None:
-            if has_effect:
+        def confirm_stall(had_holdings: bool) -> None:
+            if had_holdings:
                 self._record_hit(pending, fault)
-            elif self._hold is hold:
+            elif self._hold is hold:  # With nothing to lose, it would only repeat the race at this request.
                 self._end_hold()
 
-        if is_stall:
-            self._expire(self._acquisitions.pop(pending.sender, ()), confirm)
-        else:
-            confirm(True)
+        self._expire(self._acquisitions.take_all(pending.sender), on_done=confirm_stall)
 
     def _end_hold(self) -> None:
         if self._hold is not None:
-            (pending, _), self._hold = self._hold, None
-            self._abandon_holdings(pending.sender)
+            pending, self._hold = self._hold.pending, None
+            self._acquisitions.mark_abandoned(pending.sender)  # It may now lose its race, and give up its work.
             self._release(pending)
 
-    # -- timeouts ------------------------------------------------------------------------------------------------------
-
-    def _expire(self, acquisitions: Iterable[_Pending], on_done: Callable[[bool], None] | None = None) -> None:
-        """End what these requests of one sender have acquired."""
-        by_gate: dict[int, list[_Pending]] = defaultdict(list)
-        for acquisition in acquisitions:
-            by_gate[acquisition.gate].append(acquisition)
-        if not by_gate:
-            if on_done is not None:
-                on_done(False)
+    def _end_hold_if_over(self) -> None:
+        if self._hold is None or self._expiries.is_waiting:  # Rivals cannot act before a stall's locks have expired.
             return
-        expiry = _Expiry(acquisition.sender.name, len(self.trace.events), on_done)
-        for gate, group in by_gate.items():
-            self._expire_count += 1
-            expiry.unanswered.add(self._expire_count)
-            self._expiries[self._expire_count] = expiry
-            self._commands.append(Expire(self._expire_count, gate, tuple(pending.id for pending in group)))
+        now_s, silent_s = self._clock.monotonic(), self._activity.silent_s
+        if self._hold.is_over(now_s, silent_s=silent_s, pause_s=self._pacing.pause_s, is_serving=self._is_serving()):
+            self._end_hold()
+
+    def _abandon_order_if_stuck(self) -> None:
+        now_s = self._clock.monotonic()
+        waits_s = (now_s - (pending.waits_since_s or now_s) for pending in self._out_of_turn)
+        if max(waits_s, default=0.0) > ORDER_WAIT_S_MAX:
+            self._order.abandon()
+            self._release_those_in_turn()
+
+    # -- skipping timeouts ---------------------------------------------------------------------------------------------
+
+    def _expire(self, acquisitions: Sequence[Pending], on_done: AfterExpiry | None = None) -> None:
+        """End what these requests of one sender have acquired, as if its timeout had passed."""
+        if acquisitions:
+            expiry = Expiry(acquisitions[0].sender.name, len(self.trace.events), on_done)
+            self._commands += self._expiries.begin(expiry, acquisitions)
+        elif on_done is not None:
+            on_done(False)
 
     def _on_expired(self, number: int, holdings: Iterable[str]) -> None:
-        expiry = self._expiries.pop(number)
-        expiry.unanswered.remove(number)
-        expiry.holdings += holdings
+        expiry = self._expiries.note_answer(number, holdings)
         if expiry.unanswered:
             return
         if expiry.holdings:
@@ -467,43 +490,45 @@ class Scheduler:
         if expiry.on_done is not None:
             expiry.on_done(bool(expiry.holdings))
 
-    def _on_tick(self, is_busy: bool) -> None:
-        """End the waits that are over, and skip the timeouts that an idle program would have to wait out."""
-        now_s, activity = self._clock.monotonic(), self._activity
-        activity.note_sample(is_busy)
-        if self._hold is not None and not self._expiries:
-            silent_s, pause_s = activity.silent_s, self._pacing.pause_s
-            if self._hold[1].is_over(now_s, silent_s=silent_s, pause_s=pause_s, is_serving=self._is_serving()):
-                self._end_hold()
-        if any(now_s - (pending.waits_since_s or now_s) > ORDER_WAIT_S_MAX for pending in self._out_of_turn):
-            self._order.abandon()
-            self._release_those_in_turn()
-        if self._extra_quiet_s is not None and not self.trace.hits:
-            activity.learn_heartbeats(HEARTBEAT_S)
+    def _expire_abandoned(self) -> None:
+        """Skip the timeouts that an idle program would otherwise have to wait out."""
+        abandoned = self._acquisitions.abandoned
         if self._is_idle_for_long():
-            overdue = list(self._abandoned)
-        elif activity.idle_s > max(ABANDONED_IDLE_S, self._pacing.quiet_s):
-            overdue = [sender for sender in self._abandoned if sender not in self._in_backoff]
+            senders = list(abandoned)
+        elif self._activity.idle_s > max(ABANDONED_IDLE_S, self._pacing.quiet_s):
+            # A sender that sleeps before a retry may still finish its work, so it keeps its holdings for longer.
+            senders = [sender for sender in abandoned if self._senders[sender] is not _SenderState.BACKING_OFF]
         else:
-            overdue = []
-        for sender in overdue:
-            self._expire(self._abandoned.pop(sender))
+            senders = []
+        for sender in senders:
+            self._expire(abandoned.pop(sender))
 
-    # -- the end of a run ----------------------------------------------------------------------------------------------
+    # -- time, and the end of a run ------------------------------------------------------------------------------------
+
+    def _on_tick(self, is_busy: bool) -> None:
+        self._activity.note_sample(is_busy)
+        self._end_hold_if_over()
+        self._abandon_order_if_stuck()
+        # After a fault, a write that repeats may be the bug, so only undisturbed runs show heartbeats.
+        if self._settling is not None and not self.trace.hits:
+            self._activity.learn_heartbeats(HEARTBEAT_S)
+        self._expire_abandoned()
 
     def _is_idle_for_long(self) -> bool:
-        if self._extra_quiet_s is None or self._is_serving():
+        """Return whether the program has been idle for longer than it ever is while it has work left."""
+        if self._settling is None or self._is_serving():
             return False
-        quiet_s = self._pacing.quiet_s + self._extra_quiet_s
+        required_s = self._pacing.quiet_s + self._settling.extra_s
         if not self.trace.shapes:
-            quiet_s += FIRST_REQUEST_S
-        if self._in_backoff:
-            quiet_s += max(ABANDONED_IDLE_S, self.delay_s)
-        return self._activity.idle_s >= quiet_s
+            required_s += FIRST_REQUEST_S
+        if _SenderState.BACKING_OFF in self._senders.values():
+            required_s += max(ABANDONED_IDLE_S, self.delay_s)
+        return self._activity.idle_s >= required_s
 
     def _on_ended(self) -> None:
+        """Let everything that waits run, and inject nothing more."""
         self._has_ended = True
-        self._unused.clear()
+        self._unused_faults.clear()
         self._order.abandon()
         self._end_hold()
         self._release_those_in_turn()
@@ -511,22 +536,24 @@ class Scheduler:
         self.trace.heartbeats = set(self._activity.heartbeats)
 
 
-def _call_key(pending: _Pending) -> tuple[Sender, str | bytes]:
-    """Return what all attempts of a call have in common."""
-    message = pending.request.message
-    return pending.sender, message.call_id or message.operation.encode() + message.digest
-
-
 def _acts_on_reply(fault: PlannedFault, request: Request) -> bool:
-    """Return whether a fault waits for the reply. That of a poll is lost only if it is not empty."""
-    kind = fault.action.kind
-    return kind == GateFault.CRASH_AFTER or (kind == Kind.LOSE_REPLY and request.message.may_block)
+    """Return whether a fault is injected after the request has run.
+
+    The node loses a reply by itself, except that of a long poll. Only the reply shows whether that poll is the call
+    which the plan means, or an empty one.
+    """
+    loses_reply_of_poll = fault.action.kind == Kind.LOSE_REPLY and request.message.may_block
+    return fault.action.kind == GateFault.CRASH_AFTER or loses_reply_of_poll
 
 
 def _is_due_before(fault: PlannedFault, request: Request) -> bool:
     """Return whether a fault is to be injected before this request runs."""
     if fault.action.kind == GateFault.LATE_START:
         return fault.point.shape.process == request.actor and not request.is_startup
-    if fault.point != request.point or _acts_on_reply(fault, request):
-        return False
-    return fault.action.kind in tuple(GateFault) or fault.action in request.offered
+    is_possible = fault.action.kind in tuple(GateFault) or fault.action in request.offered
+    return fault.point == request.point and is_possible and not _acts_on_reply(fault, request)
+
+
+def _is_due_after(fault: PlannedFault, request: Request) -> bool:
+    """Return whether a fault is to be injected at the reply of this request."""
+    return fault.point == request.point and not request.is_empty and _acts_on_reply(fault, request)

@@ -1,12 +1,27 @@
-"""The record of one run: its requests, each named by a point, and what the runner did in between.
+"""The trace is the record of one run: which requests the program sent, and what happened to them.
+
+The scheduler writes it. The planner reads the traces of runs without faults to choose faults, and the judge and the
+diagnosis read the trace of a run with faults to decide whether and why it went wrong.
+
+An *actor* is whoever sends requests: the main command, or one replica of a process, such as `worker.2`. The terms
+call, attempt, shape and point are those of `plan.py`. A trace has two views of the same `Request` objects:
+
+- `shapes` has the first attempt of each call, grouped by shape. It answers "which call is at this point?".
+- `events` has all attempts in the order in which they took effect, mixed with *incidents* such as a crash.
+
+If a worker increments a counter twice, and retries the first increment because its reply is lost, they are:
+
+    events                                              shapes
+    worker  INCR n  point 1, attempt 1, lose-reply      worker INCR n: [point 1, point 2]
+    worker  INCR n  point 1, attempt 2
+    worker  INCR n  point 2, attempt 1
 
 Memory is bounded. Every call is counted, but a long run keeps only its beginning, the first two calls and the last call
-of each shape, and the requests around each fault.
+of each shape, and the events around each fault.
 """
 
 from __future__ import annotations
 
-import re
 from collections import Counter, deque
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -14,6 +29,7 @@ from enum import Enum, auto
 from functools import lru_cache
 
 from tenfold.chaos.programs.gating.call_site import CallSite
+from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Action, PlannedFault, Point, Shape
@@ -22,29 +38,23 @@ from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 CALLS_MAX = 5000
+"""After this many calls, only the first two and the last of each shape are kept. A usual search plans no others."""
 EVENTS_MAX = 5000
-SHAPES_MAX = 1000
-"""Further requests are grouped by their operation alone."""
+"""After this many events, only those around a fault or an incident are kept."""
 EVENTS_BEFORE_FAULT = 50
 EVENTS_AFTER_FAULT = 500
+"""More are kept after a fault than before it, because they show how the program reacted."""
+SHAPES_MAX = 1000
+"""Further requests are grouped by their operation alone."""
 RESOURCES_PER_SHAPE_MAX = 4
+"""Keeps the shape of a batch short."""
 ANY_RESOURCE = "(any)"
-
-UUID = r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
-LONG_ID = re.compile(rf"{UUID}|(?<![A-Za-z0-9])[0-9a-f]{{8,32}}(?![A-Za-z0-9])")
-"""Longer ones are digests, such as that of a script, which are the same in every run."""
-WORD_WITH_DIGIT = re.compile(r"(?<![A-Za-z0-9])[A-Za-z]*[0-9][A-Za-z0-9]*")
-DATE_AND_TIME = re.compile(r"(\d{4}-\d\d-\d\d)[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)?")
-EPOCH_NUMBER = re.compile(r"(?<![\d.])(\d{10})(?:\d{3}){0,3}(?:\.\d+)?(?!\d)")
-"""Seconds, milliseconds, microseconds or nanoseconds since 1970."""
+"""Stands in a shape for resources whose names change from run to run, in ways that `mask_ids` does not catch."""
 
 Operation = tuple[str, str]
 """A protocol and one of its operations."""
-
-
-def mask_ids(text: str) -> str:
-    """Replace numbers and ids with `*`, so that `order:17` becomes `order:*`."""
-    return WORD_WITH_DIGIT.sub("*", LONG_ID.sub("*", text))
+Connection = tuple[str, str, int]
+"""An actor, the address of its socket, and its process id, which tells Unix sockets apart."""
 
 
 class Status(Enum):
@@ -58,17 +68,18 @@ class Status(Enum):
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """One attempt of a call, with its outcome once that is known."""
+    """One attempt of a call, with its outcome once that is known. Requests are compared by identity."""
 
     actor: str
     """The replica or command that sent it, such as `worker.2`."""
     message: TracedRequest
+    """The node's description of it. proto/trace.proto explains the fields."""
     point: Point
     offered: tuple[Action, ...] = ()
     """The endpoint faults that the real service could answer it with."""
     attempt: int = 1
     number: int = 0
-    """The number of its call among those of its actor with this operation, from 1."""
+    """The number of its call among those of its actor with this operation, from 1, as in "the third SET"."""
     is_startup: bool = False
     """Whether it was sent before its process was ready."""
     is_handover: bool = False
@@ -80,13 +91,15 @@ class Request:
     call_site: CallSite | None = None
     """Only a runner that can look into the sender sets this."""
     outcome: str = ""
-    """For display. Decisions use `status`."""
+    """For display: "ok", "dropped" or an error code. Decisions use `status`."""
     result: str = ""
+    """One line about the reply."""
     is_empty: bool = False
     """Whether it is a poll that found no work."""
     is_miss: bool = False
     """Whether it found nothing or changed nothing, as far as its protocol shows that."""
     holdings: tuple[str, ...] = ()
+    """What it gave its sender until a timeout, such as "a message of queue jobs"."""
     fault: PlannedFault | None = None
     """The fault that took effect on it."""
 
@@ -100,33 +113,38 @@ class Request:
 
     @property
     def status(self) -> Status:
-        return next((status for status in Status if status.value == self.outcome), Status.ERROR)
+        for status in Status:
+            if status.value == self.outcome:
+                return status
+        return Status.ERROR
 
     @property
     def changes_data(self) -> bool:
-        """Whether such a request may change data."""
+        """Whether such a request may change data. Receiving a message does, because that hides it from others."""
         return self.message.is_write or bool(self.holdings)
 
     @property
     def has_changed_data(self) -> bool:
         """Whether this one did, although its client may not have learned of it."""
-        is_applied = self.status is Status.OK
-        is_applied |= self.status is Status.ERROR and self.fault is not None and self.fault.action.applied
-        return self.changes_data and is_applied and not self.is_miss
+        is_error_after_effect = self.status is Status.ERROR and self.fault is not None and self.fault.action.applied
+        has_run = self.status is Status.OK or is_error_after_effect
+        return self.changes_data and has_run and not self.is_miss
 
     @property
     def is_refused(self) -> bool:
         """Whether the service itself declined a write, as it does for a false condition or a duplicate key."""
-        is_rejected = self.status is Status.ERROR and self.fault is None
-        return self.message.is_write and not self.is_empty and (self.is_miss or is_rejected)
+        if not self.message.is_write or self.is_empty:
+            return False
+        is_error_of_service = self.status is Status.ERROR and self.fault is None
+        return self.is_miss or is_error_of_service
 
     @property
     def is_delivery(self) -> bool:
-        """Whether the server chose what its sender now holds, as it does for the messages of a queue."""
+        """Whether the server chose what its sender now holds, as for a message. A lock is asked for by its key."""
         return bool(self.holdings) and not self.message.keys
 
     @property
-    def connection(self) -> tuple[str, str, int]:
+    def connection(self) -> Connection:
         return self.actor, self.message.client, self.message.pid
 
     @property
@@ -139,26 +157,31 @@ class Request:
         return _parse_rule(self.message.faults[self.offered.index(action)].SerializeToString())
 
     def conflicts_with(self, other: Request) -> bool:
-        """Return whether the order of two requests may matter. Unknown resources or keys overlap with all others."""
+        """Return whether the order of two requests may matter: one of them writes, and they may concern one record."""
         ours, theirs = self.message, other.message
-        if ours.protocol != theirs.protocol or not (ours.is_write or theirs.is_write):
+        only_read = not ours.is_write and not theirs.is_write
+        if only_read or ours.protocol != theirs.protocol:
             return False
         return _may_overlap(ours.resources, theirs.resources) and _may_overlap(ours.keys, theirs.keys)
 
 
 @lru_cache(maxsize=SHAPES_MAX)
 def _parse_rule(encoded: bytes) -> Rule:
-    """Validating a rule is slow, and thousands of requests offer the same ones."""
+    """Return the rule in a message. It is cached because validation is slow, and many requests offer the same rules."""
     return Rule.from_message(FaultRule.FromString(encoded))
 
 
 def _may_overlap(ours: Collection[str], theirs: Collection[str]) -> bool:
-    return not ours or not theirs or not set(ours).isdisjoint(theirs)
+    """Return whether two lists of names may share one. An empty list means that the names are unknown."""
+    is_unknown = not ours or not theirs
+    return is_unknown or not set(ours).isdisjoint(theirs)
 
 
 class IncidentKind(Enum):
     HOLD = auto()
+    """A request of the actor begins to wait, so that others can overtake it."""
     EXPIRY = auto()
+    """The actor loses a lock, a lease or a received message."""
     DEATH = auto()
     RESTART = auto()
 
@@ -186,19 +209,23 @@ class ShapeCalls:
 
 
 class Trace:
-    """What happened in one run. The shapes of the `generic` operations leave out the resource."""
+    """What happened in one run.
+
+    The shapes of the `generic` operations have `ANY_RESOURCE`. `job_queues` are those that earlier runs have shown.
+    """
 
     def __init__(self, generic: Collection[Operation] = (), job_queues: Collection[JobQueue] = ()) -> None:
         self.events: list[Event] = []
         """In the order in which they took effect, without housekeeping and empty polls."""
         self.shapes: dict[Shape, ShapeCalls] = {}
         self.request_count = 0
+        """All requests, including retries, housekeeping and empty polls."""
         self.actors: dict[str, str] = {}
         """The process of each actor that has sent a request."""
         self.concurrent_actors: set[str] = set()
         """The actors with several threads, subprocesses, tasks or requests in flight."""
         self.hits: dict[PlannedFault, Request] = {}
-        """The request on which each fault took effect."""
+        """The faults that took effect, in that order, each with the request that it *hit*."""
         self.reached: set[PlannedFault] = set()
         """The faults whose point came. One that is not in `hits` had no effect, like a stale read of unchanged data."""
         self.retries: dict[PlannedFault, list[Request]] = {}
@@ -215,11 +242,11 @@ class Trace:
         self.longest_pause_s = 0.0
         """The longest time in which the program made no progress, and after which it did."""
         self._generic = generic
-        self._kept_count = 0
-        self._latest_calls: dict[object, Request] = {}  # by actor and by connection
-        self._calls_by_operation: Counter[tuple[str, str, str]] = Counter()
+        self._kept_call_count = 0
+        self._latest_calls: dict[str | Connection, Request] = {}  # by actor, and also by connection
+        self._calls_by_operation: Counter[tuple[str, Operation]] = Counter()  # by actor and operation
         self._events_max = EVENTS_MAX
-        self._skipped: deque[Event] = deque(maxlen=EVENTS_BEFORE_FAULT)
+        self._overflow: deque[Event] = deque(maxlen=EVENTS_BEFORE_FAULT)  # the latest events beyond that limit
 
     @property
     def call_count(self) -> int:
@@ -227,48 +254,54 @@ class Trace:
 
     @property
     def is_concurrent(self) -> bool:
+        """Whether one request of the program could overtake another."""
         return len(self.actors) > 1 or bool(self.concurrent_actors)
 
+    # -- recording -----------------------------------------------------------------------------------------------------
+
     def shape_of(self, process: str, message: TracedRequest) -> Shape:
+        """Return the shape of a request that `process` has sent."""
         if (message.protocol, message.operation) in self._generic:
             resource = ANY_RESOURCE
         else:
-            resource = " ".join(sorted({mask_ids(name) for name in message.resources})[:RESOURCES_PER_SHAPE_MAX])
+            names = sorted({mask_ids(name) for name in message.resources})
+            resource = " ".join(names[:RESOURCES_PER_SHAPE_MAX])
         form = LONG_ID.sub("*", message.shape.removeprefix(message.operation).strip())
         shape = Shape(process, message.protocol, message.operation, resource, form)
         if shape not in self.shapes and len(self.shapes) >= SHAPES_MAX:
             return Shape(process, message.protocol, message.operation)
         return shape
 
-    def count_of(self, shape: Shape) -> int:
-        return self.shapes[shape].count if shape in self.shapes else 0
-
     def next_point(self, shape: Shape) -> Point:
+        """Return the point that the next call of a shape will have."""
         return Point(shape, self.count_of(shape) + 1)
 
     def add_call(self, request: Request) -> None:
-        """Count the first attempt of a call, and give it the next point of its shape."""
+        """Count the first attempt of a call, and set its `point`, `number` and `previous`."""
         request.point = self.next_point(request.point.shape)
         calls = self.shapes.setdefault(request.point.shape, ShapeCalls())
         calls.count += 1
-        self._calls_by_operation[request.actor, request.message.protocol, request.message.operation] += 1
-        request.number = self._calls_by_operation[request.actor, request.message.protocol, request.message.operation]
-        self._note_previous(request)
-        if self._kept_count >= CALLS_MAX and len(calls.kept) > 2:
+        self._calls_by_operation[_actor_and_operation(request)] += 1
+        request.number = self._calls_by_operation[_actor_and_operation(request)]
+        self._link_to_previous_call(request)
+        has_first_two_and_last = len(calls.kept) > 2
+        if self._kept_call_count >= CALLS_MAX and has_first_two_and_last:
             calls.kept[-1] = request
         else:
             calls.kept.append(request)
-            self._kept_count += 1
+            self._kept_call_count += 1
 
-    def _note_previous(self, request: Request) -> None:
-        latest = self._latest_calls.get(
-            request.connection if request.actor in self.concurrent_actors else request.actor
-        )
+    def _link_to_previous_call(self, request: Request) -> None:
+        # The threads of a concurrent actor interleave by chance, but each mostly keeps to one connection.
+        is_concurrent = request.actor in self.concurrent_actors
+        latest = self._latest_calls.get(request.connection if is_concurrent else request.actor)
         if latest is not None:
+            # The number of empty polls varies from run to run, so they are passed over.
             request.previous = latest.previous if latest.is_empty else latest.point.shape
         if len(self._latest_calls) > CALLS_MAX:  # The program opens a connection for each request.
             self._latest_calls.clear()
-        self._latest_calls[request.actor] = self._latest_calls[request.connection] = request
+        self._latest_calls[request.actor] = request
+        self._latest_calls[request.connection] = request
 
     def withdraw_call(self, request: Request) -> None:
         """Stop counting a call that turned out to be an empty poll, unless its shape has had another since."""
@@ -276,27 +309,35 @@ class Trace:
         if calls is not None and calls.kept and calls.kept[-1] is request:
             calls.kept.pop()
             calls.count -= 1
-            self._calls_by_operation[request.actor, request.message.protocol, request.message.operation] -= 1
-            self._kept_count -= 1
+            self._calls_by_operation[_actor_and_operation(request)] -= 1
+            self._kept_call_count -= 1
 
     def add_event(self, event: Event) -> None:
+        """Append an event. In a long run it is kept only if a fault or an incident is near."""
         if isinstance(event, Incident) or event.fault is not None:
-            self.events += self._skipped
-            self._skipped.clear()
+            self.events += self._overflow
+            self._overflow.clear()
             self._events_max = max(self._events_max, len(self.events) + EVENTS_AFTER_FAULT)
         if len(self.events) < self._events_max:
             self.events.append(event)
         else:
-            self._skipped.append(event)
+            self._overflow.append(event)
+
+    # -- queries -------------------------------------------------------------------------------------------------------
+
+    def count_of(self, shape: Shape) -> int:
+        """Return the number of calls of a shape, including those that are not kept."""
+        return self.shapes[shape].count if shape in self.shapes else 0
 
     def request_at(self, point: Point) -> Request | None:
+        """Return the first attempt of the call at a point, or None if it did not come or is not kept."""
         kept = self.shapes[point.shape].kept if point.shape in self.shapes else []
         return next((request for request in kept if request.point == point), None)
 
     @property
     def requests(self) -> list[Request]:
         """The kept requests in the order in which they took effect."""
-        return [event for event in self.events if isinstance(event, Request)]
+        return _requests_among(self.events)
 
     def incidents(self, kind: IncidentKind) -> list[Incident]:
         return [event for event in self.events if isinstance(event, Incident) and event.kind is kind]
@@ -306,20 +347,33 @@ class Trace:
         return [self.hits[fault], *self.retries.get(fault, ())]
 
     def requests_before(self, last: Event) -> list[Request]:
-        """Return the kept requests that took effect before an event."""
-        end = self.events.index(last) if last in self.events else 0
-        return [event for event in self.events[:end] if isinstance(event, Request)]
+        """Return the kept requests that took effect before an event, or none if the event is not kept."""
+        if last not in self.events:
+            return []
+        return _requests_among(self.events[: self.events.index(last)])
 
     def requests_after(self, first: Event) -> list[Request]:
-        """Return the kept requests that took effect after an event."""
-        start = self.events.index(first) + 1 if first in self.events else len(self.events)
-        return [event for event in self.events[start:] if isinstance(event, Request)]
+        """Return the kept requests that took effect after an event, or none if the event is not kept."""
+        if first not in self.events:
+            return []
+        return _requests_among(self.events[self.events.index(first) + 1 :])
 
     def arrival_of(self, request: Request) -> Event:
         """Return the start of a request's hold, or the request itself if it was not held."""
-        return next((hold for hold in self.incidents(IncidentKind.HOLD) if hold.request is request), request)
+        for hold in self.incidents(IncidentKind.HOLD):
+            if hold.request is request:
+                return hold
+        return request
 
     def requests_overtaking(self, held: Request) -> list[Request]:
         """Return the kept requests that took effect while `held` was held."""
         later = self.requests_after(self.arrival_of(held))
         return later[: later.index(held)] if held in later else []
+
+
+def _actor_and_operation(request: Request) -> tuple[str, Operation]:
+    return request.actor, (request.message.protocol, request.message.operation)
+
+
+def _requests_among(events: list[Event]) -> list[Request]:
+    return [event for event in events if isinstance(event, Request)]

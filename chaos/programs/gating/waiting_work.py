@@ -1,4 +1,10 @@
-"""Find the keys which show that unfinished work is not lost, but waits for a lock or a timeout."""
+"""Find the keys which show that unfinished work is not lost, but waits for a lock or a timeout.
+
+The scheduler skips the timeouts that a service enforces. It cannot skip those that the program measures with its own
+clock. If a worker crashes with a Celery task, for example, the task stays in the key `unacked` until another worker
+finds it old enough, by default after an hour. A check at the end of the run sees the work undone, although nothing is
+wrong. Such a key is *awaited*, and lets the judge call the run delayed instead of failed.
+"""
 
 from __future__ import annotations
 
@@ -9,10 +15,15 @@ from tenfold.client.dump import Contract, Record
 
 
 def awaited_keys(data: Collection[Record], trace: Trace) -> set[str]:
-    """Return the keys with parked jobs, and those that the program was polling and that will expire, as a lock does."""
+    """Return the keys among a run's final `data` whose timeout the program was waiting for.
+
+    Those are the keys in which a job queue has parked jobs, and those that the program kept polling and that will
+    expire, as a lock does.
+    """
     expiring = {record.key for record in data if record.contract is Contract.EPHEMERAL}
     return trace.job_queues.parked_jobs(data) | (expiring & trace.polled_keys)
 
 
 def describe_wait(keys: Collection[str]) -> str:
+    """Return a clause for reports about these awaited keys."""
     return f"work is delayed until the timeout of the key {' and the key '.join(sorted(keys))}"

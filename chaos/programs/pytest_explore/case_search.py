@@ -168,7 +168,7 @@ class CaseSearch:
             advice = "look for global state, or for a database connection that is created on import"
             if failure.reason == HANGS:
                 advice = f"reruns are slower, so raise --tenfold-timeout, or {advice}"
-            exploration.obstacle = f"when it is run again without a fault, {describe_failure(failure)}; {advice}"
+            exploration.unknown_reason = f"when it is run again without a fault, {describe_failure(failure)}; {advice}"
         if self._runner.needs_fresh_fixtures:
             exploration.add_note("fixtures", "all its fixtures were set up for each run, since it failed on used ones")
         name = re.sub(r"[^A-Za-z0-9_]+", "-", case.node_id.partition("::")[2])[:NAME_CHARACTERS_MAX].strip("-")
@@ -184,7 +184,7 @@ class CaseSearch:
         status = "no_time" if exploration.cut_short and not coverage.tried else "explored"
         return CaseResult(
             case.node_id,
-            "unrepeatable" if exploration.obstacle else status,
+            "unrepeatable" if exploration.unknown_reason else status,
             planned=coverage.planned,
             tried=coverage.tried,
             gave_up=coverage.totals[Result.GAVE_UP],

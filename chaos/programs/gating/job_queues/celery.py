@@ -1,4 +1,16 @@
-"""Celery on Redis, whose requests come from the transport of its library Kombu."""
+"""Recognise the requests and keys of Celery on Redis. They come from Kombu's `kombu/transport/redis.py`.
+
+A queue is a Redis list, and a task goes through these requests:
+
+    producer  LPUSH celery <task>
+    worker    BRPOP celery ...                               takes the task; nothing else has a copy now
+    worker    MULTI; ZADD unacked_index; HSET unacked; EXEC  records it, with the time
+    worker    MULTI; ZREM unacked_index; HDEL unacked; EXEC  acknowledges it
+
+The second and third are the *handover*: a worker that fails between them loses the task. A task that stays in `unacked`
+is *parked*, since a worker puts it back into its queue after the visibility timeout. Exchanges, remote control and
+events are *housekeeping*. `interface.py` says what the explorer does with each of these.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +25,7 @@ BINDING = "_kombu.binding."
 """Kombu keeps the queues of an exchange in a set with this prefix, and uses it before it sends or takes any task."""
 BINDING_COMMANDS = ("SADD", "SMEMBERS")
 OWN_KEY = re.compile(r"_kombu\.binding[._]|unacked_(mutex|index)$|(.*[./])?(celery[.-]pidbox|celeryev)")
+"""Bindings, the lock and the index for restoring tasks, the mailbox for remote control, and the events."""
 RESULT_KEY = "celery-task-meta-"
 PRIORITY_SUFFIX = "??3"
 """Each queue has lists for four priorities. The separator is two control characters, which the trace prints as `?`."""
@@ -20,6 +33,8 @@ PRIORITY_SUFFIX = "??3"
 
 @dataclass(frozen=True)
 class Celery:
+    """Implements `JobQueue`."""
+
     name: ClassVar[str] = "Celery"
     handover_note: ClassVar[str] = (
         "Celery on Redis loses a task if a worker fails between taking it (BRPOP) and recording it in `unacked`, "
@@ -31,24 +46,28 @@ class Celery:
 
     @classmethod
     def from_request(cls, message: TracedRequest) -> Self | None:
-        if any(command in message.shape or command == message.operation for command in BINDING_COMMANDS):
-            for key in message.resources:
-                if BINDING in key:
-                    return cls(key.partition(BINDING)[0])
+        # The shape of a transaction lists its commands.
+        uses_set = any(command in message.shape or command == message.operation for command in BINDING_COMMANDS)
+        for key in message.resources:
+            if uses_set and BINDING in key:
+                return cls(prefix=key.partition(BINDING)[0])
         return None
 
     def is_housekeeping(self, message: TracedRequest) -> bool:
-        if message.shape.endswith("LLEN") and _names_priority_lists(message):  # This is how it declares a queue.
-            return True
-        return bool(message.resources) and all(map(self._is_own_key, message.resources))
+        declares_queue = message.shape.endswith("LLEN") and _names_priority_lists(message)
+        has_only_own_keys = bool(message.resources) and all(map(self._is_own_key, message.resources))
+        return declares_queue or has_only_own_keys
 
     def is_handover(self, message: TracedRequest) -> bool:
-        if message.operation == "BRPOP":
-            return _names_priority_lists(message)
-        return message.shape.endswith("ZADD; HSET") and f"{self.prefix}unacked_index" in message.resources
+        takes_task = message.operation == "BRPOP" and _names_priority_lists(message)
+        records_task = message.shape.endswith("ZADD; HSET") and f"{self.prefix}unacked_index" in message.resources
+        return takes_task or records_task
 
     def count_dropped_jobs(self, handovers: Iterable[TracedRequest]) -> int:
-        return max(0, sum(1 if message.operation == "BRPOP" else -1 for message in handovers))
+        operations = [message.operation for message in handovers]
+        taken = operations.count("BRPOP")
+        recorded = len(operations) - taken
+        return max(0, taken - recorded)
 
     def owns(self, key: str) -> bool:
         return key == f"{self.prefix}unacked" or key.startswith(RESULT_KEY) or self._is_own_key(key)
@@ -63,4 +82,5 @@ class Celery:
 
 
 def _names_priority_lists(message: TracedRequest) -> bool:
+    """Return whether a request names a queue together with its list for another priority, as only Kombu does."""
     return any(key + PRIORITY_SUFFIX in message.resources for key in message.resources)

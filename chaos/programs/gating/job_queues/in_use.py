@@ -1,4 +1,10 @@
-"""Recognise the job queues of a program by their requests. Until then, none of their rules applies."""
+"""Recognise which job queues a program uses, and apply the rules of those alone.
+
+The rules of a library excuse things: a key of Celery's may differ between runs, and Celery's housekeeping gets no
+faults. A program without Celery that happens to have a key named `unacked` must not get these excuses. A library
+therefore counts only after the trace has shown a request that nothing but its own protocol explains.
+`interface.py` defines housekeeping, handover and parked jobs.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +23,18 @@ class JobQueues:
     """The libraries whose own protocol has been seen, starting with those that are `known` from earlier runs."""
 
     def __init__(self, known: Iterable[JobQueue] = ()) -> None:
-        self._queues = dict.fromkeys(known)
+        self._queues = dict.fromkeys(known)  # an ordered set
 
     def __iter__(self) -> Iterator[JobQueue]:
         return iter(self._queues)
 
     def observe(self, message: TracedRequest) -> None:
-        if message.protocol == PROTOCOL:
-            recognised = (library.from_request(message) for library in LIBRARIES)
-            self._queues.update(dict.fromkeys(filter(None, recognised)))
+        """Add each library that this request gives away."""
+        if message.protocol != PROTOCOL:
+            return
+        for library in LIBRARIES:
+            if queue := library.from_request(message):
+                self._queues[queue] = None
 
     def is_housekeeping(self, message: TracedRequest) -> bool:
         return message.protocol == PROTOCOL and any(queue.is_housekeeping(message) for queue in self)
@@ -34,6 +43,7 @@ class JobQueues:
         return message.protocol == PROTOCOL and any(queue.is_handover(message) for queue in self)
 
     def owner_of(self, record: Record) -> JobQueue | None:
+        """Return the library that keeps its own state in a record, or None if it is the application's."""
         return next((queue for queue in self if record.service == PROTOCOL and queue.owns(record.key)), None)
 
     def parked_jobs(self, data: Iterable[Record]) -> set[str]:

@@ -1,4 +1,16 @@
-"""The questions that the explorer asks about a job queue, once the trace has shown that the program uses it."""
+"""The questions that the explorer asks about a job queue, such as Celery, once it has seen the program use it.
+
+A job queue keeps its state in the program's Redis, so its requests and keys look like those of the application. Without
+knowing the library, the explorer would blame the application for them, in four ways:
+
+- *Housekeeping*, such as a worker's heartbeat, would get faults, and would keep a run from ever looking finished.
+- The library's own keys differ from run to run, and would be reported as damaged data.
+- A *parked* job, which the library will take up again after a timeout, would be reported as lost.
+- Some libraries lose a job if a worker fails at the *handover*, between taking the job and recording that it has. No
+  application can prevent that.
+
+To add a library, implement `JobQueue` from its source, and list the class in `in_use.LIBRARIES`.
+"""
 
 from __future__ import annotations
 

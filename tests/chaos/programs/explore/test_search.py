@@ -17,7 +17,7 @@ from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.explore.session import parse_shard
 from tenfold.chaos.programs.explore.sources import fingerprint
 from tenfold.chaos.programs.gating.pacing import Shortcut
-from tenfold.chaos.programs.gating.scheduler import FAILED_ATTEMPTS_MAX
+from tenfold.chaos.programs.gating.retries import FAILED_ATTEMPTS_MAX
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
 from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_experiment, read_experiment
 from tenfold.chaos.programs.runtime.selection import parse_selection

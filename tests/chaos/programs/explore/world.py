@@ -15,7 +15,7 @@ from tenfold.chaos.programs.explore.agenda import Scope
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.gating.driver import Driver
-from tenfold.chaos.programs.gating.pacing import PATIENCE_S
+from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S
 from tenfold.chaos.programs.gating.waiting_work import awaited_keys
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
@@ -323,9 +323,9 @@ class World:
                 await asyncio.wait_for(driver.wait_until_quiet(), 60)
             driver.note_end()
             self._verify()
-            if run.violation and self._has_workers() and not self.pacing.is_patient:
+            if run.violation and self._has_workers() and not self.pacing.has_extra_wait:
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(driver.wait_until_quiet(PATIENCE_S), PATIENCE_S)
+                    await asyncio.wait_for(driver.wait_until_quiet(EXTRA_WAIT_S), EXTRA_WAIT_S)
             run.awaited_keys = awaited_keys(run.data or (), run.trace) if run.plan else ()
             is_invariant = run.violation is not None and run.violation.run.name == "invariant"
             run.may_catch_up = bool(run.awaited_keys) and self._has_workers() and not is_invariant
