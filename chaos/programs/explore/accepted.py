@@ -1,4 +1,13 @@
-"""The ids of findings, and the file that lists the accepted ones. Users commit these ids, so they must never change."""
+"""The ids of findings, and the file that lists the accepted ones.
+
+A user who has decided to live with a finding copies its ids into a file and commits it, so that the finding no longer
+fails their CI:
+
+    3f9a0c21be  # The audit log may have a second row.
+
+An id is a hash of where the last fault of a run hit, and of the *family* of that fault. It does not depend on the cause
+or on any sentence, so a better diagnosis keeps it. What is hashed must never change, or committed files stop matching.
+"""
 
 from __future__ import annotations
 
@@ -25,18 +34,27 @@ def finding_id(trace: Trace) -> str:
     fault, request = list(trace.hits.items())[-1]
     shape = fault.point.shape
     site = request.call_site
-    sender = (PurePath(site.path).name, site.function, site.context) if site else (shape.process, shape.resource)
+    sender: tuple[str, ...]
+    if site is not None:  # Under pytest the code is known, while the resource varies from test to test.
+        sender = (PurePath(site.path).name, site.function, site.context)
+    else:
+        sender = (shape.process, shape.resource)
     text = "\n".join((*sender, shape.protocol, shape.operation, shape.form, fault_family(fault)))
     return hashlib.sha256(text.encode()).hexdigest()[:ID_DIGITS]
 
 
 def fault_family(fault: PlannedFault) -> str:
+    """Return one name for the faults that a program cannot tell apart, or that need the same handling."""
     kind = fault.action.kind
-    if kind in HOLDS or kind in CRASHES:
-        return "hold" if kind in HOLDS else "crash"
+    if kind in HOLDS:
+        return "hold"
+    if kind in CRASHES:
+        return "crash"
     if fault.action.hides_success:
         return "unknown outcome"
-    return "failure" if kind in (Kind.ERROR, Kind.THROTTLE, GateFault.LOSE_REQUEST) else kind
+    if kind in (Kind.ERROR, Kind.THROTTLE, GateFault.LOSE_REQUEST):
+        return "failure"
+    return kind
 
 
 def read_accepted(path: Path | None) -> frozenset[str]:
@@ -50,7 +68,7 @@ def read_accepted(path: Path | None) -> frozenset[str]:
         raise invalid(str(path), error.strerror or "cannot be read") from None
     if len(data) > FILE_BYTES_MAX:
         raise invalid(str(path), f"larger than {FILE_BYTES_MAX} bytes, the limit for a list of ids")
-    # Ids are ASCII, so a comment in any other encoding does no harm.
+    # PowerShell redirects output as UTF-16. Ids are ASCII, so a comment in any other encoding does no harm.
     encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
     lines = data.decode(encoding, errors="replace").splitlines()
     ids = set()

@@ -1,27 +1,47 @@
-"""Sequence diagrams of the few requests that matter to a finding. They are CSS grids, so long text wraps."""
+"""Draw a finding as two sequence diagrams: the failed run, and the same part of a clean run.
+
+A trace has thousands of events, so a diagram keeps only the steps of the cause, the requests around each fault, and
+what other clients did to the same data. A row that says "12 other requests" stands for each gap.
+
+A diagram is a CSS grid instead of an SVG, so that long text wraps. It has a vertical *lifeline* for each actor and each
+service, and a row for each request, with an arrow to the service and one back:
+
+    worker.1              redis              worker.2
+       |---- GET stock ---->|                   |
+       |<------- 5 ---------|                   |
+       |                    |<--- SET stock 4 --|
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_count, shorten
 from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.sentences import fault_clause
+from tenfold.chaos.programs.explore.sentences import describe_result, fault_clause
 from tenfold.chaos.programs.gating.plan import HOLDS, GateFault
 from tenfold.chaos.programs.gating.trace import Event, Incident, Request, Status, Trace
 from tenfold.cluster.faults.kinds import Kind
 
-BEFORE = 2
-AFTER = 3
-OTHERS = 3
+CALLS_BEFORE_FAULT = 2
+CALLS_AFTER_FAULT = 3
+CONFLICTS_MAX = 3
+"""With these limits, a diagram of one fault has about a dozen rows, which fit on a screen."""
 INCIDENTS_MAX = 6
 LABEL_CHARACTERS_MAX = 160
 RESULT_CHARACTERS_MAX = 70
-LOST = (Kind.LOSE_REPLY, GateFault.CRASH_AFTER)
+REPLY_LOSING_FAULTS = (Kind.LOSE_REPLY, GateFault.CRASH_AFTER)
 """The faults whose request runs, and whose reply nobody receives."""
 
 Row = Event | int
 """An event, or the number of events that are left out."""
+
+
+class Lifeline(NamedTuple):
+    name: str
+    is_actor: bool
+    """Whether it sends requests. An actor may have the same name as a service."""
 
 
 def diagrams(finding: Finding) -> Html:
@@ -29,60 +49,93 @@ def diagrams(finding: Finding) -> Html:
     trace, clean = finding.evidence.run.trace, finding.clean.latest
     steps = {step.request: number for number, step in enumerate(finding.diagnosis.steps, 1)}
     failed_rows = _rows(trace, _relevant_events(trace) | steps.keys())
-    counterparts = filter(None, (clean.request_at(fault.point) for fault in finding.plan))
-    clean_rows = _rows(clean, {event for request in counterparts for event in _neighbours(clean, request)})
+    around_faults: set[Event] = set()
+    for fault in finding.plan:
+        if counterpart := clean.request_at(fault.point):
+            around_faults.update(_neighbours(clean, counterpart))
+    clean_rows = _rows(clean, around_faults)
     return element("div.diagrams", _draw("With the fault", failed_rows, steps), _draw("Clean run", clean_rows, {}))
 
 
 def _neighbours(trace: Trace, request: Request) -> list[Request]:
     """Return a request with the calls of its sender just before and after it."""
-    own = [event for event in trace.events if isinstance(event, Request) and event.actor == request.actor]
-    calls = [other for other in own if other.attempt == 1]
+    calls = [other for other in trace.requests if other.actor == request.actor and other.attempt == 1]
     if request not in calls:
         return []
     position = calls.index(request)
-    return calls[max(0, position - BEFORE) : position + 1 + AFTER]
+    return calls[max(0, position - CALLS_BEFORE_FAULT) : position + 1 + CALLS_AFTER_FAULT]
 
 
 def _relevant_events(trace: Trace) -> set[Event]:
     """Return the hit requests with their neighbours and last retries, and what others did to their data."""
-    relevant: set[Event] = set([event for event in trace.events if isinstance(event, Incident)][:INCIDENTS_MAX])
+    incidents = [event for event in trace.events if isinstance(event, Incident)]
+    relevant: set[Event] = set(incidents[:INCIDENTS_MAX])
     for fault, hit in trace.hits.items():
-        relevant.update(_neighbours(trace, hit), trace.retries.get(fault, [])[-1:])
+        last_retry = trace.retries.get(fault, [])[-1:]
+        relevant.update(_neighbours(trace, hit), last_retry)
         if fault.action.kind in HOLDS:
-            others = trace.requests_overtaking(hit)
-            earlier = trace.events[: trace.events.index(others[0])] if others else []
-            own = [event for event in earlier if isinstance(event, Request) and event.actor == hit.actor]
-            relevant.update(own[-BEFORE:], [request for request in own if request.holdings][-1:])
-            relevant.update([request for request in others if request.holdings][:1])
+            requests_of_others = trace.requests_overtaking(hit)
+            relevant.update(_start_of_hold(trace, hit, requests_of_others))
         else:
-            others = [request for request in trace.requests_after(hit) if request.actor != hit.actor]
-        conflicting = list(filter(hit.conflicts_with, others))
-        relevant.update(conflicting[:OTHERS], [request for request in conflicting if request.message.is_write][:1])
-        if conflicting:  # What that client did next usually depends on what it saw.
-            later = [request for request in others if request.actor == conflicting[0].actor]
-            relevant.update(later[later.index(conflicting[0]) :][:AFTER])
+            requests_of_others = [request for request in trace.requests_after(hit) if request.actor != hit.actor]
+        relevant.update(_conflicts(hit, requests_of_others))
     return relevant
 
 
+def _start_of_hold(trace: Trace, held: Request, overtaking: Sequence[Request]) -> list[Request]:
+    """Return the sender's last requests before it was overtaken, its last lock, and the first lock of the others."""
+    if not overtaking:
+        return []
+    own = [request for request in trace.requests_before(overtaking[0]) if request.actor == held.actor]
+    own_acquisitions = [request for request in own if request.holdings]
+    other_acquisitions = [request for request in overtaking if request.holdings]
+    return [*own[-CALLS_BEFORE_FAULT:], *own_acquisitions[-1:], *other_acquisitions[:1]]
+
+
+def _conflicts(hit: Request, requests_of_others: Sequence[Request]) -> list[Request]:
+    """Return the first requests of other clients that concern the data of `hit`, including the first such write."""
+    conflicts = list(filter(hit.conflicts_with, requests_of_others))
+    if not conflicts:
+        return []
+    writes = [request for request in conflicts if request.message.is_write]
+    # What the first of those clients did next usually depends on what it saw.
+    of_rival = [request for request in requests_of_others if request.actor == conflicts[0].actor]
+    next_of_rival = of_rival[of_rival.index(conflicts[0]) :][:CALLS_AFTER_FAULT]
+    return [*conflicts[:CONFLICTS_MAX], *writes[:1], *next_of_rival]
+
+
 def _rows(trace: Trace, relevant: set[Event]) -> list[Row]:
+    """Return the relevant events in order, with the length of each gap before one."""
     rows: list[Row] = []
     omitted = 0
     for event in trace.events:
         if event not in relevant:
             omitted += 1
             continue
-        rows += [omitted, event] if omitted else [event]
+        if omitted:
+            rows.append(omitted)
+        rows.append(event)
         omitted = 0
     return rows
 
 
-def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html:
-    """Draw one diagram. A lifeline is a name and whether it is an actor's, and lies between two columns of the grid."""
+def _lifelines(rows: Sequence[Row]) -> list[Lifeline]:
+    """Return the lifelines from left to right. The services stand between the actors, so that arrows seldom cross."""
     events = [row for row in rows if not isinstance(row, int)]
-    first, *others = list(dict.fromkeys(event.actor for event in events)) or [""]
-    services = dict.fromkeys(event.message.protocol for event in events if isinstance(event, Request))
-    lifelines = [(first, True), *((service, False) for service in services), *((actor, True) for actor in others)]
+    actors = dict.fromkeys(Lifeline(event.actor, is_actor=True) for event in events)
+    requests = [event for event in events if isinstance(event, Request)]
+    services = dict.fromkeys(Lifeline(request.message.protocol, is_actor=False) for request in requests)
+    first_actor, *other_actors = actors or [Lifeline("", is_actor=True)]
+    return [first_actor, *services, *other_actors]
+
+
+def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html:
+    """Draw one diagram. `steps` has the number of each request that is a step of the cause.
+
+    The grid has two columns between neighbouring lifelines, so these lie on its even lines. Its first row has the
+    names. A `grid-area` is "top / left / bottom / right".
+    """
+    lifelines = _lifelines(rows)
     line_of = {lifeline: 2 * number for number, lifeline in enumerate(lifelines, 1)}
     cells = []
     for (name, is_actor), line in line_of.items():
@@ -96,8 +149,9 @@ def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html
         elif isinstance(row, Incident):
             cells.append(element("p.incident", f"{row.actor} {row.text}", style=whole_row))
         else:
-            lines = line_of[row.actor, True], line_of[row.message.protocol, False]
-            cells.append(_exchange(row, number, *lines, steps.get(row)))
+            sender_line = line_of[Lifeline(row.actor, is_actor=True)]
+            service_line = line_of[Lifeline(row.message.protocol, is_actor=False)]
+            cells.append(_exchange(row, number, sender_line, service_line, steps.get(row)))
     columns = f"grid-template-columns: 40px repeat({max(1, 2 * len(lifelines) - 2)}, minmax(0, 1fr)) 40px"
     return element("figure", element("figcaption", title), element("div.sequence", cells, style=columns))
 
@@ -111,9 +165,10 @@ def _exchange(request: Request, row: int, sender_line: int, service_line: int, s
         " ",
         shorten(request.text, LABEL_CHARACTERS_MAX),
     ]
-    result = request.result or "ok" if request.status is Status.OK else f"{request.outcome} {request.result}"
+    result = describe_result(request)
     fault = element("mark", fault_clause(request.fault, request)) if request.fault else None
-    is_lost = request.status is Status.DROPPED or (request.fault is not None and request.fault.action.kind in LOST)
+    has_lost_reply = request.fault is not None and request.fault.action.kind in REPLY_LOSING_FAULTS
+    is_lost = request.status is Status.DROPPED or has_lost_reply
     left, right = sorted((sender_line, service_line))
     outward, back = ("right", "left") if sender_line < service_line else ("left", "right")
     return element(

@@ -1,4 +1,19 @@
-"""A finding: the failed runs that show one defect, and what to say about it."""
+"""A finding: one defect of a program, with the run that shows it and the sentences that reports print about it.
+
+The search often reaches one defect with several plans. The first of them gives the finding its `evidence`, which is a
+failed run, and `grouping.py` adds the others as `variants`. A finding decides nothing: `judge.py` has already given the
+verdict, and `diagnosis.py` names the cause.
+
+For a counter that is incremented again after a lost reply, the parts read:
+
+    headline  Non-idempotent retry in the command: redis:db0/visits is "2" instead of "1".
+    story     The command sends INCRBY visits, but its reply is lost.
+              The command sends INCRBY visits again, so it takes effect twice.
+    trigger   the first INCRBY of the command (redis: visits 1) is applied twice when its reply is lost
+    remedy    A failed call may have taken effect. Choose an idempotency key before the first attempt, ...
+
+The `harm` is the part of the headline after the colon, and the `summary` is the trigger followed by the harm.
+"""
 
 from __future__ import annotations
 
@@ -6,26 +21,24 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.accepted import finding_id
 from tenfold.chaos.programs.explore.causes import Cause
-from tenfold.chaos.programs.explore.comparison import Change, Difference
+from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis, diagnose
 from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.grouping import is_same_defect
 from tenfold.chaos.programs.explore.judge import Assessment
 from tenfold.chaos.programs.explore.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.sentences import (
     as_sentence,
     describe_actor,
-    describe_call,
-    describe_condition,
     describe_failure,
+    describe_sender,
 )
-from tenfold.chaos.programs.gating.ids_and_times import mask_ids
-from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, GateFault, Plan, PlannedFault, Shape
-from tenfold.chaos.programs.gating.trace import Request, Trace
+from tenfold.chaos.programs.explore.trigger import describe_trigger
+from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, Plan
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.cluster.faults.kinds import Kind
 
@@ -55,6 +68,7 @@ class Finding:
     variants: list[Plan] = field(default_factory=list)
     """Other plans that failed for the same cause."""
     variant_ids: set[str] = field(default_factory=set)
+    """The ids of those plans. See `accepted.py`."""
 
     @property
     def is_intermittent(self) -> bool:
@@ -73,6 +87,7 @@ class Finding:
 
     @cached_property
     def plan(self) -> Plan:
+        """The faults that a replay needs, including the order of a race."""
         return plan_to_repeat(self.evidence.run.trace)
 
     @cached_property
@@ -97,10 +112,11 @@ class Finding:
     @property
     def harm(self) -> str:
         """A clause that says what is wrong in the end."""
-        if self.diagnosis.harm:
-            failure = self.evidence.run.failure
-            return ", and ".join([self.diagnosis.harm, *([describe_failure(failure)] if failure else [])])
-        return describe_damage(replace(self.evidence, damage=self.damage))
+        if not self.diagnosis.harm:
+            return describe_damage(replace(self.evidence, damage=self.damage))
+        if failure := self.evidence.run.failure:
+            return f"{self.diagnosis.harm}, and {describe_failure(failure)}"
+        return self.diagnosis.harm
 
     @property
     def headline(self) -> str:
@@ -113,12 +129,7 @@ class Finding:
     @property
     def trigger(self) -> str:
         """A clause that names the process, the request and the fault."""
-        trace = self.evidence.run.trace
-        *earlier, last = trace.hits
-        disturbed = (
-            f"{describe_call(trace.hits[fault])} is disturbed ({describe_condition(fault, trace)})" for fault in earlier
-        )
-        return ", and then ".join([*disturbed, self._describe_fault(last, trace)])
+        return describe_trigger(self.evidence, self.clean, self.cause)
 
     @property
     def summary(self) -> str:
@@ -130,16 +141,11 @@ class Finding:
         trace = self.evidence.run.trace
         held = trace.hits[self.plan[-1]]
         overtaking = trace.requests_overtaking(held)
-
-        def subject(request: Request) -> str:
-            if site := request.call_site:
-                return f"{'another' if request in overtaking else 'the'} client at {site.path}:{site.line}"
-            is_other_task = request in overtaking and request.actor == held.actor
-            return (
-                f"another task of {describe_actor(request.actor)}" if is_other_task else describe_actor(request.actor)
-            )
-
-        return [as_sentence(f"{subject(step.request)} {step.clause}") for step in self.diagnosis.steps]
+        sentences = []
+        for step in self.diagnosis.steps:
+            sender = describe_sender(step.request, overtaken=held if step.request in overtaking else None)
+            sentences.append(as_sentence(f"{sender} {step.clause}"))
+        return sentences
 
     @property
     def reservations(self) -> list[str]:
@@ -173,73 +179,12 @@ class Finding:
         return request.rule_for(fault.action).remedy if is_single_answer else Cause.IGNORED_ERROR.remedy
 
     def has_same_cause(self, other: Assessment) -> bool:
-        """Return whether another failed run shows the same defect.
-
-        It does if the same write has the same known bug, or if the same data is damaged in the same way, unless two
-        different writes were each applied twice. At one request, it also does if the fault has the same consequence.
-        """
-        if self.doubt and not other.doubt:
-            return False
-        diagnosis = diagnose(other, self.clean)
-        is_same_write = diagnosis.culprit.point.shape == self.diagnosis.culprit.point.shape
-        if diagnosis.cause is self.cause and self.cause is not Cause.UNKNOWN and is_same_write:
-            return True
-        ours, theirs = _symptoms_of(self.evidence), _symptoms_of(other)
-        if ours.shape == theirs.shape:
-            return ours.mechanism == theirs.mechanism or bool(ours.symptoms & theirs.symptoms)
-        mechanisms = [ours.mechanism, theirs.mechanism]
-        if mechanisms.count("repeated") == 2 or mechanisms.count("held") == 1:
-            return False
-        return ours.symptoms <= theirs.symptoms or theirs.symptoms <= ours.symptoms
-
-    def _describe_fault(self, fault: PlannedFault, trace: Trace) -> str:
-        request = trace.hits[fault]
-        call = describe_call(request)
-        if fault.action.kind in CRASHES:
-            side = fault.action.kind.removeprefix("crash-")
-            following = self.clean.next_write(request) if fault.action.kind == GateFault.CRASH_AFTER else None
-            gap = f" and before its {following.message.operation}" if following else ""
-            return f"a crash just {side} {call}{gap} is not recovered from"
-        if fault.action.kind in HOLDS:
-            is_expired = fault.action.kind == GateFault.STALL or self.cause is Cause.LOCK_OUTLIVED
-            return _describe_hold(request, trace) + (", after its sender's lease has expired" if is_expired else "")
-        condition = describe_condition(fault, trace)
-        # All commits look alike, so what seems to be a retry may belong to the next transaction.
-        may_be_next_commit = vocabulary.is_commit(request) and any(
-            entry.change is Change.MISSING for entry in self.damage
-        )
-        if evidence.is_applied_twice(fault, trace) and not may_be_next_commit:
-            return f"{call} is applied twice when {condition}"
-        if evidence.has_died(request.actor, trace) and self.evidence.run.failure is not self.evidence.run.gave_up:
-            return f"{call} ends its process halfway when {condition}"
-        if self.cause is Cause.RETRY_REFUSED:
-            return f"the retry of {call} runs into its own first attempt when {condition}"
-        return f"{call} is mishandled when {condition}"
-
-
-class _Symptoms(NamedTuple):
-    shape: Shape
-    mechanism: str
-    symptoms: frozenset[str]
-
-
-def _symptoms_of(assessment: Assessment) -> _Symptoms:
-    trace = assessment.run.trace
-    fault = list(trace.hits)[-1]
-    if fault.action.kind in HOLDS:
-        mechanism = "held"
-    elif evidence.is_applied_twice(fault, trace):
-        mechanism = "repeated"
-    else:
-        mechanism = "interrupted" if evidence.has_died(trace.hits[fault].actor, trace) else fault.action.kind
-    symptoms = {f"{difference.change} {difference.place}" for difference in assessment.damage}
-    if not symptoms and (failure := assessment.run.failure):
-        is_open_failure = failure is assessment.run.gave_up
-        symptoms = {str(fault.point.shape) if is_open_failure else mask_ids(describe_failure(failure))}
-    return _Symptoms(fault.point.shape, mechanism, frozenset(symptoms))
+        """Return whether another failed run shows the same defect."""
+        return is_same_defect(self.evidence, other, self.clean)
 
 
 def describe_damage(assessment: Assessment) -> str:
+    """Return a clause with the first differences of a run, the command that failed, and what was still awaited."""
     clauses = [difference.text for difference in assessment.damage[:DIFFERENCES_IN_SUMMARY]]
     if len(assessment.damage) > DIFFERENCES_IN_SUMMARY:
         clauses[-1] += f" (and {len(assessment.damage) - DIFFERENCES_IN_SUMMARY:,} more)"
@@ -248,12 +193,3 @@ def describe_damage(assessment: Assessment) -> str:
     if assessment.run.awaited_keys:
         clauses.append(describe_wait(assessment.run.awaited_keys))
     return ", and ".join(clauses)
-
-
-def _describe_hold(held: Request, trace: Trace) -> str:
-    rivals = filter(held.conflicts_with, trace.requests_overtaking(held))
-    rival = min(rivals, key=lambda rival: (not rival.message.resources, not rival.message.is_write), default=None)
-    if rival is None:
-        return f"{describe_call(held)} arrives late"
-    sender = "another connection" if rival.actor == held.actor else describe_actor(rival.actor)
-    return f"{describe_call(held)} is overtaken by the {rival.message.operation} of {sender}"

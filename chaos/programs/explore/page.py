@@ -1,4 +1,13 @@
-"""The HTML report of an exploration: each finding with its diagrams, and a map of what was and was not tried."""
+"""The HTML report of an exploration, from top to bottom:
+
+1. The verdict, with the first finding as its lead sentence.
+2. Each finding: its steps, its remedy, two sequence diagrams, the data that differs and the command that replays it.
+3. The coverage table, with a row for each shape of request and a column for each kind of fault.
+4. What was excused, and where the program gave up.
+
+All text of the user's program goes through `element`, which escapes it. The limits below keep the page small for a
+search of any size.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +41,8 @@ ROWS_MAX = 200
 DIFFERENCES_MAX = 10
 OUTPUT_CHARACTERS_MAX = 4000
 TEXT_CHARACTERS_MAX = 600
+NEUTRAL_TONE = "0"
+"""The first colour of the palette for charts, which means neither good nor bad."""
 
 
 class Replay(NamedTuple):
@@ -42,15 +53,18 @@ class Replay(NamedTuple):
 
 
 def write_page(path: Path, name: str, exploration: Exploration, replays: Sequence[Replay]) -> None:
-    findings = enumerate(zip(exploration.findings, replays, strict=True), 1)
-    failed = exploration.failed_clean_run
-    sections: list[Content] = [
-        [finding_section(f"Finding {number}", finding, replay) for number, (finding, replay) in findings],
-        section("The run without faults", "", _outputs(failed)) if failed else None,
-        coverage_section("What was tried", exploration) if exploration.clean else None,
-        _excused_section(exploration) if exploration.excused else None,
-        _gave_up_section(exploration) if exploration.gave_up else None,
-    ]
+    """Write the report on the program `name`. `replays` has an entry for each finding."""
+    sections: list[Content] = []
+    for number, (finding, replay) in enumerate(zip(exploration.findings, replays, strict=True), 1):
+        sections.append(finding_section(f"Finding {number}", finding, replay))
+    if exploration.failed_clean_run:
+        sections.append(section("The run without faults", "", _outputs(exploration.failed_clean_run)))
+    if exploration.clean:
+        sections.append(coverage_section("What was tried", exploration))
+    if exploration.excused:
+        sections.append(_excused_section(exploration))
+    if exploration.gave_up:
+        sections.append(_gave_up_section(exploration))
     Page(exploration.elapsed_s, []).write(path, _heading(name, exploration), sections)
 
 
@@ -66,8 +80,9 @@ def _heading(name: str, exploration: Exploration) -> Heading:
     ]
     is_incomplete = bool(exploration.shortfall) and not exploration.findings
     # A page with findings leads with what happened, and says afterwards how much was tried.
-    lead, *others = [*(finding.headline for finding in exploration.findings[:1]), exploration.reason]
-    remarks = filter(None, (*others, exploration.shortfall, *exploration.notes.values()))
+    headlines = [finding.headline for finding in exploration.findings[:1]]
+    lead, *after_lead = [*headlines, exploration.reason]
+    remarks = filter(None, (*after_lead, exploration.shortfall, *exploration.notes.values()))
     return Heading(
         f"Exploration of {name} · {format_duration(exploration.elapsed_s)}",
         "Incomplete" if is_incomplete else exploration.verdict.capitalize(),
@@ -79,6 +94,7 @@ def _heading(name: str, exploration: Exploration) -> Heading:
 
 
 def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
+    """Return all that the page says about one finding."""
     evidence = finding.evidence
     differences = finding.damage
     rows = [
@@ -120,6 +136,7 @@ def _outputs(run: Run) -> list[Html]:
 
 
 def coverage_section(title: str, exploration: Exploration) -> Html:
+    """Return the table of what was tried. A shape that no clean run has was sent only after a fault."""
     cells = exploration.coverage.cells
     counts = {shape: calls.count for run in exploration.clean for shape, calls in run.trace.shapes.items()}
     shapes = [shape for shape in {**counts, **cells} if counts.get(shape) or shape in cells]
@@ -132,7 +149,7 @@ def coverage_section(title: str, exploration: Exploration) -> Html:
         rows.append([shape.process, request, counts.get(shape) or "after a fault", *results])
     legend: Content = [
         "A plan is a fault at one request, or two of them. A cell has the plans that were tried and planned: ",
-        [badge("all tried", "good"), " ", badge("the program gave up", "0"), " "],
+        [badge("all tried", "good"), " ", badge("the program gave up", NEUTRAL_TONE), " "],
         [badge("not all tried", "warning"), " ", badge("finding", "bad")],
         ". An empty cell has no plan. Other inputs, orders and combinations of faults were not tried.",
     ]
@@ -145,6 +162,7 @@ def coverage_section(title: str, exploration: Exploration) -> Html:
 
 
 def _cell(results: Counter[Result]) -> Html | str:
+    """Return "tried/planned" for one shape and one kind of fault, in the colour of its worst result."""
     tried, planned = count_tried(results), count_planned(results)
     if not planned:
         return ""
@@ -152,8 +170,10 @@ def _cell(results: Counter[Result]) -> Html | str:
         tone = "bad"
     elif tried < planned or results[Result.UNCONFIRMED] or results[Result.ACCEPTED]:
         tone = "warning"
+    elif results[Result.GAVE_UP] or results[Result.DELAYED]:
+        tone = NEUTRAL_TONE
     else:
-        tone = "0" if results[Result.GAVE_UP] or results[Result.DELAYED] else "good"
+        tone = "good"
     breakdown = ", ".join(f"{count:,} {result}" for result, count in results.items() if count)
     return element("span", badge(f"{tried:,}/{planned:,}", tone), title=breakdown)
 

@@ -1,4 +1,18 @@
-"""Present an exploration: its progress, a summary for the terminal, JSON, and the files of its directory."""
+"""Present an exploration: its progress while it runs, and afterwards a summary for the terminal, JSON and a page.
+
+`ProgressLine` writes to stderr, so that stdout has only the result. `Report` decides nothing: the verdict is that of
+the `Exploration`, and the sentences are those of each `Finding`. On the terminal, a finding looks like this:
+
+    finding 1: Non-idempotent retry in the command: redis:db0/visits is "2" instead of "1".
+      1. The command sends INCRBY visits, but its reply is lost.
+      2. The command sends INCRBY visits again, so it takes effect twice.
+      fault:  The first INCRBY of the command (redis: visits 1) is applied twice when its reply is lost.
+      remedy: A failed call may have taken effect. Choose an idempotency key before the first attempt, ...
+      replay: ...
+      ids:    ...
+
+Users' scripts read the JSON, so a field may be added but never renamed or removed.
+"""
 
 from __future__ import annotations
 
@@ -40,25 +54,21 @@ class ProgressLine:
     def __init__(self) -> None:
         self._logged_s = 0.0
         self._logged_findings = 0
-        self._unlogged = ""
+        self._unlogged = ""  # the latest count, if it came too soon after the previous line of the log
 
     def update(self, exploration: Exploration) -> None:
-        coverage = exploration.coverage
-        if coverage.planned:
-            text = (
-                f"{coverage.tried:,} of {format_count(coverage.planned, 'plan')} tried in {exploration.elapsed_s:.0f} s"
-            )
-            text += f", {format_count(len(exploration.findings), 'finding')}"
-        else:
-            text = f"{format_count(exploration.runs, 'run')} without faults done in {exploration.elapsed_s:.0f} s"
+        """Show the state after a run. A log gets a line at once for a new finding, and otherwise once an interval."""
+        text = _describe_progress(exploration)
+        is_due = time.monotonic() > self._logged_s + LOG_INTERVAL_S
+        has_new_finding = len(exploration.findings) > self._logged_findings
         if sys.stderr.isatty():
             print(CLEAR_LINE + text, end=" ", file=sys.stderr, flush=True)
-        elif time.monotonic() > self._logged_s + LOG_INTERVAL_S or len(exploration.findings) > self._logged_findings:
+        elif is_due or has_new_finding:
             self._logged_s = time.monotonic()
             self._logged_findings = len(exploration.findings)
             self._unlogged = ""
             note(text)
-        elif coverage.planned and self._logged_s:
+        elif exploration.coverage.planned and self._logged_s:
             self._unlogged = text
 
     def close(self) -> None:
@@ -67,6 +77,14 @@ class ProgressLine:
             print(CLEAR_LINE, end="", file=sys.stderr, flush=True)
         elif self._unlogged:
             note(self._unlogged)
+
+
+def _describe_progress(exploration: Exploration) -> str:
+    coverage, elapsed = exploration.coverage, f"{exploration.elapsed_s:.0f} s"
+    if not coverage.planned:
+        return f"{format_count(exploration.runs, 'run')} without faults done in {elapsed}"
+    findings = format_count(len(exploration.findings), "finding")
+    return f"{coverage.tried:,} of {format_count(coverage.planned, 'plan')} tried in {elapsed}, {findings}"
 
 
 @dataclass(frozen=True)
@@ -143,6 +161,7 @@ class Report:
             output = failure.run.output.splitlines()[-TERMINAL_OUTPUT_LINES_MAX:] or ["(nothing)"]
             lines += [f"last output of {failure.run.name}:", *(f"  {printable(line)}" for line in output)]
         lines += [f"verdict: {exploration.verdict}: {exploration.reason}", f"report:  {self.directory / HTML_REPORT}"]
+        # The lines quote the data of the program, which must not move the cursor or forge a line of the report.
         return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
 
     def _excuse_lines(self) -> list[str]:

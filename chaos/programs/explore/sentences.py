@@ -1,4 +1,12 @@
-"""Put plans, requests and failures into words."""
+"""Put plans, requests and failures into words, so that the terminal, the JSON and the page use the same ones.
+
+Most functions return a *clause*, which has no capital letter and no full stop, so that callers can join several.
+`as_sentence` finishes one. One request can be named at three levels of detail:
+
+    describe_shape    INCRBY visits:*                                        all requests like it, in any run
+    describe_request  INCRBY visits:17                                       its operation and its data
+    describe_call     the second INCRBY of the command (redis: visits:17 1)  which one it is, with its values
+"""
 
 from __future__ import annotations
 
@@ -14,6 +22,7 @@ MESSAGE_CHARACTERS_MAX = 200
 
 
 def as_sentence(clause: str) -> str:
+    """Return a clause with a capital letter and one full stop."""
     return f"{clause[0].upper()}{clause[1:].rstrip('.')}."
 
 
@@ -37,7 +46,17 @@ def describe_plan(plan: Plan) -> str:
 
 
 def describe_actor(name: str) -> str:
+    """Return "the command" or "the test", or else the name that the user gave a process, such as "worker.2"."""
     return f"the {name}" if name in ("command", "test") else name
+
+
+def describe_sender(request: Request, *, overtaken: Request | None = None) -> str:
+    """Return who sent a request. If it overtook a held one, the words tell its sender from that of `overtaken`."""
+    if site := request.call_site:
+        return f"{'another' if overtaken else 'the'} client at {site.path}:{site.line}"
+    if overtaken is not None and overtaken.actor == request.actor:
+        return f"another task of {describe_actor(request.actor)}"
+    return describe_actor(request.actor)
 
 
 def describe_request(request: Request) -> str:
@@ -60,9 +79,18 @@ def describe_call(request: Request) -> str:
     return f"{name} {sender} ({details})"
 
 
+def describe_result(request: Request) -> str:
+    """Return what the service answered, such as "UPDATE 1" or "40P01 deadlock detected"."""
+    if request.status is Status.OK:
+        return request.result or "ok"
+    return f"{request.outcome} {request.result}"
+
+
 def fault_clause(fault: PlannedFault, request: Request) -> str:
     """Return what a fault did to a request, as a clause that can follow "when"."""
-    if fault.action.kind == GateFault.LOSE_REQUEST or (request.attempt > 1 and request.status is Status.DROPPED):
+    # When all retries of a lost reply are to fail, the later attempts are dropped, so that they have no effect.
+    is_dropped_retry = request.attempt > 1 and request.status is Status.DROPPED
+    if fault.action.kind == GateFault.LOSE_REQUEST or is_dropped_retry:
         return "its connection breaks before it runs"
     if fault.action in request.offered:
         return request.rule_for(fault.action).clause
@@ -72,6 +100,6 @@ def fault_clause(fault: PlannedFault, request: Request) -> str:
 
 
 def describe_condition(fault: PlannedFault, trace: Trace) -> str:
-    """Like `fault_clause`, but for the whole call."""
+    """Like `fault_clause`, but for the whole call, including its retries."""
     clause = fault_clause(fault, trace.hits[fault])
     return f"{clause} and its retries fail too" if fault.fails_retries and fault in trace.retries else clause
