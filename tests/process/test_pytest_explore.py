@@ -114,6 +114,7 @@ def test_tests_run_once_after_the_budget_and_no_plan_is_no_success(project):
     output = project.run(*EXPLORE, "-k", "TestCount", "--tenfold-budget=1ms")
     assert results(output)["exactly"]["runs"] == 1
     assert project.exit_code == 2 and "2 passed" in output and "the budget ended first" in output, output
+    assert output.partition("2 passed")[2].splitlines()[1].startswith("incomplete: "), output
 
 
 @pytest.mark.long

@@ -22,7 +22,7 @@ from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.sentences import describe_failure, describe_plan
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.trace import Request
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, Layer, Origin
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
 from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS, JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.replay_file import write_replay
@@ -152,13 +152,17 @@ class CaseSearch:
             calls = {self._keys_of(candidate).call for candidate in left}
             planned = len(calls if self.case.is_marked else calls - counted)
             counted |= calls
-            result = CaseResult(test, "no_time" if left else "shared", planned=planned, complete=not left)
+            result = CaseResult(
+                test, CaseStatus.NO_TIME if left else CaseStatus.SHARED, planned=planned, complete=not left
+            )
         else:
             for candidate in filter(self._is_covered, self._search.candidates()):
                 self._search.skip(candidate)
             if self.exploration.clean:
                 self._search.finish()
             result = self._report()
+        if result.status is not CaseStatus.UNREPEATABLE:  # More time would not help such a test.
+            result.first_round_complete = all(candidate.round is not Round.FIRST for candidate in left)
         result.runs, result.sites, result.hides_commits = self._runner.run_count, self.sites, self.hides_commits
         return result
 
@@ -181,10 +185,10 @@ class CaseSearch:
         for finding, entry in zip(exploration.findings, document["findings"], strict=True):
             entry |= {"defect": self.defect_of(finding), "also_in": []}
         coverage = exploration.coverage
-        status = "no_time" if exploration.cut_short and not coverage.tried else "explored"
+        status = CaseStatus.NO_TIME if exploration.cut_short and not coverage.tried else CaseStatus.EXPLORED
         return CaseResult(
             case.node_id,
-            "unrepeatable" if exploration.unknown_reason else status,
+            CaseStatus.UNREPEATABLE if exploration.unknown_reason else status,
             planned=coverage.planned,
             tried=coverage.tried,
             gave_up=coverage.totals[Result.GAVE_UP],

@@ -32,6 +32,10 @@ def explore_suite(
     budget: Annotated[
         str | None, typer.Option(metavar="DURATION", help="Start no further plan after this long. Default: 10m.")
     ] = None,
+    require_complete: Annotated[
+        bool,
+        typer.Option("--require-complete", help="Exit with 2 instead of 0 if the budget ends before the search does."),
+    ] = False,
     aws_fallback: Annotated[
         str | None,
         typer.Option(metavar="URL", help="Forward the AWS services that Tenfold lacks to this local emulator."),
@@ -46,5 +50,7 @@ def explore_suite(
     """
     from tenfold.chaos.programs.pytest_explore.project import run_pytest
 
+    if require_complete:
+        arguments = ["--tenfold-require-complete", *(arguments or ())]
     options = {"setup": setup, "budget": budget, "aws-fallback": aws_fallback}
     return run_pytest(python, {name: value for name, value in options.items() if value is not None}, arguments or [])

@@ -16,7 +16,7 @@ from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, Progress
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Progress
 from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
@@ -50,17 +50,17 @@ class SuiteSearch:
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         self._overhead_s += time.monotonic() - start_s - (first.end_s - first.start_s)
         if not case.is_enabled:
-            return CaseResult(case.node_id, "excluded")
+            return CaseResult(case.node_id, CaseStatus.EXCLUDED)
         if not first.has_passed:
             raised = first.recording.ending.raised
             return CaseResult(
-                case.node_id, "not_passed", shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
+                case.node_id, CaseStatus.NOT_PASSED, shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
             )
         if not first.run.trace.shapes:
-            return CaseResult(case.node_id, "no_requests")
+            return CaseResult(case.node_id, CaseStatus.NO_REQUESTS)
         search = CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)))
         if not search.sites:
-            return CaseResult(case.node_id, "spared", hides_commits=search.hides_commits)
+            return CaseResult(case.node_id, CaseStatus.SPARED, hides_commits=search.hides_commits)
         self._searches.append(search)
         self._show(f"{format_count(len(self._searches), 'test')} passed so far that will be explored")
         return None
@@ -79,9 +79,14 @@ class SuiteSearch:
         ]
         if len(hits) < len(plan):
             reason = f"the plan did not take effect ({describe_plan(plan)}); if the code has changed, explore again"
-            return CaseResult(case.node_id, "unrepeatable", reason, planned=1, notes=notes)
+            return CaseResult(case.node_id, CaseStatus.UNREPEATABLE, reason, planned=1, notes=notes)
         return CaseResult(
-            case.node_id, "explored" if attempt.has_passed else "reproduced", planned=1, tried=1, judged=1, notes=notes
+            case.node_id,
+            CaseStatus.EXPLORED if attempt.has_passed else CaseStatus.REPRODUCED,
+            planned=1,
+            tried=1,
+            judged=1,
+            notes=notes,
         )
 
     async def explore(self, *, has_time: bool) -> list[CaseResult]:

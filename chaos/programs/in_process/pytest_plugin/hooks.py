@@ -30,6 +30,7 @@ from .messages import (
     LAUNCH_VARIABLE,
     Case,
     CaseResult,
+    CaseStatus,
     CheckFaults,
     Cluster,
     Explore,
@@ -172,7 +173,7 @@ class ExploreHooks:
         self.runner.request(Leave(), item.session)
         run = ItemRun(item)
         run.perform(None)
-        self._publish(run, CaseResult(item.nodeid, "excluded"))
+        self._publish(run, CaseResult(item.nodeid, CaseStatus.EXCLUDED))
         return True
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
@@ -180,7 +181,7 @@ class ExploreHooks:
         outcome = yield
         if self.runner.has_open_request:  # An exception, such as Ctrl-C, has ended the session in the middle of a test.
             for test, run in self._waiting.items():
-                self._publish(run, CaseResult(test, "no_time", complete=False))
+                self._publish(run, CaseResult(test, CaseStatus.NO_TIME, complete=False, first_round_complete=False))
         elif self._waiting:
             self._explore(session, has_time=outcome.excinfo is None and not (session.shouldfail or session.shouldstop))
         elif error := release(session, None):
@@ -210,7 +211,7 @@ class ExploreHooks:
             vars(call).pop("wasxfail", None)  # With it, neither the exit code nor JUnit would count the failure.
         session = {"adapters": self._adapters.in_use, "advice": self._adapters.advice()} if self._adapters else {}
         vars(reports[-1])["tenfold_exploration"] = json.dumps({"result": asdict(result), **session})
-        reports[-1].user_properties += [("tenfold_status", result.status), ("tenfold_plans_tried", result.tried)]
+        reports[-1].user_properties += [("tenfold_status", result.status.value), ("tenfold_plans_tried", result.tried)]
         with _as_current_item(item):
             item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
             for report in reports:

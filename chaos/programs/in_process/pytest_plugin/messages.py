@@ -155,13 +155,32 @@ class Cluster:
     notes: list[str]
 
 
+class CaseStatus(str, Enum):
+    """What became of a test. The values appear in report.json and in JUnit's properties."""
+
+    EXPLORED = "explored"
+    REPRODUCED = "reproduced"
+    """It failed under the plan of a replay."""
+    SHARED = "shared"
+    """Other tests have covered all its plans."""
+    SPARED = "spared"
+    """It sent requests, but none of the chosen faults applies to them."""
+    NO_REQUESTS = "no_requests"
+    NOT_PASSED = "not_passed"
+    """Its ordinary run failed or was skipped."""
+    EXCLUDED = "excluded"
+    """A marker leaves it out, or it injects faults itself."""
+    NO_TIME = "no_time"
+    UNREPEATABLE = "unrepeatable"
+    """It failed when it ran again without a fault, or a replay never reached its fault."""
+
+
 @dataclass
 class CaseResult:
     """The result for one test. It travels as JSON in a report of the test, which xdist passes on."""
 
     test: str
-    status: str
-    """One of the `STATUSES` in `summary`."""
+    status: CaseStatus
     reason: str = ""
     runs: int = 1
     planned: int = 0
@@ -169,6 +188,8 @@ class CaseResult:
     gave_up: int = 0
     judged: int = 0
     complete: bool = True
+    first_round_complete: bool = True
+    """False if the budget ended before each fault had been tried at the first call of each kind."""
     findings: list[dict[str, Any]] = field(default_factory=list)
     accepted: dict[str, str] = field(default_factory=dict)
     excused: list[dict[str, Any]] = field(default_factory=list)
@@ -180,6 +201,9 @@ class CaseResult:
     report: str = ""
     failure: str = ""
     """The text with which the test fails."""
+
+    def __post_init__(self) -> None:
+        self.status = CaseStatus(self.status)  # JSON has only its value.
 
 
 # -- pytest's answers --------------------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ PYTEST_MAJOR_MIN = 7
 FLAGS = {
     "explore": "Run each test that uses the cluster again for each fault that could happen at one of its requests.",
     "standard-ports": "Serve the usual ports, such as 6379 and 5432, without a password. Needs --tenfold-explore.",
+    "require-complete": "Exit with 2 instead of 0 if the budget ends before the search does.",
     "strict": "Report a finding also if an injected error reaches the test.",
 }
 OPTIONS = {
@@ -47,6 +48,7 @@ class ExplorationResults:
         self.directory = Path(getattr(config, "workerinput", {}).get("tenfold_directory", own))
         self._results: list[str] = []
         self._lines: list[str] = []
+        self._closing_line: str | None = None
         self._finished_count = 0
 
     @pytest.hookimpl(optionalhook=True)
@@ -61,23 +63,31 @@ class ExplorationResults:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if not self._results or hasattr(session.config, "workerinput"):
             return
-        from .summary import Summary
+        from .summary import Summary, Verdict
+        from .terminal import closing_line, section_lines
 
         summary = Summary(
             self._results,
             self.directory,
             has_failures=session.exitstatus != pytest.ExitCode.OK,
             has_stopped_early=self._finished_count < session.testscollected,
+            requires_complete=session.config.option.tenfold_require_complete,
         )
         summary.write()
-        self._lines = summary.lines()
-        if session.exitstatus == pytest.ExitCode.OK and (summary.verdict == "unknown" or session.shouldstop):
+        self._lines = section_lines(summary)
+        self._closing_line = closing_line(summary)
+        if session.exitstatus == pytest.ExitCode.OK and (summary.verdict is Verdict.UNKNOWN or session.shouldstop):
             session.exitstatus = pytest.ExitCode.INTERRUPTED
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         if self._lines:
             terminalreporter.section("Tenfold exploration")
             terminalreporter.line("\n".join(self._lines))
+
+    def pytest_unconfigure(self, config: pytest.Config) -> None:
+        terminal = config.pluginmanager.get_plugin("terminalreporter")
+        if self._closing_line is not None and terminal is not None:
+            terminal.line(self._closing_line, yellow=True, bold=True)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,0 +1,118 @@
+"""Present the `Summary` of a session in pytest's terminal.
+
+A section lists what became of the tests, and ends with the verdict. The findings are not in it: pytest shows each as
+the failure of its test.
+
+    ============================= Tenfold exploration ==============================
+    2 tests explored
+    coverage: 3 of 3 request sites got a fault
+    verdict: ok: nothing was found in 12 of 12 plans
+    report:  build/chaos/pytest-20260101-120000-4711/report.json
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+
+from .messages import CaseStatus
+from .summary import Summary, Verdict, format_count
+
+STATUS_TEXTS = {
+    CaseStatus.EXPLORED: "explored",
+    CaseStatus.REPRODUCED: "failed in the replay",
+    CaseStatus.SHARED: "had only call sites that other tests have covered",
+    CaseStatus.SPARED: "had no request to which a fault applies",
+    CaseStatus.NO_REQUESTS: "sent no request",
+    CaseStatus.NOT_PASSED: "skipped, or failed without faults",
+    CaseStatus.EXCLUDED: "left out for a marker or for faults of their own",
+    CaseStatus.NO_TIME: "not explored, because the budget had ended",
+    CaseStatus.UNREPEATABLE: "could not be explored",
+}
+"""Each follows a count, as in "3 tests"."""
+CONTROL_CHARACTERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+"""The lines quote the user's data and errors, which must not drive the terminal."""
+ENTRIES_MAX = 12
+"""Of each list, so that the section fits on about one screen. report.json has the rest."""
+COMMON_ERRORS_MAX = 3
+
+
+def section_lines(summary: Summary) -> list[str]:
+    lines = [*_test_lines(summary), *_remark_lines(summary), *_coverage_lines(summary)]
+    is_premature_ok = summary.verdict is Verdict.OK and not summary.has_ended_first_round
+    if not is_premature_ok:
+        lines.append(f"verdict: {summary.verdict.value}: {summary.reason}")
+    lines.append(f"report:  {summary.path}")
+    return [_printable(line) for line in lines]
+
+
+def closing_line(summary: Summary) -> str | None:
+    """Return the line that follows pytest's own last one, whose green "passed" would look like a verdict.
+
+    Returns None if the first round has ended.
+    """
+    if summary.has_ended_first_round:
+        return None
+    if summary.has_stopped_early:
+        return f"incomplete: {summary.reason}; pytest stopped before its last test"
+    return f"incomplete: {summary.reason}; not every fault was tried once, so raise the budget or select fewer tests"
+
+
+def _test_lines(summary: Summary) -> list[str]:
+    lines = []
+    for status, text in STATUS_TEXTS.items():
+        if count := summary.statuses[status]:
+            lines.append(f"{format_count(count, 'test')} {text}")
+    # That status is the last of the counts, so its tests stand right below it.
+    unrepeatable = [result for result in summary.results if result.status is CaseStatus.UNREPEATABLE]
+    lines += _limited([f"  {result.test}: {result.reason}" for result in unrepeatable])
+    return lines + _broken_test_lines(summary)
+
+
+def _broken_test_lines(summary: Summary) -> list[str]:
+    """Return the commonest errors of the tests that failed without faults. They often share one cause."""
+    not_passed = [result for result in summary.results if result.status is CaseStatus.NOT_PASSED]
+    errors = Counter(result.reason for result in not_passed if result.reason)  # A skipped test has no reason.
+    if not errors:
+        return []
+    heading = (
+        f"note: {format_count(sum(errors.values()), 'test')} failed without faults; if that is new, the cluster "
+        "answers unlike your usual server or mock, as docs/compatibility.md may explain"
+    )
+    return [heading, *(f"  {count:,} with {error}" for error, count in errors.most_common(COMMON_ERRORS_MAX))]
+
+
+def _remark_lines(summary: Summary) -> list[str]:
+    lines = []
+    if summary.adapters:
+        lines.append(f"adapters: {', '.join(summary.adapters)}")
+    lines += [f"note: {text}" for text in summary.notes]
+    lines += _limited([f"half done: {entry['test']}: {entry['text']}" for entry in summary.half_done])
+    lines += _limited([f"note: {result.test}: {text}" for result in summary.results for text in result.notes])
+    lines += [f"accepted {identifier}: {text}" for identifier, text in summary.accepted.items()]
+    counts: Counter[str] = Counter()
+    for excuse in summary.excused:
+        counts[excuse["rule"]] += excuse["count"]
+    if counts:
+        lines.append(f"excused: {', '.join(f'{count:,} by {rule}' for rule, count in counts.most_common())}")
+    return lines
+
+
+def _coverage_lines(summary: Summary) -> list[str]:
+    if not summary.sites:
+        return []
+    disturbed_count = len(summary.sites) - len(summary.undisturbed_sites)
+    heading = f"coverage: {disturbed_count:,} of {format_count(len(summary.sites), 'request site')} got a fault"
+    if summary.has_budget_ended:
+        heading += f"; the budget ended with {format_count(summary.planned - summary.tried, 'plan')} left"
+    return [heading, *_limited([f"  never disturbed: {site}" for site in summary.undisturbed_sites])]
+
+
+def _limited(lines: list[str]) -> list[str]:
+    if len(lines) <= ENTRIES_MAX:
+        return lines
+    return [*lines[:ENTRIES_MAX], f"  and {len(lines) - ENTRIES_MAX:,} more in the report"]
+
+
+def _printable(line: str) -> str:
+    return CONTROL_CHARACTERS.sub("", line.replace("\n", " "))

@@ -1,0 +1,48 @@
+"""The verdict of a pytest session, in the terminal and in report.json."""
+
+import json
+from dataclasses import asdict
+
+import pytest
+
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import CaseResult, CaseStatus
+from tenfold.chaos.programs.in_process.pytest_plugin.summary import Summary, Verdict
+from tenfold.chaos.programs.in_process.pytest_plugin.terminal import closing_line, section_lines
+
+
+def summarize(directory, *, has_stopped_early=False, requires_complete=False, **fields):
+    result = CaseResult("test_a.py::test_a", CaseStatus.EXPLORED, planned=745, tried=1, judged=1, **fields)
+    return Summary(
+        [json.dumps({"result": asdict(result)})],
+        directory,
+        has_failures=False,
+        has_stopped_early=has_stopped_early,
+        requires_complete=requires_complete,
+    )
+
+
+@pytest.mark.parametrize(
+    "ending", [{"complete": False, "first_round_complete": False}, {"has_stopped_early": True}], ids=["budget", "-x"]
+)
+def test_an_unfinished_first_round_is_incomplete_in_the_terminal_and_as_released_in_json(tmp_path, ending):
+    summary = summarize(tmp_path, **ending)
+    assert closing_line(summary).startswith("incomplete: nothing was found in 1 of 745 plans")
+    assert "ok" not in closing_line(summary)
+    assert not any(line.startswith("verdict") for line in section_lines(summary))
+    summary.write()
+    document = json.loads(summary.path.read_text())
+    assert (document["verdict"], document["complete"]) == ("ok", False)
+
+
+def test_a_finished_first_round_is_ok_and_says_what_the_budget_left(tmp_path):
+    summary = summarize(tmp_path, complete=False, sites={"SET (redis) at app.py:1": True})
+    assert closing_line(summary) is None
+    assert section_lines(summary)[-3:-1] == [
+        "coverage: 1 of 1 request site got a fault; the budget ended with 744 plans left",
+        "verdict: ok: nothing was found in 1 of 745 plans; the budget ended first",
+    ]
+
+
+@pytest.mark.parametrize(("complete", "verdict"), [(True, Verdict.OK), (False, Verdict.UNKNOWN)])
+def test_a_search_that_must_be_complete_is_unknown_if_any_plan_is_left(tmp_path, complete, verdict):
+    assert summarize(tmp_path, requires_complete=True, complete=complete).verdict is verdict
