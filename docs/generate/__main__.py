@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from docs.generate import cli, errors, faults, index, limits, operations
+from docs.generate import cli, errors, excuses, faults, index, limits, operations
 
 DOCS = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
@@ -16,6 +16,7 @@ def pages() -> dict[str, str]:
     modules = {
         "cli.md": cli,
         "errors.md": errors,
+        "excuses.md": excuses,
         "faults.md": faults,
         "limits.md": limits,
         "operations.md": operations,

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.pytest_explore.excuses import RULES
+from docs.generate.excuses import rules_of
+from tenfold.chaos.programs.pytest_explore import excuses
 from tests.process.pytest_project.project import Project
 
 pytestmark = pytest.mark.long
@@ -15,7 +16,7 @@ TESTS = (SOURCES / "excused_tests.py").read_text()
 NAMES = [
     line.removeprefix("def test_").partition("(")[0] for line in TESTS.splitlines() if line.startswith("def test_")
 ]
-RULE_NAMES = [*(rule.__name__ for rule in RULES), "skipped", "same_delay", "uncontested_hold"]
+RULE_NAMES = [rule.name.replace("-", "_") for rule in rules_of(excuses)]
 HOLDS = ("same_delay", "uncontested_hold")
 """These tests measure time, so that a busy machine can fail them without a fault."""
 OF_HALF_DONE = ("half_done", "undone", "separate_calls")

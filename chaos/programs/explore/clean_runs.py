@@ -22,8 +22,9 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
 
 from tenfold.chaos.programs.explore.evidence import CleanTraces, find_interleaving
+from tenfold.chaos.programs.explore.excuses.repeats import find_premature_check
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
-from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, find_premature_check
+from tenfold.chaos.programs.explore.judge import Criteria, Knowledge
 from tenfold.chaos.programs.explore.runs import Run, Runner
 from tenfold.chaos.programs.explore.samples import Samples
 from tenfold.chaos.programs.explore.sentences import describe_failure, describe_shape

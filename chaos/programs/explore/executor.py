@@ -23,7 +23,7 @@ from tenfold.chaos.programs.explore.agenda import Agenda
 from tenfold.chaos.programs.explore.candidate import Candidate
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.excuses import MAY_BE_INTENDED, Rule
+from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED, compensated
 from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Exploration
 from tenfold.chaos.programs.explore.follow_ups import FollowUps
 from tenfold.chaos.programs.explore.investigation import Investigation
@@ -176,7 +176,7 @@ class Executor:
         run, result = assessment.run, assessment.result
         if len(run.trace.hits) == 1:  # It shows what the error handler does when no second fault disturbs it.
             for difference, excuse in assessment.excused:
-                if difference and excuse.rule == Rule.COMPENSATED:
+                if difference and excuse.rule == compensated.name:
                     self._clean.compensated.add(difference.signature)
         self._agenda.learn(candidate, assessment)
         follow_ups: Iterable[Candidate] = ()

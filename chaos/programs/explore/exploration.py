@@ -21,7 +21,9 @@ from enum import StrEnum
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.programs.explore.coverage import Coverage
-from tenfold.chaos.programs.explore.excuses import MAY_BE_INTENDED, Excuse, Rule
+from tenfold.chaos.programs.explore.excuses import Excuse
+from tenfold.chaos.programs.explore.excuses.allowed import depends_on_order, varies_without_faults
+from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
@@ -125,7 +127,7 @@ class Exploration:
         self.was_interrupted = True
         self.unknown_reason = "the search was interrupted"
 
-    def excused_by(self, *rules: Rule) -> list[Excused]:
+    def excused_by(self, *rules: str) -> list[Excused]:
         return [entry for entry in self.excused.values() if entry.excuse.rule in rules]
 
     @property
@@ -196,7 +198,7 @@ class Exploration:
             clauses.append(f"{assumed:,} more are assumed to behave like one that ran{advice}")
         if intended := self.excused_by(*MAY_BE_INTENDED):
             clauses.append(f"{format_count(len(intended), 'difference')} may be intended")
-        if self.excused_by(Rule.VARIES, Rule.DEPENDS_ON_ORDER):
+        if self.excused_by(varies_without_faults.name, depends_on_order.name):
             clauses.append("data that varies without faults was not compared in full")
         return clauses
 

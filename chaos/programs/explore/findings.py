@@ -78,7 +78,7 @@ class Finding:
     @property
     def doubt(self) -> str:
         """Why the difference may be intended, or ""."""
-        return self.evidence.doubt
+        return self.evidence.why_maybe_intended
 
     @property
     def ids(self) -> list[str]:

@@ -43,7 +43,7 @@ class _Signature(NamedTuple):
 
 def is_same_defect(first: Assessment, second: Assessment, clean: evidence.CleanTraces) -> bool:
     """Return whether the run `second` belongs to the finding whose evidence is `first`."""
-    if first.doubt and not second.doubt:
+    if first.why_maybe_intended and not second.why_maybe_intended:
         return False  # A certain defect must not hide behind one that may be intended.
     if _is_same_known_bug(diagnose(first, clean), diagnose(second, clean)):
         return True

@@ -21,7 +21,12 @@ from dataclasses import replace
 
 from tenfold.chaos.programs.explore.accepted import finding_id
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
-from tenfold.chaos.programs.explore.excuses import Excuse, Rule
+from tenfold.chaos.programs.explore.excuses.repeats import (
+    SHORTCUT_REPEATS,
+    caused_by_shortcut,
+    compared_too_early,
+    difference_not_repeated,
+)
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.fault_options import RACE
 from tenfold.chaos.programs.explore.findings import Finding, describe_damage
@@ -34,8 +39,6 @@ from tenfold.chaos.programs.gating.plan import Plan, PlannedFault
 
 REPEATS_MAX = 3
 """A failure that comes in every second run shows again within three repeats seven times out of eight."""
-SHORTCUT_REPEATS = 2
-"""A shortcut is blamed only if three runs with it all fail and three without it all pass, which chance seldom gives."""
 
 
 class Investigation:
@@ -128,10 +131,9 @@ class Investigation:
                 return await self._report(runner, again, runs=1 + repeats, failures=2)
             if again.result is Result.DELAYED:
                 return again
-            pause_s = again.run.trace.longest_pause_s
-            if extra_wait and pause_s > self._clean.pacing.quiet_s:  # The first run had ended during that pause.
-                evidence = f"a repeat that waited longer passed, with a pause of {pause_s:.1f} s"
-                return _with_excuse(again, Excuse(Rule.TOO_EARLY, describe_damage(first), evidence))
+            excuse = compared_too_early.apply(describe_damage(first), again.run, self._clean.pacing.quiet_s)
+            if extra_wait and excuse:
+                return again.with_excuses(excuse)
         return await self._conclude_unrepeated(runner, first, plan)
 
     async def _conclude_unrepeated(self, runner: Runner, first: Assessment, plan: Plan) -> Assessment:
@@ -145,15 +147,11 @@ class Investigation:
                 break
             failures += 1
         damage = describe_damage(first)
-        if failures > SHORTCUT_REPEATS:
+        if excuse := caused_by_shortcut.apply(damage, suspects, failures):
             self._clean.drop_shortcuts(suspects)
-            names = " and ".join(sorted(suspects))
-            evidence = f"that happened in all {failures} runs when {names}, and in none without"
-            return _with_excuse(replace(first, result=Result.PASSED), Excuse(Rule.SHORTCUT, damage, evidence))
-        if first.result is Result.DIFFERS and failures == 1:
-            # Without a check, nothing says that the data is wrong, and a value may vary this rarely by itself.
-            evidence = f"that happened in 1 of {runs} runs of this plan"
-            return _with_excuse(replace(first, result=Result.UNCONFIRMED), Excuse(Rule.NOT_REPEATED, damage, evidence))
+            return replace(first, result=Result.PASSED).with_excuses(excuse)
+        if excuse := difference_not_repeated.apply(damage, first.result, runs, failures):
+            return replace(first, result=Result.UNCONFIRMED).with_excuses(excuse)
         return await self._report(runner, first, runs=runs, failures=failures)
 
     async def _report(self, runner: Runner, evidence: Assessment, *, runs: int, failures: int) -> Assessment:
@@ -190,10 +188,6 @@ def _suspect_shortcuts(run: Run) -> frozenset[Shortcut]:
     """Return the shortcuts of a run that its repeats did not take, and that may have had an effect."""
     suspects = run.shortcuts - EXACT_SHORTCUTS
     return suspects if run.trace.retries else suspects - {Shortcut.SHORT_BACKOFF}
-
-
-def _with_excuse(assessment: Assessment, excuse: Excuse) -> Assessment:
-    return replace(assessment, excused=[(None, excuse), *assessment.excused])
 
 
 def _without_verdict(assessment: Assessment, result: Result) -> Assessment:

@@ -137,7 +137,7 @@ class ProgramRunner:
     async def _set_up(self, run: Run, program: Program) -> bool:
         """Run the setup, and return whether it succeeded. The first run also keeps its data for the later ones."""
         if not await program.run_step("setup", self._experiment.setup):
-            run.obstacle = program.failures[0]
+            run.setup_failure = program.failures[0]
             return False
         if self._is_first_run:
             has_called_dependency = any(proxy.request_count for proxy in self._proxies)
@@ -156,7 +156,7 @@ class ProgramRunner:
         protocols_before = started_protocols(self._cluster) if self._is_first_run else None
         async with self._gated(driver), driver.running():
             if not await program.start(actors.mark_ready):
-                run.obstacle = program.failures[0]
+                run.setup_failure = program.failures[0]
                 return
             driver.note_start()
             for replica in program.replicas:

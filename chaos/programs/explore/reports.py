@@ -26,7 +26,7 @@ from pathlib import Path
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.base.report.page import HTML_REPORT
-from tenfold.chaos.programs.explore.excuses import MAY_BE_INTENDED
+from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
 from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Excused, Exploration
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.page import Replay, write_page
@@ -125,7 +125,7 @@ class Report:
             "accepted": dict(exploration.accepted),
             "excused": [
                 {
-                    "rule": str(entry.excuse.rule),
+                    "rule": entry.excuse.rule,
                     "subject": entry.excuse.subject,
                     "evidence": entry.excuse.evidence,
                     "place": entry.excuse.place,

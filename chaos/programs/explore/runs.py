@@ -1,4 +1,9 @@
-"""One run under a plan: how it ended, and what can become of its plan."""
+"""What a runner and the search have in common: a finished run, and the results that a plan can have.
+
+A *plan* says which faults to inject at which requests, and a *clean run* has the empty plan. A `Runner` carries out a
+plan, with a program's processes or with a test, and reports what happened as a `Run`. It decides nothing: `judge.py`
+turns the `Run` into a `Result`.
+"""
 
 from __future__ import annotations
 
@@ -17,21 +22,25 @@ from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
 @dataclass
 class Run:
-    """A finished run."""
+    """A finished run. The runner fills it in as the run goes on."""
 
     plan: Plan
     trace: Trace
-    obstacle: Failure | None = None
+
+    # How it failed, if it did. A command that gives up can also break the invariant.
+    setup_failure: Failure | None = None
     """The setup or the readiness probe that failed, so that the program did not run."""
     violation: Failure | None = None
     """The check or the invariant that failed, or the process that hung or kept crashing."""
     gave_up: Failure | None = None
     """The command, if it exited with an error."""
+
     data: Dump | None = None
     """The final data, unless the program did not get to its end."""
     initial_data: Dump | None = None
     """The data after the setup. A runner needs to provide it only once."""
     commands: Sequence[ProcessRun] = ()
+    """Each execution of one of the user's commands, with its output."""
     own_cost_s: float = 0.0
     """The time in which none of the user's commands was running."""
     awaited_keys: Collection[str] = ()
@@ -39,10 +48,11 @@ class Run:
     may_catch_up: bool = False
     """Whether a process is left to go on after those timeouts, and nothing but the drain or the check has failed."""
     excuses: list[Excuse] = field(default_factory=list)
-    """Why the runner itself did not count a failure as a violation."""
+    """Why `gave_up` is no bug, if the runner can see more of that than the trace shows, as it can within a test."""
     notes: list[str] = field(default_factory=list)
+    """Remarks for the user's report."""
     shortcuts: frozenset[Shortcut] = frozenset()
-    """Those that the runner really took."""
+    """The ways of saving time that the runner really took."""
     was_cold: bool = False
     """Whether a service had to start during the run, which delays its first request."""
 
@@ -53,7 +63,16 @@ class Run:
 
     @property
     def failure(self) -> Failure | None:
-        return self.obstacle or self.violation or self.gave_up
+        """The gravest of its failures."""
+        return self.setup_failure or self.violation or self.gave_up
+
+    @property
+    def fails_check(self) -> bool:
+        return self.violation is not None and self.violation.run.name == "check"
+
+    @property
+    def breaks_invariant(self) -> bool:
+        return self.violation is not None and self.violation.run.name == "invariant"
 
 
 class Runner(Protocol):
@@ -63,14 +82,17 @@ class Runner(Protocol):
 
 
 class Result(StrEnum):
-    """What became of a plan."""
+    """What became of a plan. Reports and journals have these values."""
 
     PASSED = "passed"
     GAVE_UP = "gave up"
+    """The command exited with an error, which is no bug by itself."""
     DELAYED = "delayed"
     """Work was unfinished, but only waiting for a lock or a timeout."""
     VIOLATION = "violation"
+    """A check or an invariant failed, or a process hung or kept crashing."""
     DIFFERS = "differs"
+    """The data differs from that of the clean runs, and no rule excuses that."""
     ACCEPTED = "accepted"
     """It failed, and the file of accepted findings has its id."""
     UNCONFIRMED = "not repeated"
@@ -78,15 +100,18 @@ class Result(StrEnum):
     INCONCLUSIVE = "inconclusive"
     """It failed, but a job queue itself had lost a job, so the plan counts as not tried."""
     NOT_REACHED = "not reached"
+    """The program never sent the request at which a fault was aimed."""
     NO_EFFECT = "no effect"
-    """The fault changed nothing at its point, so the plan does not count."""
+    """The fault changed nothing at its point, like a stale read of data that nobody has changed."""
     SKIPPED = "skipped"
     """A finding already shows this fault on this shape."""
     ASSUMED = "assumed"
-    """It is taken to behave like a plan that runs, and so does not count."""
+    """It is taken to behave like a plan that runs."""
     WAITING = "not run"
 
 
 FINDINGS = (Result.VIOLATION, Result.DIFFERS)
 TRIED = (Result.PASSED, Result.GAVE_UP, Result.DELAYED, Result.ACCEPTED, Result.UNCONFIRMED, *FINDINGS)
+"""The results of the plans that ran, and whose faults took effect."""
 UNCOUNTED = (Result.NO_EFFECT, Result.ASSUMED)
+"""These plans are left out of both numbers in "tried 40 of 87 plans"."""

@@ -1,6 +1,11 @@
 """The final data of the runs without faults, and which of it may serve as the baseline.
 
-A race can lose an update in a clean run too. Its result must not pass for a value that varies harmlessly.
+Each such run gives a *sample*. What varies among the samples is taken for harmless, and is not compared in full. That
+is wrong if the program has a race that needs no fault: a counter then ends at 2 in one clean run and at 1 in another,
+and the very bug would be masked as a value that varies.
+
+So a sample is *affected by a race* if its trace has an overwrite of data that varies. Such samples are left out as long
+as two others remain. Otherwise `describe_race` says why the verdict cannot be `ok`.
 """
 
 from __future__ import annotations
@@ -10,9 +15,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import vocabulary
-from tenfold.chaos.programs.explore.comparison import Baseline, Dump
+from tenfold.chaos.programs.explore.comparison import Baseline, Dump, Variation
 from tenfold.chaos.programs.explore.evidence import Interleaving, find_overwrites
-from tenfold.chaos.programs.explore.excuses import Excuse
+from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.cluster.ports import Clock
@@ -31,10 +36,12 @@ class _Race(NamedTuple):
 
     position: int
     overwrite: Interleaving
-    variation: Excuse
+    variation: Variation
 
 
 class Samples:
+    """Collects the samples of one search. `ignored` has the patterns of `--ignore`."""
+
     def __init__(self, ignored: Sequence[str], clock: Clock) -> None:
         self.initial: Dump = ()
         """The data after the setup."""
@@ -52,41 +59,50 @@ class Samples:
         self._reordered.append(data)
 
     def baseline_of(self, dumps: Sequence[Dump], reordered: Sequence[Dump] = ()) -> Baseline:
+        """Return the baseline of any dumps, with the settings of this search."""
         now_s = self._clock.wall_ms() / 1000
         return Baseline(dumps, self._ignored, now_s=now_s, reordered=reordered, initial=self.initial)
 
     def baseline(self) -> Baseline | None:
-        """Return what the runs agree on. Those in which a race has changed the data are left out if enough remain."""
+        """Return what the samples agree on, or None if there are none."""
         if not self._clean:
             return None
-        everything = self.baseline_of([sample.data for sample in self._clean], self._reordered)
-        races = self._find_races(everything)
-        unaffected = self._without(races)
-        return self.baseline_of(unaffected, self._reordered) if races and len(unaffected) >= SAMPLES_MIN else everything
+        of_all_samples = self._baseline_of_all_samples()
+        races = self._find_races(of_all_samples)
+        unaffected = self._dumps_unaffected_by(races)
+        if races and len(unaffected) >= SAMPLES_MIN:
+            return self.baseline_of(unaffected, self._reordered)
+        return of_all_samples
 
     def describe_race(self) -> str:
         """Return why the baseline cannot be trusted, or "" if it can."""
         if not any(sample.overwrites for sample in self._clean):
             return ""
-        races = self._find_races(self.baseline_of([sample.data for sample in self._clean], self._reordered))
-        if not races or len(self._without(races)) >= SAMPLES_MIN:
+        races = self._find_races(self._baseline_of_all_samples())
+        if not races or len(self._dumps_unaffected_by(races)) >= SAMPLES_MIN:
             return ""
-        _, (read, _, write), variation = races[0]
+        overwrite, variation = races[0].overwrite, races[0].variation
+        read, write = describe_request(overwrite.read), describe_request(overwrite.write)
         return (
-            f"the program has a race without any fault: two clients get the same answer to {describe_request(read)}, "
-            f"and both write, the second with {describe_request(write)}. For {variation.place}, {variation.evidence}; "
+            f"the program has a race without any fault: two clients get the same answer to {read}, and both write, "
+            f"the second with {write}. For {variation.place}, {excuse_variation(variation).evidence}; "
             f"add a --check that says which is right, or --ignore {shlex.quote(variation.place)}"
         )
 
-    def _find_races(self, baseline: Baseline) -> list[_Race]:
-        return [
-            _Race(position, overwrite, variation)
-            for position, sample in enumerate(self._clean)
-            for overwrite in sample.overwrites
-            for record, variation in baseline.varying
-            if vocabulary.touches(overwrite.write, record)
-        ]
+    def _baseline_of_all_samples(self) -> Baseline:
+        return self.baseline_of([sample.data for sample in self._clean], self._reordered)
 
-    def _without(self, races: Sequence[_Race]) -> list[Dump]:
+    def _find_races(self, baseline: Baseline) -> list[_Race]:
+        # An id or a time varies whoever writes last, so it says nothing about a race.
+        suspicious = [variation for variation in baseline.variations if variation.is_beyond_ids]
+        races = []
+        for position, sample in enumerate(self._clean):
+            for overwrite in sample.overwrites:
+                for variation in suspicious:
+                    if vocabulary.touches(overwrite.write, variation.record):
+                        races.append(_Race(position, overwrite, variation))
+        return races
+
+    def _dumps_unaffected_by(self, races: Sequence[_Race]) -> list[Dump]:
         affected = {race.position for race in races}
         return [sample.data for position, sample in enumerate(self._clean) if position not in affected]

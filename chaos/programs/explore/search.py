@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from tenfold.chaos.programs.explore.agenda import Agenda, Scope
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
+from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
 from tenfold.chaos.programs.explore.executor import Executor
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.findings import Finding
@@ -258,7 +259,7 @@ class Search:
         if self._settings.has_check:
             return
         if baseline := self.knowledge.baseline:
-            self.exploration.add_excuses(baseline.masked)
+            self.exploration.add_excuses(map(excuse_variation, baseline.variations))
         has_written = any(request.message.is_write for request in self.knowledge.clean.requests)
         if not has_written and not self._settings.rules.strict:
             text = "the program only reads, so a wrong result shows only with --check or --strict"

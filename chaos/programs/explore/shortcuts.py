@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
 
-from tenfold.chaos.programs.explore.excuses import Excuse, Rule
+from tenfold.chaos.programs.explore.excuses.repeats import shortcut_changes_clean_run
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.runs import Run, Runner
 from tenfold.chaos.programs.explore.samples import Samples
@@ -76,9 +76,8 @@ class ShortcutTrial:
         raise AssertionError("a run without shortcuts is never blamed on them")
 
     def _report(self, change: str, run: Run) -> None:
-        suspects = run.shortcuts - {Shortcut.SHORT_BACKOFF} or run.shortcuts
-        evidence = f"that happens only when {' and '.join(sorted(suspects))}, so the search does without what causes it"
-        self._exploration.add_excuses([Excuse(Rule.SHORTCUT, f"without a fault, {change}", evidence)])
+        if excuse := shortcut_changes_clean_run.apply(f"without a fault, {change}", run):
+            self._exploration.add_excuses([excuse])
 
     async def _confirm_failure(self, runner: Runner, runs: Sequence[Run], pacing: Pacing) -> str | None:
         """Return the failure of the last of `runs` if its shortcuts cause it. Otherwise record it as the program's."""

@@ -1,7 +1,13 @@
 """Recognise a counter that hands out ids, and data that differs only because a retry has skipped one of them.
 
-The evidence is an experiment and no coincidence: the fault has changed the counter's answer, and the key of the
-program's next write has changed with it.
+    clean run                  the first reply is lost
+    INCR next-id -> 1          INCR next-id -> 1, which the client never learns
+    SET user:1 ana             INCR next-id -> 2
+                               SET user:2 ana
+
+The increment was applied twice, as it is in a doubled deposit. Here, though, each answer went into the key of a later
+write. That is an experiment and no coincidence: the fault has changed the answer, and the key has changed with it.
+If renumbering the run's ids to the usual ones (2 to 1) gives the data of a clean run, nothing else has happened.
 """
 
 from __future__ import annotations
@@ -17,6 +23,7 @@ from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.client.dump import JSON
 
 NUMBER = re.compile(r"(?<![A-Za-z0-9.])[0-9]+(?![A-Za-z0-9.])")
+"""A whole number that is no part of a word or a fraction."""
 
 
 def find_skipping_call(trace: Trace, clean: Trace, data: Dump, baseline: Baseline) -> Request | None:
@@ -24,28 +31,45 @@ def find_skipping_call(trace: Trace, clean: Trace, data: Dump, baseline: Baselin
     for fault, hit in trace.hits.items():
         if hit.message.operation not in vocabulary.INCREMENTS or not evidence.is_applied_twice(fault, trace):
             continue
-        drawn, usual = _drawn_ids(trace, hit.point.shape), _drawn_ids(clean, hit.point.shape)
-        if hit.point not in drawn or drawn.keys() != usual.keys() or hit.result != str(int(drawn[hit.point]) - 1):
-            continue
-        usual_ids = {drawn[point]: usual[point] for point in drawn}
-        with_keys = [replace(record, key=_renumber_text(record.key, usual_ids)) for record in data]
-        with_values = [replace(record, value=_renumber(record.value, usual_ids)) for record in with_keys]
-        # A value may refer to an id or just equal one, so each field may agree in either way.
-        first, second = ({entry.place for entry in baseline.compare(dump)} for dump in (with_keys, with_values))
-        if first.isdisjoint(second):
+        usual_ids = _map_to_usual_ids(hit, trace, clean)
+        if usual_ids is not None and _is_clean_when_renumbered(data, usual_ids, baseline):
             return hit
     return None
 
 
+def _map_to_usual_ids(hit: Request, trace: Trace, clean: Trace) -> dict[str, str] | None:
+    """Return the id that a clean run drew in place of each id of this run, or None if the counter hands out no ids."""
+    drawn, usual = _drawn_ids(trace, hit.point.shape), _drawn_ids(clean, hit.point.shape)
+    if hit.point not in drawn or drawn.keys() != usual.keys():
+        return None
+    # A counter that moves by more than one adds up amounts.
+    has_skipped_one = hit.result == str(int(drawn[hit.point]) - 1)
+    if not has_skipped_one:
+        return None
+    return {drawn[point]: usual[point] for point in drawn}
+
+
 def _drawn_ids(trace: Trace, shape: Shape) -> dict[Point, str]:
     """Return the answer to each call of a counter. Return nothing unless each is in the key of a later write."""
-    answers = {request.point: request for request in trace.requests if request.point.shape == shape}
-    for answer in answers.values():
-        later = (request for request in trace.requests_after(answer) if request.actor == answer.actor)
+    last_attempts = {request.point: request for request in trace.requests if request.point.shape == shape}
+    for attempt in last_attempts.values():
+        later = (request for request in trace.requests_after(attempt) if request.actor == attempt.actor)
         keys = " ".join(key for write in evidence.lasting_writes(later) for key in write.message.keys)
-        if answer.result not in NUMBER.findall(keys):
+        if attempt.result not in NUMBER.findall(keys):
             return {}
-    return {point: answer.result for point, answer in answers.items()}
+    return {point: attempt.result for point, attempt in last_attempts.items()}
+
+
+def _is_clean_when_renumbered(data: Dump, usual_ids: Mapping[str, str], baseline: Baseline) -> bool:
+    """Return whether the data equals that of the clean runs once it has their ids.
+
+    A number in a key is an id. One in a value may refer to an id or merely equal one. So the data is compared with and
+    without renumbering its values, and a place is wrong only if it differs both ways.
+    """
+    with_keys = [replace(record, key=_renumber_text(record.key, usual_ids)) for record in data]
+    with_keys_and_values = [replace(record, value=_renumber(record.value, usual_ids)) for record in with_keys]
+    places = {difference.place for difference in baseline.compare(with_keys)}
+    return places.isdisjoint(difference.place for difference in baseline.compare(with_keys_and_values))
 
 
 def _renumber(value: JSON, usual_ids: Mapping[str, str]) -> JSON:
@@ -55,7 +79,9 @@ def _renumber(value: JSON, usual_ids: Mapping[str, str]) -> JSON:
         return [_renumber(child, usual_ids) for child in value]
     if isinstance(value, str):
         return _renumber_text(value, usual_ids)
-    return int(usual_ids[str(value)]) if type(value) is int and str(value) in usual_ids else value
+    if type(value) is int:  # A bool is an instance of int too.
+        return int(usual_ids.get(str(value), value))
+    return value
 
 
 def _renumber_text(text: str, usual_ids: Mapping[str, str]) -> str:

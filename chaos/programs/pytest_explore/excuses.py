@@ -1,287 +1,268 @@
 """The rules by which a failed test is no finding. Nothing here does I/O.
 
-A test expects its calls to succeed, so it fails whenever the code under test honestly reports an injected failure.
-Each rule recognises one such case by what was observed, and returns its evidence, or "" if it does not apply.
+A test expects its calls to succeed, so it fails whenever the code under test honestly reports an injected failure:
+
+    wallet.deposit(10)          the reply is lost, and ConnectionError ends the test: excused
+    assert balance() == 10      the client has retried, and the balance is 20: a finding
+
+Each rule recognises one way in which such a report can reach a test: as an exception, as a result, or as a thread that
+has ended. Most get a `Disturbance`, which has what was observed about one fault. They are lenient, so that
+`--tenfold-strict` reports these failures too. The two rules for holds are not: a hold injects no error, and a test that
+only measures time has found nothing.
+
+`explore/excuses/definition.py` explains how a rule is defined.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cached_property
 
 from tenfold.chaos.base.report.markup import shorten
-from tenfold.chaos.programs.explore.excuses import Excuse
-from tenfold.chaos.programs.explore.vocabulary import is_commit
-from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault
-from tenfold.chaos.programs.gating.trace import Request, Status
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
-    ClientError,
-    Ending,
-    Failed,
-    Layer,
-    Origin,
-    Raised,
-    Return,
-    Value,
-)
+from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference
+from tenfold.chaos.programs.explore.evidence import count_write_calls
+from tenfold.chaos.programs.explore.excuses.definition import Excuse, ExcuseRule, excuse_rule
+from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.gating.plan import HOLDS
+from tenfold.chaos.programs.gating.trace import Status
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Ending, Failed, Layer, Raised, Value
+from tenfold.chaos.programs.pytest_explore.disturbance import Disturbance, first_seen
 from tenfold.chaos.programs.pytest_explore.recording import Recording, has_lasted
+from tenfold.client.dump import Contract
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.faults.hook import INJECTED
 
 COUNTING_WRITES = ("DEL", "UNLINK", "HDEL", "HSET", "SADD", "SREM", "ZADD", "ZREM", "XACK", "XDEL")
 """Redis commands that are safe to repeat, but then report that they have changed nothing."""
-IN_ABORTED_TRANSACTION = "25P02"
-"""After an error, Postgres gives this answer to every statement of the transaction without running it."""
 QUOTE_CHARACTERS_MAX = 160
+NO_DAMAGE_SEEN = "The test then sent no further request, or nothing was written from that call on."
+"""The manual's words for `Disturbance.why_no_damage_was_seen`."""
 
 
-@dataclass(frozen=True)
-class Disturbance:
-    """One fault of a run in which the test has failed. `clean` is a rerun without faults."""
-
-    run: Recording
-    clean: Recording
-    fault: PlannedFault
-    raised: Raised
-
-    @property
-    def hit(self) -> Request:
-        return self.run.trace.hits[self.fault]
-
-    @property
-    def origin(self) -> Origin:
-        return self.run.origin_of(self.hit)
-
-    @property
-    def has_failed(self) -> bool:
-        return self.run.has_failed_for_good(self.fault)
-
-    @cached_property
-    def later_requests(self) -> list[Request]:
-        """The requests that the same statement of the test sent after the disturbed one."""
-        later = self.run.trace.requests_after(self.hit)
-        return [request for request in later if self.run.origin_of(request).step == self.origin.step]
-
-    @cached_property
-    def is_retry_answered(self) -> bool:
-        """Whether the call tried again, and the service itself answered. What it did next is due to that answer."""
-        if self.hit.message.may_block and self.fault.action.hides_success and self.origin.callers:
-            # The trace takes the retry of a poll for the next poll, and omits it if it is empty.
-            origin, others = self.origin, self.run.origins.values()
-            return any(
-                other.number > origin.number and (other.step, other.callers) == (origin.step, origin.callers)
-                for other in others
-            )
-        if not is_commit(self.hit):
-            last = self.run.trace.attempts(self.fault)[-1]
-            is_same_call = self.run.origin_of(last).step == self.origin.step
-            return last.fault is None and is_same_call and last.outcome != IN_ABORTED_TRANSACTION
-        # All commits look alike, so a repeated transaction is known by its writes.
-        earlier = self.run.trace.requests_before(self.hit)
-        written = {
-            write.point.shape
-            for write in earlier
-            if write.has_changed_data and not is_commit(write) and self.run.origin_of(write).step == self.origin.step
-        }
-        return any(later.point.shape in written and later.is_refused for later in self.later_requests)
-
-    @cached_property
-    def injected_errors(self) -> list[ClientError]:
-        """The errors with which the client library ended the disturbed call."""
-        return list(filter(self._is_injected, self.run.ending.client_errors))
-
-    def _is_injected(self, error: ClientError) -> bool:
-        origin = self.origin
-        if error.after_request < origin.number or self.fault.action.kind in HOLDS:
-            return False
-        if self.hit.status is Status.ERROR and INJECTED in error.text:
-            return True  # The mark tells it from the errors of concurrent calls of the same line.
-        if self.has_failed and error.step == origin.step:  # A client may read a reply at another line than it sends.
-            return True
-        if not origin.callers or error.site != origin.callers[0]:
-            return False
-        later_calls = (self.run.origin_of(later) for later in self.run.trace.requests if later.attempt == 1)
-        return self.has_failed or not any(
-            later.callers[:1] == origin.callers[:1] and origin.number < later.number <= error.after_request
-            for later in later_calls
-        )
-
-    @property
-    def injected_cause(self) -> str:
-        """The injected error, if it failed the test or is among the causes of the exception that did."""
-        causes = self.raised.client_errors
-        if self.is_retry_answered and self.fault.action.hides_success and self.hit.has_changed_data:
-            # A retry within an `except` block makes the first error the context of whatever is raised after it.
-            causes = causes[:1] if self.raised.how is Failed.CLIENT else ()
-        return next((error.text for error in self.injected_errors if error.text in causes), "")
-
-    @property
-    def returns(self) -> list[Return]:
-        """The tests' calls that were running at the fault and have returned since."""
-        return [
-            call for call in self.run.ending.returns if call.first_request <= self.origin.number <= call.after_request
-        ]
-
-    def unusual_returns(self, *values: Value) -> Iterator[Return]:
-        """Yield those that returned one of `values`, unless they do that without faults too."""
-        usual = {(call.function, call.step, call.value) for call in self.clean.ending.returns}
-        for call in self.returns:
-            if call.value in values and (call.function, call.step, call.value) not in usual:
-                yield call
-
-    def why_no_damage_was_seen(self, after_request: int) -> str:
-        """Say why the test cannot have failed over damaged data after it had learned of the failure, or return ""."""
-        if not self.raised.step:  # The requests of a teardown are not recorded.
-            return ""
-        if self.raised.after_request <= after_request:
-            return "the test sent no request afterwards"
-        if self.fault.action.hides_success and self.hit.message.protocol == "postgres":
-            return ""  # A SELECT may have called a function that writes.
-        steps = range(self.origin.step, self.raised.step + 1)
-        if not any(self.run.lasting_writes(step) for step in steps):
-            return "nothing was written from that statement on"
-        return ""
+def find_excuse(run: Recording, clean: Recording) -> Excuse | None:
+    """Return the first excuse for a failed or skipped test. `clean` is a rerun without faults."""
+    raised, subject = run.ending.raised, describe_ending(run.ending)
+    if raised is None:
+        return skipped.apply(subject, run.ending)
+    if excuse := uncontested_hold.apply(subject, run, raised):
+        return excuse
+    rules = RULES_FOR_HANGS if raised.how is Failed.TIMEOUT else RULES
+    for fault in reversed(run.trace.hits):  # The test has survived the earlier faults, so the last is the likeliest.
+        disturbance = Disturbance(run, clean, fault, raised)
+        for rule in rules:
+            if excuse := rule.apply(subject, disturbance):
+                return excuse
+    return None
 
 
-def injected_error(case: Disturbance) -> str:
-    """The exception that failed the test is the injected error, or was caused by it."""
-    if not case.injected_cause:
-        return ""
-    evidence = f"the test failed with or because of {_quote(case.injected_cause)}, which the disturbed call raised"
-    if case.raised.how is not Failed.CHECK:
-        return evidence
-    # The test may be handling the error and checking the data.
-    return evidence if case.why_no_damage_was_seen(_first_seen(case.injected_errors)) else ""
+def describe_ending(ending: Ending) -> str:
+    return f"the test fails ({_quote(ending.raised.message)})" if ending.raised else "the test is skipped"
 
 
-def thread_ended(case: Disturbance) -> str:
-    """The injected error ended a thread or a greenlet, which has no caller to report it to."""
-    error = next((error for error in case.injected_errors if error.has_ended_thread), None)
-    return f"{_quote(error.text)}, which the disturbed call raised, ended a thread" if error else ""
+def _quote(text: str) -> str:
+    return f'"{shorten(text, QUOTE_CHARACTERS_MAX)}"'
 
 
-def process_ended(case: Disturbance) -> str:
-    """The injected error ended a forked process, which has no caller to report it to."""
+# -- the error came as an exception ------------------------------------------------------------------------------------
+
+
+@excuse_rule("injected-error", evidence="The injected error failed the test, or caused what did.", lenient=True)
+def injected_error(case: Disturbance) -> str | None:
+    cause = case.injected_cause
+    if cause is None:
+        return None
+    # An assertion within an `except` block also has the error as its context, and may be checking the data.
+    if case.raised.how is Failed.CHECK and not case.why_no_damage_was_seen(first_seen(case.injected_errors)):
+        return None
+    return f"the test failed with or because of {_quote(cause.text)}, which the disturbed call raised"
+
+
+@excuse_rule("thread-ended", evidence="The injected error ended a thread or a greenlet.", lenient=True)
+def thread_ended(case: Disturbance) -> str | None:
+    """A thread has no caller to report an error to."""
+    for error in case.injected_errors:
+        if error.has_ended_thread:
+            return f"{_quote(error.text)}, which the disturbed call raised, ended a thread"
+    return None
+
+
+@excuse_rule(
+    "process-ended", evidence="The injected error ended a process that `multiprocessing` has forked.", lenient=True
+)
+def process_ended(case: Disturbance) -> str | None:
+    """Only the text of a child's last error is known. It is the injected one if it says so, or if no other can be."""
     error = case.run.ending.child_error
-    has_given_up = case.has_failed and not case.is_retry_answered and not case.clean.ending.child_error
-    if not error or not case.origin.is_from_child or not (has_given_up or INJECTED in error):
-        return ""
+    if not error or not case.origin.is_from_child:
+        return None
+    has_given_up = case.has_failed and not case.is_retry_answered
+    is_only_explanation = has_given_up and not case.clean.ending.child_error
+    if INJECTED not in error and not is_only_explanation:
+        return None
     return f"the disturbed request of a child process failed, and {_quote(error)} ended such a process"
 
 
-def call_raised(case: Disturbance) -> str:
-    """The disturbed call met a failure that no retry overcame, and ended with an exception."""
+@excuse_rule(
+    "call-raised",
+    evidence="The call raised its own exception after a failure, and no retry was answered.",
+    lenient=True,
+)
+def call_raised(case: Disturbance) -> str | None:
+    """Code may translate an error into its own, such as PaymentFailed, without keeping it as the cause."""
     raised = case.raised
-    if raised.step != case.origin.step or any(call.is_application for call in case.returns):
-        return ""
-    failure = _failure_met(case)
-    return failure and f"the call of line {raised.test_line} {failure}, and raised {_quote(raised.message)}"
+    has_call_returned = any(call.is_application for call in case.returns)
+    if raised.step != case.origin.step or has_call_returned:
+        return None
+    failure = _describe_failure_met(case)
+    if failure is None:
+        return None
+    return f"the call of line {raised.test_line} {failure}, and raised {_quote(raised.message)}"
 
 
-def _failure_met(case: Disturbance) -> str:
+def _describe_failure_met(case: Disturbance) -> str | None:
     """Return the failure that the call's exception may report. A stale read or a short page shows the caller none."""
     how, kind = case.raised.how, case.fault.action.kind
     if how is Failed.CHECK or case.is_retry_answered:
-        return ""
+        return None
     if case.injected_errors:
         return f"caught {_quote(case.injected_errors[0].text)}"
     if how is Failed.CRASH:
-        return ""
+        return None  # A TypeError or the like reports nothing. The code has stumbled over the reply.
     if case.has_failed or kind == Kind.PARTIAL:
         return "got a reply that reports a failure"
-    if kind in HOLDS and how is Failed.CLIENT:
+    if kind not in HOLDS:
+        return None
+    if how is Failed.CLIENT:
         return "got an error from its client after the hold"
-    rivals = case.run.trace.requests_overtaking(case.hit)
-    is_refused = any(request.is_refused for request in (*rivals, case.hit, *case.later_requests))
-    return "had a write refused in the race" if kind in HOLDS and is_refused else ""
+    in_race = (*case.run.trace.requests_overtaking(case.hit), case.hit, *case.later_requests)
+    return "had a write refused in the race" if any(request.is_refused for request in in_race) else None
 
 
-def caught_by_test(case: Disturbance) -> str:
-    """The injected error came to the test function, which caught it and then found another error than it expected."""
-    if case.raised.step == case.origin.step and case.raised.how is not Failed.CHECK:
-        return ""  # The exception only passed through the test.
+@excuse_rule("caught-by-test", evidence=f"The test caught the injected error. {NO_DAMAGE_SEEN}", lenient=True)
+def caught_by_test(case: Disturbance) -> str | None:
+    """A test that expects one error, as with `pytest.raises`, fails when it examines another."""
+    has_only_passed_through = case.raised.step == case.origin.step and case.raised.how is not Failed.CHECK
     caught = [error for error in case.injected_errors if error.has_reached_test]
-    reason = case.why_no_damage_was_seen(_first_seen(caught)) if caught else ""
-    return f"the test caught {_quote(caught[0].text)}, which the disturbed call raised, and {reason}" if reason else ""
+    if has_only_passed_through or not caught:
+        return None
+    reason = case.why_no_damage_was_seen(first_seen(caught))
+    if reason is None:
+        return None
+    return f"the test caught {_quote(caught[0].text)}, which the disturbed call raised, and {reason}"
 
 
-def error_response(case: Disturbance) -> str:
-    """The disturbed call failed, and the test got an HTTP response with an error status, or a failed process."""
+# -- the error came as a result ----------------------------------------------------------------------------------------
+
+
+@excuse_rule(
+    "error-response",
+    evidence=f"""A request failed, and the test got an HTTP response with 429 or 5xx, or a failed process. A bare number
+    is no status. {NO_DAMAGE_SEEN}""",
+    lenient=True,
+)
+def error_response(case: Disturbance) -> str | None:
+    if not case.has_failed:
+        return None
     for call in case.unusual_returns(Value.ERROR_RESPONSE):
-        if case.has_failed and (reason := case.why_no_damage_was_seen(call.after_request)):
+        if reason := case.why_no_damage_was_seen(call.after_request):
             return f"the disturbed request failed, {call.function} returned {call.detail}, and {reason}"
-    return ""
+    return None
 
 
-def error_returned(case: Disturbance) -> str:
-    """The call returned the injected error to the test, as an object or with its whole message."""
+@excuse_rule(
+    "error-returned",
+    evidence=f"The call returned the injected error, as an object or with its whole message. {NO_DAMAGE_SEEN}",
+    lenient=True,
+)
+def error_returned(case: Disturbance) -> str | None:
+    injected_texts = {error.text for error in case.injected_errors}
     for call in case.unusual_returns(Value.ERROR):
-        is_injected = any(error.text == call.detail for error in case.injected_errors)
-        if is_injected and (reason := case.why_no_damage_was_seen(call.after_request)):
+        if call.detail in injected_texts and (reason := case.why_no_damage_was_seen(call.after_request)):
             return f"{call.function} returned {_quote(call.detail)}, which the disturbed call raised, and {reason}"
-    return ""
+    return None
 
 
-def refusal_returned(case: Disturbance) -> str:
-    """A write failed without taking effect, and the call said so by returning False or nothing."""
-    if (
-        not case.hit.message.is_write
-        or not case.has_failed
-        or any(map(has_lasted, case.run.trace.attempts(case.fault)))
-    ):
-        return ""
+@excuse_rule(
+    "refusal-returned",
+    evidence=f"A write failed without effect, and the call returned `False` or nothing. {NO_DAMAGE_SEEN}",
+    lenient=True,
+)
+def refusal_returned(case: Disturbance) -> str | None:
+    """`False` is the truth only if the write has not happened. After a lost reply, it has."""
+    has_failed_without_effect = case.has_failed and not any(map(has_lasted, case.attempts))
+    if not case.hit.message.is_write or not has_failed_without_effect:
+        return None
     for call in case.unusual_returns(Value.FALSE, Value.EMPTY):
         if reason := case.why_no_damage_was_seen(call.after_request):
             return f"the write failed without effect, {call.function} returned {call.value.value}, and {reason}"
-    return ""
+    return None
 
 
-def count_passed_on(case: Disturbance) -> str:
-    """A repeated DEL, SADD or the like counted nothing, and no code acted on that count before the test saw it."""
-    attempts = case.run.trace.attempts(case.fault)
-    is_repeated = case.fault.action.hides_success and len(attempts) > 1 and not case.has_failed
-    if not is_repeated or case.hit.message.operation not in COUNTING_WRITES or case.raised.how is not Failed.CHECK:
-        return ""
-    origin = case.origin
-    if case.raised.after_request > case.run.origin_of(attempts[-1]).number or not origin.callers:
-        return ""
+@excuse_rule(
+    "count-passed-on",
+    evidence="The count of a repeated `DEL`, `SADD` or the like went straight to the test.",
+    lenient=True,
+)
+def count_passed_on(case: Disturbance) -> str | None:
+    """The retry of a DEL answers 0. That harms only code which acts on the count, and no test that asserts it."""
+    origin, operation = case.origin, case.hit.message.operation
+    is_repeated = case.fault.action.hides_success and len(case.attempts) > 1 and not case.has_failed
+    if not is_repeated or operation not in COUNTING_WRITES or case.raised.how is not Failed.CHECK:
+        return None
+    has_sent_more = case.raised.after_request > case.run.origin_of(case.attempts[-1]).number
+    if has_sent_more or not origin.callers:
+        return None
     if origin.layer is Layer.TEST:
         is_passed_on = case.raised.step == origin.step
-    else:
+    else:  # Every function between the client and the test has returned an integer, from the line of its call.
         is_passed_on = set(origin.callers) <= set(case.run.ending.counts)
-    operation = case.hit.message.operation
-    return f"the {operation} was repeated, and its count was returned straight to the test" if is_passed_on else ""
+    return f"the {operation} was repeated, and its count was returned straight to the test" if is_passed_on else None
 
 
-def session_broken(case: Disturbance) -> str:
-    """The fault closed a Postgres session or aborted a transaction, and the client refused to go on with it."""
-    message = case.hit.message
-    has_session = message.protocol == "postgres" or message.in_transaction
+# -- the fault broke a connection that was still needed ----------------------------------------------------------------
+
+
+@excuse_rule(
+    "session-broken",
+    evidence="The fault closed a Postgres session or aborted a transaction, and the client refused to go on with it.",
+    lenient=True,
+)
+def session_broken(case: Disturbance) -> str | None:
+    has_session = case.hit.message.protocol == "postgres" or case.hit.message.in_transaction
     if case.raised.how is not Failed.CLIENT or not case.has_failed or not has_session:
-        return ""
-    later_calls = (later for later in case.run.trace.requests_after(case.hit) if later.fault is None)
-    if any(later.status is Status.OK or not later.message.in_transaction for later in later_calls):
-        return ""
+        return None
+    for later in case.run.trace.requests_after(case.hit):
+        has_left_broken_session = later.status is Status.OK or not later.message.in_transaction
+        if later.fault is None and has_left_broken_session:
+            return None
     return f"no request succeeded after the disturbed one, and the client raised {_quote(case.raised.message)}"
 
 
-def own_transaction_lost(case: Disturbance) -> str:
-    """The fault closed the connection of the test's own transaction, and so deleted the data of its fixtures."""
-    clean_hit = case.clean.trace.request_at(case.fault.point)
-    if case.hit.status is not Status.DROPPED or clean_hit is None or clean_hit.message.id not in case.clean.enclosed:
-        return ""
+@excuse_rule(
+    "own-transaction-lost",
+    evidence="The fault closed the connection of a transaction that a fixture keeps open around the test.",
+    lenient=True,
+)
+def own_transaction_lost(case: Disturbance) -> str | None:
+    """That deletes the data of the fixtures, which in production would have been committed long ago."""
+    usual_request = case.clean.trace.request_at(case.fault.point)
+    is_in_own_transaction = usual_request is not None and usual_request.message.id in case.clean.enclosed
+    if case.hit.status is not Status.DROPPED or not is_in_own_transaction:
+        return None
     return "the connection was closed in a transaction that a fixture had begun and that is never committed"
 
 
-def teardown_failed(case: Disturbance) -> str:
-    """The test itself passed, and then a client raised an error in a fixture's teardown."""
-    if case.raised.how is not Failed.CLIENT or case.raised.step or not case.has_failed:
-        return ""
+@excuse_rule(
+    "teardown-failed",
+    evidence="A request failed, the test passed, and then a client raised an error in a fixture's teardown.",
+    lenient=True,
+)
+def teardown_failed(case: Disturbance) -> str | None:
+    has_body_passed = not case.raised.step
+    if case.raised.how is not Failed.CLIENT or not has_body_passed or not case.has_failed:
+        return None
     return f"the test's body passed, and a teardown raised {_quote(case.raised.message)}"
 
 
-RULES: tuple[Callable[[Disturbance], str], ...] = (
+RULES: tuple[ExcuseRule[[Disturbance]], ...] = (
     injected_error,
     thread_ended,
     process_ended,
@@ -295,44 +276,67 @@ RULES: tuple[Callable[[Disturbance], str], ...] = (
     own_transaction_lost,
     teardown_failed,
 )
+"""In the order in which they are tried."""
+RULES_FOR_HANGS = (thread_ended, process_ended)
+"""A test may wait for ever for a worker that has ended. No other hang has an excuse."""
 
 
-def find_excuse(run: Recording, clean: Recording) -> Excuse | None:
-    """Return the first rule that excuses a failed or skipped test."""
-    raised, subject = run.ending.raised, describe_ending(run.ending)
-    if raised is None:
-        return Excuse("skipped", subject, "the test skipped itself, or failed as it is marked to")
-    if _is_uncontested_hold(run) and raised.how is not Failed.TIMEOUT:
-        return Excuse("uncontested-hold", subject, "no request of the code under test passed the held one")
-    for fault in reversed(run.trace.hits):
-        case = Disturbance(run, clean, fault, raised)
-        for rule in RULES if raised.how is not Failed.TIMEOUT else (thread_ended, process_ended):
-            if evidence := rule(case):
-                return Excuse(rule.__name__.replace("_", "-"), subject, evidence)
-    return None
+@excuse_rule("skipped", evidence="The test skipped itself, or failed as it is marked to.", lenient=True)
+def skipped(ending: Ending) -> str | None:
+    return "the test skipped itself, or failed as it is marked to" if ending.raised is None else None
 
 
-def describe_ending(ending: Ending) -> str:
-    return f"the test fails ({_quote(ending.raised.message)})" if ending.raised else "the test is skipped"
+# -- a hold only took time ---------------------------------------------------------------------------------------------
 
 
 def is_only_held(run: Recording) -> bool:
+    """Return whether the run had faults, and all of them were holds."""
     return bool(run.trace.hits) and all(fault.action.kind in HOLDS for fault in run.trace.hits)
 
 
-def _is_uncontested_hold(run: Recording) -> bool:
-    """Return whether all faults are holds during which nothing happened, apart from the test's own checks."""
-    overtaking = (other for held in run.trace.hits.values() for other in run.trace.requests_overtaking(held))
-    return is_only_held(run) and all(
-        run.origin_of(other).layer is Layer.TEST and not other.message.is_write for other in overtaking
-    )
+@excuse_rule("uncontested-hold", evidence="Nothing overtook the held request, apart from the test's own reads.")
+def uncontested_hold(run: Recording, raised: Raised) -> str | None:
+    """There was no race, so the test has failed over the time that passed."""
+    if not is_only_held(run) or raised.how is Failed.TIMEOUT:
+        return None
+    for held in run.trace.hits.values():
+        for other in run.trace.requests_overtaking(held):
+            if other.message.is_write or run.origin_of(other).layer is not Layer.TEST:
+                return None
+    return "no request of the code under test passed the held one"
 
 
-def _first_seen(errors: list[ClientError]) -> int:
-    """Return when the test first had one of these errors, or else when it left the client."""
-    reached = [error.after_request for error in errors if error.has_reached_test]
-    return min(reached or [error.after_request for error in errors])
+@dataclass(frozen=True)
+class DelayControl:
+    """A control experiment for a hold: all requests waited for as long, but none overtook another."""
+
+    run: Run
+    ending: Ending
+    pause_s: float
 
 
-def _quote(text: str) -> str:
-    return f'"{shorten(text, QUOTE_CHARACTERS_MAX)}"'
+@excuse_rule("same-delay", evidence="The test also fails at that line if all requests wait in their order.")
+def same_delay(raised: Raised, control: DelayControl, clean: Run, baseline: Baseline | None) -> str | None:
+    """`raised` has failed the test after a hold. If the control fails alike, the order of requests is not to blame."""
+    again = control.ending.raised
+    fails_alike = again is not None and (again.how, again.test_line) == (raised.how, raised.test_line)
+    if not fails_alike or _may_have_raced(control.run, clean, baseline):
+        return None
+    return f"line {raised.test_line} also fails if all requests wait {control.pause_s:.1f} s in their order"
+
+
+def _may_have_raced(control: Run, clean: Run, baseline: Baseline | None) -> bool:
+    """Requests that have waited together may still race, and then the control shows nothing about time."""
+    writes, usual_writes = count_write_calls(control.trace), count_write_calls(clean.trace)
+    if not writes <= usual_writes:
+        return True
+    if control.data is None or baseline is None:
+        return False
+    has_stopped_early = writes != usual_writes
+
+    def is_due_to_time(difference: Difference) -> bool:
+        if difference.is_reordering or difference.record.contract is Contract.EPHEMERAL:
+            return True
+        return has_stopped_early and difference.change is Change.MISSING
+
+    return not all(map(is_due_to_time, baseline.compare(control.data)))

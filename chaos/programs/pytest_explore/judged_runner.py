@@ -6,23 +6,27 @@ Some failures need a further experiment, such as the same run with fresh fixture
 from __future__ import annotations
 
 import time
-from collections import Counter
 from collections.abc import Sequence
 
-from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference, Dump
-from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.comparison import Baseline, Difference, Dump
+from tenfold.chaos.programs.explore.evidence import CleanTraces, count_write_calls
 from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.pacing import Pacing
-from tenfold.chaos.programs.gating.plan import Plan, Shape
+from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed
-from tenfold.chaos.programs.pytest_explore.excuses import describe_ending, find_excuse, is_only_held
+from tenfold.chaos.programs.pytest_explore.excuses import (
+    DelayControl,
+    describe_ending,
+    find_excuse,
+    is_only_held,
+    same_delay,
+)
 from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, describe_half_done
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, Bench, CaseRunner, Pause
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
-from tenfold.client.dump import Contract
 
 HANGS = "the test hangs"
 PAUSE_MARGIN = 1.2
@@ -105,13 +109,13 @@ class JudgedRunner(CaseRunner):
         return find_excuse(failed.recording, self._clean[-1].recording)
 
     async def _judge(self, failed: Attempt, pacing: Pacing) -> None:
-        run, recording = failed.run, failed.recording
+        run = failed.run
         failure = _failure_of(failed, self._case.node_id)
         run.commands = [failure.run]
         excuse = (self._find_excuse(failed) or await self._excuse_delay(failed, pacing)) if run.trace.hits else None
         if excuse is None:
             run.violation = failure
-            if _count_writes(run).total() < _count_writes(self._clean[-1].run).total():
+            if count_write_calls(run.trace).total() < count_write_calls(self._clean[-1].run.trace).total():
                 run.data = None  # The test stopped early, so its data differs whatever the fault has done.
             return
         if (half_done := await self._find_half_done(failed, pacing)) is not None:
@@ -119,11 +123,8 @@ class JudgedRunner(CaseRunner):
         if half_done:
             failure = Failure(failure.run, f"the call leaves its work half done ({half_done}), and {failure.reason}")
         run.data = None
-        is_only_slow = is_only_held(recording) and excuse.rule in ("uncontested-hold", "same-delay")
-        if not (self._case.strict and is_only_slow):
-            run.gave_up = failure
-        if not self._case.strict or is_only_slow:
-            run.excuses.append(excuse)
+        run.gave_up = failure
+        run.excuses.append(excuse)
 
     # -- holds ---------------------------------------------------------------------------------------------------------
 
@@ -134,33 +135,12 @@ class JudgedRunner(CaseRunner):
             return None
         if plan not in self._delay_excuses:
             pause = Pause(plan[0].point, PAUSE_MARGIN * held.delay_s)
-            control = await self.attempt((), pacing, pause=pause)
-            again = control.recording.ending.raised
-            is_same = again is not None and (again.how, again.test_line) == (raised.how, raised.test_line)
-            evidence = (
-                f"line {raised.test_line} also fails if all requests wait {pause.duration_s:.1f} s in their order"
-            )
-            is_excused = is_same and self._has_usual_writes(control.run)
-            self._delay_excuses[plan] = (
-                Excuse("same-delay", describe_ending(held.recording.ending), evidence) if is_excused else None
-            )
+            paused = await self.attempt((), pacing, pause=pause)
+            control = DelayControl(paused.run, paused.recording.ending, pause.duration_s)
+            baseline = Baseline(self.clean_dumps, now_s=time.time()) if self.clean_dumps else None
+            subject = describe_ending(held.recording.ending)
+            self._delay_excuses[plan] = same_delay.apply(subject, raised, control, self._clean[-1].run, baseline)
         return self._delay_excuses[plan]
-
-    def _has_usual_writes(self, control: Run) -> bool:
-        """Requests that have waited together may still race, and then the control shows nothing about time."""
-        if not _count_writes(control) <= _count_writes(self._clean[-1].run):
-            return False
-        dumps = self.clean_dumps
-        if control.data is None or not dumps:
-            return True
-        is_complete = _count_writes(control) == _count_writes(self._clean[-1].run)
-        differences = Baseline(dumps, now_s=time.time()).compare(control.data)
-        return all(
-            difference.is_reordering
-            or difference.record.contract is Contract.EPHEMERAL
-            or (difference.change is Change.MISSING and not is_complete)
-            for difference in differences
-        )
 
     # -- half-done work ------------------------------------------------------------------------------------------------
 
@@ -203,8 +183,3 @@ def _failure_of(failed: Attempt, test: str) -> Failure:
     else:
         reason, output = "the test fails", f"{ending.output}\n{ending.raised.message}"
     return Failure(ProcessRun(PROCESS, test, failed.start_s, failed.end_s, "exited", 1, output), reason)
-
-
-def _count_writes(run: Run) -> Counter[Shape]:
-    shapes = run.trace.shapes.items()
-    return Counter({shape: calls.count for shape, calls in shapes if calls.kept and calls.kept[0].message.is_write})

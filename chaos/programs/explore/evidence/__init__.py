@@ -1,0 +1,48 @@
+"""What the trace of a run shows beside those of the clean runs. Excuses and causes both rest on these observations.
+
+The terms are those of `gating/`. A *call* is what the program asks its client library for, and each *attempt* at it is
+a request. Requests have the same *shape* if they differ only in their values. An *actor* is one replica of a process.
+A fault *hits* the first attempt of one call.
+
+    writes.py           which writes took effect for good
+    clean_traces.py     what the program usually does, and which writes a run has more or less often than that
+    faults.py           what became of the call that a fault hit
+    compensation.py     whether an error handler ran, and what it undid
+    interleavings.py    whether a client wrote on the strength of a read that another had outdated
+    caches.py           whether the program treats a record as a cache entry
+
+These functions state facts, and judge nothing.
+"""
+
+from tenfold.chaos.programs.explore.evidence.caches import find_cache_fill
+from tenfold.chaos.programs.explore.evidence.clean_traces import CleanTraces, excess_writes, missing_writes
+from tenfold.chaos.programs.explore.evidence.compensation import Compensation, find_compensation
+from tenfold.chaos.programs.explore.evidence.faults import (
+    count_dropped_jobs,
+    has_died,
+    has_failed_for_caller,
+    is_applied_twice,
+    was_followed_up,
+)
+from tenfold.chaos.programs.explore.evidence.interleavings import Interleaving, find_interleaving, find_overwrites
+from tenfold.chaos.programs.explore.evidence.writes import count_calls, count_write_calls, lasting_writes
+
+__all__ = [
+    "CleanTraces",
+    "Compensation",
+    "Interleaving",
+    "count_calls",
+    "count_dropped_jobs",
+    "count_write_calls",
+    "excess_writes",
+    "find_cache_fill",
+    "find_compensation",
+    "find_interleaving",
+    "find_overwrites",
+    "has_died",
+    "has_failed_for_caller",
+    "is_applied_twice",
+    "lasting_writes",
+    "missing_writes",
+    "was_followed_up",
+]

@@ -1,0 +1,145 @@
+"""Excuses for data that differs as a service, a library or chance allows.
+
+No program can prevent these differences, so the rules hold with `--strict` too. For example, the reply to a SendMessage
+is lost and the client retries, so the queue has the message twice. A standard queue may deliver it twice in any case.
+If that does harm, it shows in the data of the consumer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from tenfold.chaos.programs.explore import evidence, vocabulary
+from tenfold.chaos.programs.explore.comparison import Difference, Variation
+from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, DifferenceRule
+from tenfold.chaos.programs.explore.excuses.definition import Excuse, excuse_rule
+from tenfold.chaos.programs.explore.sentences import describe_request
+from tenfold.chaos.programs.gating.trace import Request
+from tenfold.client.dump import Contract
+
+
+@excuse_rule(
+    "job-queue-state",
+    evidence="The key belongs to a job queue such as Celery, and the trace shows that library's protocol.",
+)
+def job_queue_state(difference: Difference, compared: ComparedRun) -> str | None:
+    """A library's bookkeeping, such as its list of workers, records every restart and every retry."""
+    run = compared.run
+    queue = run.trace.job_queues.owner_of(difference.record)
+    if queue is None:
+        return None
+    # A parked job is unfinished work, and no bookkeeping, if no process is left to take it up.
+    has_abandoned_jobs = difference.record.key in run.awaited_keys and not run.may_catch_up
+    if has_abandoned_jobs:
+        return None
+    return f"the trace shows the protocol of {queue.name}, which keeps its own state there"
+
+
+@excuse_rule("at-least-once", evidence="A queue that may deliver twice has an identical copy.")
+def at_least_once(difference: Difference, _compared: ComparedRun) -> str | None:
+    """A consumer can recognise an identical copy. It cannot recognise one with a new id, so that one counts."""
+    if difference.is_identical_copy and difference.record.contract is Contract.AT_LEAST_ONCE:
+        return "the copy is identical, and the service may deliver a message twice in any case"
+    return None
+
+
+@excuse_rule(
+    "expires",
+    evidence="""A missing or extra record has an expiry, and is a lease, is filled again after a miss, is in a cache, or
+    was written as in a clean run. A wrong value in it, or a lost expiry, is a finding.""",
+)
+def expires(difference: Difference, compared: ComparedRun) -> str | None:
+    """An expiry can explain why a record is present or absent, but not a wrong value in it.
+
+    A TTL alone explains nothing, because it may be the retention period of a payment or the term of a subscription.
+    """
+    record, baseline = difference.record, compared.knowledge.baseline
+    if not difference.is_expiring_record or baseline is None:
+        return None
+    if vocabulary.is_volatile(record):
+        return "this record expires or may be evicted in any case"
+
+    def concerns_record(request: Request) -> bool:
+        return vocabulary.touches(request, record, baseline.mask_name)
+
+    traces = [compared.trace, *compared.clean.traces]
+    for trace in traces:
+        for request in trace.requests:
+            if request.holdings and concerns_record(request):
+                return f"it expires, and {describe_request(request)} takes it as a lease"
+    for trace in traces:
+        if fill := evidence.find_cache_fill(trace.requests, concerns_record):
+            return f"it expires, and the program fills it again after a miss, with {describe_request(fill)}"
+
+    # If the writes are the usual ones, only the time can differ: the record has run out in the slower run.
+    writes, *usual_writes = (
+        evidence.count_calls(list(filter(concerns_record, evidence.lasting_writes(trace.requests)))) for trace in traces
+    )
+    return "it expires, and was written as in a clean run" if writes in usual_writes else None
+
+
+@excuse_rule(
+    "depends-on-order",
+    evidence="A run in which one process starts late has it too, or several clients write a list in another order.",
+)
+def depends_on_order(difference: Difference, compared: ComparedRun) -> str | None:
+    """A fault delays a client, and so may change who comes first. Either order is as legal as the other."""
+    if difference.is_in_serial_order:
+        return "a run in which one process merely started late has the same data"
+    if difference.is_reordering and _has_several_writers(difference, compared):
+        return "it has the same entries, and several clients write it at once"
+    return None
+
+
+def _has_several_writers(difference: Difference, compared: ComparedRun) -> bool:
+    """Return whether the order of a record's entries is up to chance. A single writer must keep its own order."""
+    trace = compared.trace
+    writes = [
+        write for write in trace.requests if write.message.is_write and vocabulary.touches(write, difference.record)
+    ]
+    has_several_actors = len({write.actor for write in writes}) > 1
+    was_overtaken = any(trace.requests_overtaking(hit) for hit in trace.hits.values())
+    return has_several_actors or was_overtaken or _has_several_connections(writes, compared)
+
+
+def _has_several_connections(writes: Sequence[Request], compared: ComparedRun) -> bool:
+    """Return whether the threads or tasks of one actor send such writes.
+
+    Only the clean runs can show that, because a fault makes even a single thread open a second connection.
+    """
+    connections = set()
+    for shape in {write.point.shape for write in writes}:
+        for call in compared.clean.calls.get(shape, ()):
+            if call.actor in compared.trace.concurrent_actors:
+                connections.add(call.connection)
+    return len(connections) > 1
+
+
+RULES: tuple[DifferenceRule, ...] = (job_queue_state, at_least_once, expires, depends_on_order)
+"""In the order in which they are tried."""
+
+
+# -- data that the comparison leaves out in every run ------------------------------------------------------------------
+
+
+@excuse_rule(
+    "varies-without-faults",
+    evidence="""The value varies among clean runs, or with the numbers of a Postgres sequence that the setup created.
+    Its type is still compared, and NULL is a type of its own. A number of records that varies is not compared.""",
+)
+def varies_without_faults(variation: Variation) -> str | None:
+    return None if variation.is_due_to_order else f"the clean runs have {variation.examples}"
+
+
+@depends_on_order.also
+def varies_with_order(variation: Variation) -> str | None:
+    return f"depending on which process goes first, it is {variation.examples}" if variation.is_due_to_order else None
+
+
+def excuse_variation(variation: Variation) -> Excuse:
+    """Return the excuse that tells the user what was not compared in full, and why."""
+    subject = f"{variation.place} is {variation.treatment}"
+    excuse = varies_without_faults.apply(subject, variation) or varies_with_order.apply(subject, variation)
+    assert excuse is not None
+    return replace(excuse, place=variation.place)

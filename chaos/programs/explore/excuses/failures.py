@@ -1,0 +1,69 @@
+"""Excuses for a whole run: its command exited with an error, or its work was unfinished when it was checked.
+
+For example, a worker is killed while it holds a lock for an hour. Its successor polls that lock, so the check finds the
+job undone. The job is late rather than lost, and the run is "delayed" instead of a violation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.programs.explore import evidence
+from tenfold.chaos.programs.explore.comparison import Difference
+from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule, excuse_rule
+from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.gating.waiting_work import describe_wait
+
+
+@excuse_rule("gave-up", evidence="The command reported its failure, and no invariant failed.", lenient=True)
+def gave_up(run: Run) -> str | None:
+    """No program can succeed under every fault. One that exits with an error has told its caller the truth."""
+    return "it reported its failure after a fault" if run.gave_up else None
+
+
+@excuse_rule(
+    "delayed",
+    evidence="""A running process keeps polling a key that will expire, or a job queue has parked a job. Waiting repairs
+    no extra record, no number beyond its clean value, and no broken invariant, so these stay findings.""",
+    lenient=True,
+)
+def delayed(run: Run, damage: Sequence[Difference], _clean: CleanTraces) -> str | None:
+    if not run.may_catch_up or _has_surplus(damage):
+        return None
+    return f"{describe_wait(run.awaited_keys)}, and a process is still running"
+
+
+@excuse_rule(
+    "job-dropped-by-library",
+    evidence="""A job queue took a job without recording it, as Celery on Redis can. The plan then counts as not tried,
+    unless there is a surplus or a broken invariant.""",
+)
+def job_dropped_by_library(run: Run, damage: Sequence[Difference], clean: CleanTraces) -> str | None:
+    """The loss is no fault of the application, and hides whether the application would have lost the job too."""
+    if run.breaks_invariant or _has_surplus(damage):
+        return None
+    # A library that does not record its jobs in a clean run either is set up that way, and has dropped nothing.
+    if any(map(evidence.count_dropped_jobs, clean.traces)):
+        return None
+    counts = evidence.count_dropped_jobs(run.trace)
+    if not counts:
+        return None
+    return ", and ".join(
+        f"{library} took {format_count(count, 'job')} without recording it" for library, count in counts.items()
+    )
+
+
+def _has_surplus(damage: Sequence[Difference]) -> bool:
+    """Return whether something was done too often, which work that is late or lost cannot explain."""
+    return any(difference.is_surplus for difference in damage)
+
+
+FailureRule = ExcuseRule[[Run, Sequence[Difference], CleanTraces]]
+
+RULES: tuple[tuple[FailureRule, Result], ...] = (
+    (delayed, Result.DELAYED),
+    (job_dropped_by_library, Result.INCONCLUSIVE),
+)
+"""The rules for a run that would be a finding, in the order in which they are tried, and what each makes of it."""
