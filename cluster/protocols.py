@@ -156,6 +156,8 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """Stored only if it is True, which it is in the temporary cluster of a pytest suite's exploration."""
     aws_fallback: str | msgspec.UnsetType = msgspec.UNSET
     """The URL of the emulator for other AWS services. It is stored only if there is one."""
+    further_ports: dict[int, str] | msgspec.UnsetType = msgspec.UNSET
+    """The protocol of each port that is served besides `ports`. Only the temporary cluster of a test has any."""
 
     @property
     def admits_only_own_user(self) -> bool:
@@ -171,6 +173,11 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     def deduplicates_retries(self) -> bool:
         """Whether an AWS SDK's attempts at one call take effect once. On AWS, each attempt takes effect."""
         return self.deduplicate_retries is not False
+
+    def further_ports_of(self, protocol: str) -> list[int]:
+        """Return the ports that serve `protocol` besides the one in `ports`."""
+        served = {} if self.further_ports is msgspec.UNSET else self.further_ports
+        return [port for port, name in served.items() if name == protocol and port != self.ports.get(protocol)]
 
     def serves(self, name: str) -> bool:
         """Return whether the service `name` is enabled."""

@@ -25,6 +25,9 @@ for _ignored in (signal.SIGINT, signal.SIGHUP):
 for _name in ("NO_GCE_CHECK", "GCSFS_NO_TELEMETRY", "DISABLE_GCS_PYTHON_CLIENT_OTEL_BUCKET_METADATA"):
     os.environ[_name] = "true"
 
+# Tests must not depend on the servers of this host. Those of the guard itself remove this in a namespace of their own.
+os.environ["TENFOLD_ALLOW_HOST_SERVERS"] = "1"
+
 HERE = Path(__file__).parent
 
 collect_ignore = ["container", "languages", "stream_processors"]

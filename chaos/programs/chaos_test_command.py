@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Ports, parse_isolation
 from tenfold.chaos.programs.runtime.shared_options import AwsFallback, Env, Invariant, Out, Setup, StandardPorts, Words
 from tenfold.client.cli.output import Output
 from tenfold.cluster.errors import invalid
@@ -76,6 +77,9 @@ async def chaos_test(
     out: Out = None,
     standard_ports: StandardPorts = False,
     aws_fallback: AwsFallback = "",
+    isolate: Isolate = False,
+    port: Ports = None,
+    allow_host_servers: AllowHostServers = False,
     against: Annotated[
         list[str] | None,
         typer.Option(
@@ -112,6 +116,7 @@ async def chaos_test(
         directory=directory,
         standard_ports=standard_ports,
         aws_fallback=aws_fallback,
+        isolation=parse_isolation(isolate, port, allow_host_servers),
     )
     if is_replay(options):
         return await replay(options, out, minimize, against or (), output)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import random
 import socket
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -95,17 +95,27 @@ def free_ports(count: int, avoid: Collection[int] = (), claims: PortClaims | Non
 
 
 def claim_standard_ports(settings: ProtocolSettings, claims: PortClaims) -> dict[str, int]:
-    """Return the ports that the settings fix, by protocol. Raises Unavailable if any is in use."""
+    """Return the standard ports that the settings fix, by protocol, and claim the further ports too.
+
+    Raises Unavailable if any is in use.
+    """
     protocols = settings.enabled_protocols if settings.has_standard_ports else []
     ports = {name: STANDARD_PORTS[name] for name in protocols if name in STANDARD_PORTS}
-    taken = [f"{port} ({name})" for name, port in ports.items() if not claims.claim(port) or _is_taken_on_ipv6(port)]
+    _claim_fixed_ports("standard_ports", ports.items(), claims)
+    further = [(name, port) for name in settings.enabled_protocols for port in settings.further_ports_of(name)]
+    _claim_fixed_ports("port", further, claims)
+    return ports
+
+
+def _claim_fixed_ports(option: str, ports: Iterable[tuple[str, int]], claims: PortClaims) -> None:
+    """Claim each protocol's port. Raises Unavailable, with the name of the `option`, if any is in use."""
+    taken = [f"{port} ({name})" for name, port in ports if not claims.claim(port) or _is_taken_on_ipv6(port)]
     if taken:
         raise TenfoldError(
             Code.UNAVAILABLE,
-            f"standard_ports: port {' and port '.join(taken)} {'is' if len(taken) == 1 else 'are'} in use; "
+            f"{option}: port {' and port '.join(taken)} {'is' if len(taken) == 1 else 'are'} in use; "
             "stop the server that listens there, or your program would reach it instead of Tenfold",
         )
-    return ports
 
 
 def _is_taken_on_ipv6(port: int) -> bool:

@@ -308,7 +308,10 @@ class Launcher:
         needing_ports = [protocol for protocol in settings.enabled_protocols if protocol not in reused_ports]
         moved = {protocol: settings.ports[protocol] for protocol in needing_ports if protocol in settings.ports}
         self.moved = moved | self.moved  # After a retry, the port from before the first attempt counts.
-        new_ports = free_ports(len(needing_ports), [*cluster.ports, *reused_ports.values()], claims)
+        further_ports = [
+            port for protocol in settings.enabled_protocols for port in settings.further_ports_of(protocol)
+        ]
+        new_ports = free_ports(len(needing_ports), [*cluster.ports, *reused_ports.values(), *further_ports], claims)
         settings.ports = reused_ports | dict(zip(needing_ports, new_ports, strict=True))
 
     async def _spawn(self, nodes: Sequence[str]) -> dict[str, _StartFailure]:

@@ -188,4 +188,4 @@ def test_an_interpreter_that_cannot_run_the_plugin_is_refused(tmp_path, facts, p
     (tmp_path / "python").write_text(f"#!/bin/sh\necho '{facts}'\n")
     (tmp_path / "python").chmod(0o755)
     with pytest.raises(InvalidArgument, match=problem):
-        run_pytest(tmp_path / "python", {}, [])
+        run_pytest(tmp_path / "python", [], [])

@@ -14,6 +14,7 @@ import hiredis
 
 from tenfold.chaos.programs.against.servers import RealServer
 from tenfold.chaos.programs.dependencies.gated_server import GatedServer
+from tenfold.chaos.programs.isolation.namespace import address_of, route_to
 from tenfold.cluster.errors import invalid
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.resp import RESP2, encode
@@ -75,7 +76,7 @@ class _Upstream:
     @classmethod
     @asynccontextmanager
     async def open(cls, server: RealServer, on_push: Callable[[bytes], None]) -> AsyncIterator[_Upstream]:
-        reader, writer = await asyncio.open_connection(server.url.hostname, server.url.port)
+        reader, writer = await asyncio.open_connection(*route_to(address_of(server.url)))
         upstream = cls(writer, on_push)
         upstream.ended = asyncio.create_task(upstream._read(reader))
         try:

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from tenfold.client.cache.settings import CACHE_DATABASE
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.security.addresses import is_loopback
 
@@ -37,7 +36,8 @@ class RealServer:
         """Return what replaces the cluster's variables for a program that is to use the proxy."""
         if self.kind == REDIS:
             origin = f"redis://{self.url.netloc.removesuffix(self.address)}{proxy_address}"
-            return {"REDIS_URL": origin + self.url.path, "REDIS_CACHE_URL": f"{origin}/{CACHE_DATABASE}"}
+            # The cache shares the named database, because the server's others may hold the user's real data.
+            return dict.fromkeys(("REDIS_URL", "REDIS_CACHE_URL"), origin + self.url.path)
         key, secret = self.login
         keys = {"AWS_ACCESS_KEY_ID": key, "AWS_SECRET_ACCESS_KEY": secret} if key else {}
         return {"AWS_ENDPOINT_URL": f"http://{proxy_address}", **keys}

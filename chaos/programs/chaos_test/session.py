@@ -23,6 +23,7 @@ from tenfold.chaos.programs.chaos_test.runner import run_experiment
 from tenfold.chaos.programs.runtime.clusters import borrowed_cluster, temporary_cluster
 from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Scope
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment, format_timeline_entry
+from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster, guard_running_cluster
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.chaos.programs.runtime.program import Progress
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
@@ -73,7 +74,10 @@ async def _run_test(options: Options, out: Path | None, minimize: bool) -> tuple
             existing = await stack.enter_async_context(open_cluster(options.directory or DEFAULT_DIRECTORY))
             _require_running(existing)
         experiment = build_experiment(options, existing.nodes if existing else None)
-        if existing is not None:
+        if existing is None:
+            guard_fresh_cluster(experiment)
+        else:
+            guard_running_cluster(experiment, existing)
             _check_ports(experiment, existing)
             experiment = _with_possible_faults(experiment, existing)
         directory = create_run_directory(out, f"test-{experiment.file_name}-{experiment.seed}")

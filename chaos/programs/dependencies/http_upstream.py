@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from http import HTTPStatus
+from urllib.parse import urlsplit
 
 import aiohttp
 from yarl import URL
 
 from tenfold.chaos.programs.dependencies.http_messages import Call, Reply
 from tenfold.chaos.programs.dependencies.http_proxy import BODY_BYTES_MAX, HttpProxy, error_reply
+from tenfold.chaos.programs.isolation.namespace import address_of, route_to
 
 HOP_BY_HOP = ("connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade", "expect", "host")
 AUTOMATIC_HEADERS = ("Accept", "Accept-Encoding", "Content-Type", "User-Agent")
@@ -33,11 +35,23 @@ async def forward(call: Call, origin: str, *, keeps_host: bool = False) -> Reply
     headers = _end_to_end(call.headers)
     if keeps_host:
         headers += [(name, value) for name, value in call.headers.items() if name.lower() == "host"]
+    # In a namespace, the server may be at another address. Its name still belongs in the Host header and in TLS.
+    server = address_of(urlsplit(origin))
+    route = route_to(server)
+    if route != server:
+        url = url.with_host(route.host).with_port(route.port)
+        headers += [] if keeps_host else [("Host", urlsplit(origin).netloc)]
+    tls_name = server.host if url.scheme == "https" else None
     try:
         async with (
             session,
             session.request(
-                call.method, url, headers=headers, data=call.body or None, allow_redirects=False
+                call.method,
+                url,
+                headers=headers,
+                data=call.body or None,
+                allow_redirects=False,
+                server_hostname=tls_name,
             ) as response,
         ):
             return await _read_reply(response, origin)

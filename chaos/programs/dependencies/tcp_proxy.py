@@ -11,6 +11,7 @@ from functools import partial
 
 from tenfold.chaos.programs.dependencies.dependency import TCP_KINDS, TCP_METHOD, TCP_OPERATION
 from tenfold.chaos.programs.dependencies.proxy import Proxy
+from tenfold.chaos.programs.isolation.namespace import address_of, route_to
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.faults.broken_connections import write_half
 from tenfold.node.faults.details import Details, Outcome, counted, render
@@ -34,8 +35,7 @@ class TcpProxy(Proxy):
         return self._serving_streams(listener, self._handle)
 
     async def _handle(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        url = self.dependency.url
-        from_server, to_server = await asyncio.open_connection(url.hostname, url.port)
+        from_server, to_server = await asyncio.open_connection(*route_to(address_of(self.dependency.url)))
         with closing(to_server):
             relay = _Relay(to_client, to_server, partial(self._ticket, TCP_METHOD, (), to_client.transport))
             await relay.run(self._read_client(from_client), from_server)

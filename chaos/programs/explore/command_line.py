@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Ports, parse_isolation
 from tenfold.chaos.programs.runtime.shared_options import AwsFallback, Env, Invariant, Out, Setup, StandardPorts, Words
 from tenfold.client.cli.output import Output
 
@@ -112,6 +113,9 @@ async def chaos_explore(
     out: Out = None,
     standard_ports: StandardPorts = False,
     aws_fallback: AwsFallback = "",
+    isolate: Isolate = False,
+    port: Ports = None,
+    allow_host_servers: AllowHostServers = False,
 ) -> int:
     """Try every fault at every kind of request of your program, and explain what broke.
 
@@ -123,6 +127,7 @@ async def chaos_explore(
     """
     from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore, print_report
     from tenfold.chaos.programs.runtime.experiment import ExploreRules
+    from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster
     from tenfold.chaos.programs.runtime.options import Options
 
     program = Options(
@@ -134,8 +139,11 @@ async def chaos_explore(
         env=env or (),
         standard_ports=standard_ports,
         aws_fallback=aws_fallback,
+        isolation=parse_isolation(isolate, port, allow_host_servers),
     )
     modules = tuple(module.strip() for module in preload.split(",")) if preload is not None else ()
     rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload)
     options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted, require_complete, resume, shard)
-    return print_report(await explore(build_explored_experiment(options), options), output)
+    experiment = build_explored_experiment(options)
+    guard_fresh_cluster(experiment, jobs)
+    return print_report(await explore(experiment, options), output)

@@ -47,8 +47,8 @@ def require_confirmable(experiment: Experiment) -> None:
     """Raise InvalidArgument unless a run on another server can be judged, and its program can be led there."""
     if experiment.check is None and experiment.invariant is None and not experiment.explore.strict:
         raise invalid("against", "needs --check or --invariant, because Tenfold cannot compare another server's data")
-    if experiment.standard_ports:
-        raise invalid("against", "cannot be combined with standard ports; the program must use the variables")
+    if experiment.standard_ports or experiment.isolation.further_ports:
+        raise invalid("against", "cannot be combined with standard ports or --port; the program must use the variables")
 
 
 def find_obstacle(

@@ -19,6 +19,7 @@ from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.explore.session import open_search, print_report, settings_for, write_report
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster
 from tenfold.chaos.programs.runtime.options import NO_FAULTS, Options, build_experiment
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document
 from tenfold.chaos.programs.runtime.terminal import printable
@@ -46,6 +47,7 @@ async def replay(options: Options, out: Path | None, minimize: bool, against: Se
         raise invalid("plan", "is empty; add a fault or remove the key")
     if servers := parse_servers(against):
         require_confirmable(experiment)
+    guard_fresh_cluster(experiment, against=[server.url for server in servers])
     names = {server: await identify(server) for server in servers}
     directory = create_run_directory(out, f"replay-{experiment.file_name}")
     assessment, exploration = await _run_plan(experiment, directory)

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Option, Ports, parse_isolation
 from tenfold.client.cli.command import command
 
 app = typer.Typer()
@@ -40,6 +41,9 @@ def explore_suite(
         str | None,
         typer.Option(metavar="URL", help="Forward the AWS services that Tenfold lacks to this local emulator."),
     ] = None,
+    isolate: Isolate = False,
+    port: Ports = None,
+    allow_host_servers: AllowHostServers = False,
 ) -> int:
     """Find retry bugs with the pytest suite that you already have.
 
@@ -50,7 +54,9 @@ def explore_suite(
     """
     from tenfold.chaos.programs.pytest_explore.project import run_pytest
 
+    values = {"setup": setup, "budget": budget, "aws-fallback": aws_fallback}
+    options = [Option(name, value) for name, value in values.items() if value is not None]
+    options += parse_isolation(isolate, port, allow_host_servers).as_options()
     if require_complete:
-        arguments = ["--tenfold-require-complete", *(arguments or ())]
-    options = {"setup": setup, "budget": budget, "aws-fallback": aws_fallback}
-    return run_pytest(python, {name: value for name, value in options.items() if value is not None}, arguments or [])
+        options.append(Option("require-complete"))
+    return run_pytest(python, options, arguments or [])

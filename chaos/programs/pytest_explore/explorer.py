@@ -24,9 +24,13 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Explore,
     Leave,
     Refused,
+    Restart,
     WarmUp,
 )
+from tenfold.chaos.programs.isolation.cluster_ports import reachable_fallback, serve_further_ports
+from tenfold.chaos.programs.isolation.namespace import current_namespace, has_standard_ports
 from tenfold.chaos.programs.pytest_explore.fixture_data import FixtureData
+from tenfold.chaos.programs.pytest_explore.guarding import plan_restart, worker_prefix
 from tenfold.chaos.programs.pytest_explore.options import Options, check_faults, parse_options
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess, Stopped
 from tenfold.chaos.programs.pytest_explore.runner import Bench
@@ -37,7 +41,6 @@ from tenfold.client.testing.cluster import ClusterFixture
 from tenfold.client.testing.environment import program_environment
 from tenfold.cluster.errors import InvalidArgument, TenfoldError
 from tenfold.cluster.local.aws_fallback import empty_fallback
-from tenfold.cluster.local.free_ports import is_free
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.protocols import PROTOCOLS, STANDARD_PORTS, USER
 from tenfold.cluster.security.addresses import split_address
@@ -53,12 +56,13 @@ class SuiteCluster(ClusterFixture):
             shards=1,
             auth=False,
             deduplicate_retries=False,
-            standard_ports=options.standard_ports,
-            aws_fallback=options.aws_fallback,
+            standard_ports=options.standard_ports or has_standard_ports(),
+            aws_fallback=options.aws_fallback and reachable_fallback(options.aws_fallback),
         )
         launcher = self._facade.launcher
         choose_settings = launcher.choose_settings
         launcher.choose_settings = lambda stored: msgspec.structs.replace(choose_settings(stored), own_user_only=True)
+        serve_further_ports(launcher, options.isolation.further_ports)
 
 
 def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Cluster:
@@ -68,19 +72,18 @@ def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Clus
         program[name] = program[name].replace("://", f"://{USER}:{USER}@")
     program["PGPASSWORD"] = USER
     ports = {protocol: split_address(address)[1] for protocol, address in cluster.endpoints()[0].items()}
-    notes += [
-        f"the host's own server listens on port {port} ({name}). Clients in pytest's process are led to the cluster "
-        "instead, but a subprocess or a setup with that fixed address would reach it"
-        for name, port in STANDARD_PORTS.items()
-        if port != ports.get(name) and not is_free(port)
-    ]
+    node_ports = [split_address(address)[1] for address in cluster.addresses.values()]
+    further_ports = [port.number for port in options.isolation.further_ports]
+    if namespace := current_namespace():
+        notes.append(namespace.describe())
     return Cluster(
         notes=notes,
         directory=str(cluster.directory),
         variables={name: program.get(name) for name in {*own, *program} if own.get(name) != program.get(name)},
         ports=ports,
         standard_ports=dict(STANDARD_PORTS),
-        own_ports=[*ports.values(), *(split_address(address)[1] for address in cluster.addresses.values())],
+        own_ports=[*ports.values(), *node_ports, *further_ports],
+        worker_prefix=worker_prefix(options),
         aws_services=[*PROTOCOLS["aws"].serves],
         replayed_test=options.replay.test if options.replay else None,
     )
@@ -128,8 +131,12 @@ async def main(control_descriptor: int, probe_descriptor: int) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     process = await PytestProcess.connect(control_descriptor, probe_descriptor)
     try:
-        options = parse_options(await process.receive())
-        notes = [await empty_fallback(options.aws_fallback)] if options.aws_fallback else []
+        start = await process.receive()
+        options = parse_options(start)
+        if namespace := plan_restart(options, start.restart_obstacle):
+            await process.exchange(Restart(namespace.command_prefix()))
+            return
+        notes = [await empty_fallback(reachable_fallback(options.aws_fallback))] if options.aws_fallback else []
         cluster = SuiteCluster(options)
     except TenfoldError as error:
         await process.exchange(Refused(error.message))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from tenfold.chaos.programs.explore.accepted import read_accepted
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Start
+from tenfold.chaos.programs.isolation.options import Isolation, parse_isolation
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS
 from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile, read_replay
 from tenfold.chaos.programs.runtime.options import parse_duration_option
@@ -28,6 +29,13 @@ class Options:
     standard_ports: bool
     aws_fallback: str | None
     pytest_command: Sequence[str]
+    isolation: Isolation
+    worker_count: int
+
+    @property
+    def option_prefix(self) -> str:
+        """How the user writes an option: for `tenfold pytest`, or for pytest itself."""
+        return "--" if self.pytest_command[0] == "tenfold" else "--tenfold-"
 
     def replay_command(self, path: Path) -> list[str]:
         return [*self.pytest_command, f"--tenfold-replay={path}"]
@@ -37,8 +45,8 @@ def parse_options(start: Start) -> Options:
     """Raises InvalidArgument."""
     replay = read_replay(Path(start.replay)) if start.replay else None
     standard_ports = start.standard_ports or (replay is not None and replay.standard_ports)
-    if standard_ports and start.has_workers:
-        raise invalid("--tenfold-standard-ports", "the workers of xdist cannot share ports; add -n 0")
+    if start.aws_fallback is not None and start.worker_count > 1:
+        raise invalid("--tenfold-aws-fallback", "the workers of xdist would empty each other's emulator; add -n 0")
     check_faults(start.faults)
     return Options(
         budget_s=parse_duration_option("--tenfold-budget", start.budget) or DEFAULT_BUDGET_S,
@@ -48,6 +56,8 @@ def parse_options(start: Start) -> Options:
         standard_ports=standard_ports,
         aws_fallback=None if start.aws_fallback is None else parse_aws_fallback(start.aws_fallback),
         pytest_command=start.pytest_command,
+        isolation=parse_isolation(start.isolate, start.port, start.allow_host_servers),
+        worker_count=start.worker_count,
     )
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tenfold.chaos.programs import in_process
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import LAUNCH_VARIABLE, Launch
+from tenfold.chaos.programs.isolation.options import Option
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.wire.core_settings import without_core_settings
 
@@ -37,14 +38,14 @@ print(json.dumps(facts))
 """Runs in the project's interpreter, which may be of any version. An old release's plugin has the same options."""
 
 
-def run_pytest(python: Path | None, options: Mapping[str, str], arguments: Sequence[str]) -> int:
+def run_pytest(python: Path | None, options: Sequence[Option], arguments: Sequence[str]) -> int:
     """Return pytest's exit code. `options` lack the prefix `--tenfold-`. Raises InvalidArgument."""
     interpreter = find_python(python)
     environment = without_core_settings(os.environ)
     blocked = ["-p", "no:tenfold"] if _check_python(interpreter, environment) else []
     arguments = attach_values(arguments)
-    own_options = {"python": str(python), **options} if python else options
-    own_words = [word for name, value in own_options.items() for word in (f"--{name}", value)]
+    own_options = [Option("python", str(python)), *options] if python else options
+    own_words = [word for option in own_options for word in option.as_words()]
     command = ["tenfold", "pytest", *own_words, "--", *arguments]
     launch = Launch(sys.executable, environment.get("PYTHONPATH", ""), command)
     with tempfile.TemporaryDirectory(prefix="tenfold-plugin-") as folder:
@@ -62,7 +63,7 @@ def run_pytest(python: Path | None, options: Mapping[str, str], arguments: Seque
             *blocked,
             "--tenfold-explore",
         ]
-        words += [f"--tenfold-{name}={value}" for name, value in options.items()]
+        words += [f"--tenfold-{name}" if value is None else f"--tenfold-{name}={value}" for name, value in options]
         return _wait_for(subprocess.Popen([*words, *arguments], env=environment))
 
 

@@ -8,6 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.programs.isolation.cluster_ports import reachable_fallback, serve_further_ports
+from tenfold.chaos.programs.isolation.namespace import has_standard_ports
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import TenfoldError
@@ -22,17 +24,19 @@ from tenfold.cluster.local.process import descendants, is_alive
 @asynccontextmanager
 async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator[LocalCluster]:
     """Run a fresh cluster during the block. Afterwards, copy its nodes' logs to `logs` and delete it."""
+    aws_fallback = reachable_fallback(experiment.aws_fallback)
     cluster = LocalCluster(
         experiment.nodes,
         experiment.replicas,
         experiment.shards,
         zones=experiment.zones,
         deduplicate_retries=False,
-        standard_ports=experiment.standard_ports,
-        aws_fallback=experiment.aws_fallback,
+        standard_ports=experiment.standard_ports or has_standard_ports(),
+        aws_fallback=aws_fallback,
     )
-    if experiment.aws_fallback:
-        note(f"{await empty_fallback(experiment.aws_fallback)}; only your own checks see its data")
+    serve_further_ports(cluster.launcher, experiment.isolation.further_ports)
+    if aws_fallback:
+        note(f"{await empty_fallback(aws_fallback)}; only your own checks see its data")
     with janitor(CleanupAction.DELETE, cluster.layout.root):
         async with cluster:
             try:

@@ -20,6 +20,7 @@ from types import MappingProxyType
 
 from tenfold.chaos.programs.dependencies.dependency import CATALOGUE, TCP_KINDS, TCP_OPERATION, Dependency
 from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.chaos.programs.isolation.options import Isolation
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import to_seconds
@@ -266,6 +267,7 @@ class Experiment:
     """The faults of a finding, which `chaos test` replays."""
     standard_ports: bool = False
     aws_fallback: str = ""
+    isolation: Isolation = field(default_factory=Isolation)
     dependencies: Dependencies = field(default_factory=dict)
 
     @property

@@ -18,6 +18,7 @@ from typing import Any
 
 import yaml
 
+from tenfold.chaos.programs.isolation.options import Isolation, parse_further_ports
 from tenfold.chaos.programs.runtime.dependencies_file import NAME, dependencies_document, read_dependencies
 from tenfold.chaos.programs.runtime.experiment import (
     DEFAULT_DURATION_S,
@@ -54,7 +55,7 @@ STEP_KEYS = ("setup", "command", "drain", "check")
 EXPERIMENT_KEYS = (
     *("name", "cluster", "env", "arguments", "directory", *STEP_KEYS, "invariant", "processes", "dependencies"),
     *("faults", "timeline", "seed", "duration", "until", "timeout", "explore", "plan", "standard_ports"),
-    "aws_fallback",
+    *("aws_fallback", "isolate", "ports"),
 )
 PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait", "serves")
 TIMING_KEYS = ("at", "every")
@@ -114,6 +115,7 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
         else StopCondition.DURATION,
         timeout_s=_read_duration(fields["timeout"]) if "timeout" in fields else DEFAULT_TIMEOUT_S,
         standard_ports="standard_ports" in fields and fields["standard_ports"].boolean(),
+        isolation=_read_isolation(fields),
     )
     if "aws_fallback" in fields:
         with fields["aws_fallback"].locating_errors():
@@ -123,6 +125,15 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
     if overrides.nodes is not None:
         experiment = replace(experiment, nodes=overrides.nodes)
     return _read_schedule(fields, read_exploration(fields, experiment), overrides)
+
+
+def _read_isolation(fields: Mapping[str, Value]) -> Isolation:
+    is_required = "isolate" in fields and fields["isolate"].boolean()
+    if "ports" not in fields:
+        return Isolation(is_required)
+    texts = [word.text() for word in fields["ports"].words()]
+    with fields["ports"].locating_errors():
+        return Isolation(is_required, parse_further_ports(texts))
 
 
 def _default_name(path: Path) -> str:
@@ -339,6 +350,8 @@ def format_experiment(experiment: Experiment, location: Path) -> str:
             }
         ),
         "standard_ports": experiment.standard_ports or None,
+        "isolate": experiment.isolation.is_required or None,
+        "ports": list(map(str, experiment.isolation.further_ports)),
         "aws_fallback": experiment.aws_fallback or None,
         "env": dict(experiment.env),
         "arguments": list(experiment.arguments),

@@ -11,9 +11,10 @@ import secrets
 import shlex
 import shutil
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from tenfold.chaos.programs.isolation.options import Isolation
 from tenfold.chaos.programs.runtime.commands import search_path
 from tenfold.chaos.programs.runtime.experiment import (
     DEFAULT_DURATION_S,
@@ -64,6 +65,7 @@ class Options:
     invariant: str | None = None
     standard_ports: bool = False
     aws_fallback: str = ""
+    isolation: Isolation = field(default_factory=Isolation)
 
     @property
     def file(self) -> Path | None:
@@ -95,6 +97,8 @@ class Options:
                 command += [name, str(value)]
         if self.standard_ports:
             command.append("--standard-ports")
+        for option in self.isolation.as_options():
+            command += option.as_words()
         if trailing_words:
             command += ["--", *trailing_words]
         return shlex.join(command)
@@ -181,6 +185,7 @@ def _with_options(experiment: Experiment, options: Options) -> Experiment:
     return replace(
         experiment,
         env=variables,
+        isolation=experiment.isolation.overridden_by(options.isolation),
         standard_ports=options.standard_ports or experiment.standard_ports,
         aws_fallback=parse_aws_fallback(options.aws_fallback) if options.aws_fallback else experiment.aws_fallback,
         seed=experiment.seed if options.seed is None else options.seed,

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 
 from tenfold.cluster.security.closed_clients import delay_closes
@@ -89,11 +89,14 @@ class SharedPort:
     one. Then every process accepts on all of them, because closing a socket would reset the connections in its queue.
 
     `bind_late` is called to create a socket when a protocol starts to serve a port that has none yet. An *acceptor* is
-    a task that accepts the connections of one socket.
+    a task that accepts the connections of one socket. `further_ports` are served in the same way, at the same host.
     """
 
-    def __init__(self, address: Address, bind_late: Callable[[SharedPort], None]) -> None:
+    def __init__(
+        self, address: Address, bind_late: Callable[[SharedPort], None], further_ports: Sequence[int] = ()
+    ) -> None:
         self.address = address
+        self.addresses = [address, *((address[0], port) for port in further_ports)]
         self.sockets: dict[int, socket.socket] = {}
         """The listening sockets by inode, which identifies a socket that is received more than once."""
         self.closed = False
@@ -108,9 +111,10 @@ class SharedPort:
         self._overdue = False  # see `mark_overdue`
 
     def bind(self) -> None:
-        """Create a socket. SO_REUSEPORT lets it coexist with those of older releases. Raises OSError."""
+        """Create a socket for each address. SO_REUSEPORT lets it coexist with older releases'. Raises OSError."""
         family = socket.AF_INET6 if ":" in self.address[0] else socket.AF_INET
-        self.adopt(socket.create_server(self.address, family=family, backlog=BACKLOG, reuse_port=True))
+        for address in self.addresses:
+            self.adopt(socket.create_server(address, family=family, backlog=BACKLOG, reuse_port=True))
 
     def adopt(self, listener: socket.socket) -> None:
         """Take ownership of a socket that listens at this address. A duplicate, or any after `close`, is closed."""

@@ -201,15 +201,15 @@ class Endpoints:
         this node's name. A port stays unbound for now if its protocol starts at once and a process that passed no
         socket already listens there.
         """
-        if self.settings.has_standard_ports:  # A client of `localhost` may try ::1 first.
-            reservations = (
-                reserve_on_ipv6(port) for name, port in self.settings.ports.items() if name in STANDARD_PORTS
-            )
-            self._reservations += filter(None, reservations)
+        fixed_ports = [port for name in self._sockets for port in self.settings.further_ports_of(name)]
+        if self.settings.has_standard_ports:
+            fixed_ports += [port for name, port in self.settings.ports.items() if name in STANDARD_PORTS]
+        # A client of `localhost` may try ::1 first.
+        self._reservations += filter(None, map(reserve_on_ipv6, fixed_ports))
         self.shared.join(cluster_key, node)
         for name, sock in self._sockets.items():
             if port := self.settings.ports.get(name):
-                sock.shared = self.shared.add((self.host, port))
+                sock.shared = self.shared.add((self.host, port), self.settings.further_ports_of(name))
                 sock.shared.delays_closes = sock.delays_closes
         await self.shared.exchange()
         for name, sock in self._sockets.items():

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 import structlog
 
@@ -61,12 +61,12 @@ class SharedPorts:
             _, port = self._ports.popitem()
             port.close()
 
-    def add(self, address: Address) -> SharedPort:
+    def add(self, address: Address, further_ports: Sequence[int] = ()) -> SharedPort:
         """Register and return a new port for `address`, in place of any previous one.
 
         It has no sockets yet. `exchange` fetches those of the siblings, and `bind` creates one.
         """
-        port = SharedPort(address, self.bind)
+        port = SharedPort(address, self.bind, further_ports)
         self._ports[address] = port
         return port
 
@@ -158,7 +158,7 @@ class SharedPorts:
     def receive_socket(self, listener: socket.socket) -> None:
         """Adopt a sibling's listening socket, or close it if this process does not serve its address."""
         address = listener.getsockname()[:2]  # the host and the port; an IPv6 address has two more members
-        port = self._ports.get(address)
+        port = next((port for port in self._ports.values() if address in port.addresses), None)
         if port is None:
             listener.close()
         else:

@@ -21,7 +21,9 @@ from typing import Any
 
 import pytest
 
+from ..refused_ports import NAMESPACE_VARIABLE, RefusedPorts
 from .adapters import Adapters
+from .adapters.advice import describe_tried_ports
 from .item_run import ItemRun, ignore_leaks
 from .item_runner import ItemRunner, release
 from .link import ExplorerLink
@@ -37,11 +39,14 @@ from .messages import (
     Launch,
     Leave,
     Refused,
+    Restart,
     Start,
     WarmUp,
 )
+from .restart import find_restart_obstacle, restart
 from .stacks import DRIVERS
 from .variables import variables_applied
+from .workers import count_workers, isolate_workers
 
 SETUP_OUTPUT_CHARACTERS_MAX = 4000
 
@@ -65,22 +70,35 @@ class ExploreHooks:
         self._resources.callback(self._link.close)
         self.runner = ItemRunner(self._link, self._run_setup)
 
-    def start(self) -> None:
-        """Start the cluster. If the whole session is explored, point it at the cluster. Raises UsageError."""
+    def start(self, config: pytest.Config) -> None:
+        """Start the cluster. If the whole session is explored, point it at the cluster. Raises UsageError.
+
+        If the suite must be isolated first, this does not return: pytest starts again in a network namespace.
+        """
         options = vars(self._arguments)
         names = ("budget", "timeout", "faults", "accepted", "replay", "aws_fallback", "standard_ports")
-        has_workers = bool(options.get("numprocesses") or options.get("tx"))
-        typed = {name: options[f"tenfold_{name}"] for name in names}
+        typed = {name: options[f"tenfold_{name}"] for name in (*names, "isolate", "port", "allow_host_servers")}
         # A replay repeats the whole command, whose paths and options choose the configuration. Workers prevent --pdb.
         command = [*self._launch.command, *(["-n0"] if "PYTEST_XDIST_WORKER" in os.environ else [])]
-        answer = self._link.exchange(Start(**typed, has_workers=has_workers, pytest_command=command))
+        start = Start(
+            **typed,
+            worker_count=count_workers(options),
+            restart_obstacle=find_restart_obstacle(config),
+            pytest_command=command,
+        )
+        answer = self._link.exchange(start)
+        if isinstance(answer, Restart):
+            self.close()
+            restart(config, answer.prefix)
         if isinstance(answer, Refused):
             raise pytest.UsageError(answer.reason)
         self.cluster = Cluster(**answer.result)
+        # The explorer has inherited this variable. A pytest that a test starts must not take the namespace for its own.
+        namespace = os.environ.pop(NAMESPACE_VARIABLE, None)
         if self.is_enabled:
             self._resources.enter_context(variables_applied(self.cluster.variables))
             self._initial_variables = set(os.environ)
-            self._adapters = Adapters(self.cluster)
+            self._adapters = Adapters(self.cluster, RefusedPorts(namespace) if namespace else None)
         self._run_setup()
 
     def _run_setup(self) -> None:
@@ -93,7 +111,8 @@ class ExploreHooks:
             )
         if process.returncode:
             output = process.stdout.decode(errors="replace")[-SETUP_OUTPUT_CHARACTERS_MAX:]
-            raise pytest.UsageError(f"the setup `{command}` exited with code {process.returncode}:\n{output}")
+            hint = describe_tried_ports(self._adapters.tried_ports()) if self._adapters else ""
+            raise pytest.UsageError(f"the setup `{command}` exited with code {process.returncode}:\n{output}{hint}")
 
     @contextmanager
     def _cluster_variables(self) -> Iterator[None]:
@@ -105,12 +124,13 @@ class ExploreHooks:
             self._resources.close()
 
     @pytest.hookimpl(optionalhook=True)
-    def pytest_xdist_setupnodes(self) -> None:
+    def pytest_xdist_setupnodes(self, specs: Sequence[Any]) -> None:
         """Keep workers from inheriting the variables that a conftest.py has derived from this cluster's.
 
         Each worker has its own cluster and imports that file again, but `setdefault` would keep the inherited value.
         """
-        for name in os.environ.keys() - self._initial_variables:
+        isolate_workers(specs, self.cluster.worker_prefix)
+        for name in os.environ.keys() - self._initial_variables if self.is_enabled else ():
             if any(str(port) in os.environ[name] for port in self.cluster.own_ports):
                 del os.environ[name]
 
@@ -128,7 +148,7 @@ class ExploreHooks:
                     raise marker_error(item, answer.reason)
 
     def pytest_report_collectionfinish(self) -> list[str]:
-        return [f"Tenfold: {text}" for text in self._adapters.advice()] if self._adapters else []
+        return [f"Tenfold: {text}" for text in (self._adapters.advice() if self._adapters else self.cluster.notes)]
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
@@ -209,7 +229,7 @@ class ExploreHooks:
             assert failure.excinfo is not None
             call.outcome, call.longrepr = "failed", item._repr_failure_py(failure.excinfo)
             vars(call).pop("wasxfail", None)  # With it, neither the exit code nor JUnit would count the failure.
-        session = {"adapters": self._adapters.in_use, "advice": self._adapters.advice()} if self._adapters else {}
+        session = self._adapters.observations() if self._adapters else {"advice": self.cluster.notes}
         vars(reports[-1])["tenfold_exploration"] = json.dumps({"result": asdict(result), **session})
         reports[-1].user_properties += [("tenfold_status", result.status.value), ("tenfold_plans_tried", result.tried)]
         with _as_current_item(item):

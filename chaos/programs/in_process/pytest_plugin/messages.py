@@ -32,7 +32,10 @@ class Launch(NamedTuple):
 
 @dataclass(frozen=True)
 class Start:
-    """Validate the options, which are as they were typed, and start a cluster. The result is a `Cluster`."""
+    """Validate the options, which are as they were typed, and start a cluster. The result is a `Cluster`.
+
+    The answer may also be `Restart`.
+    """
 
     budget: str | None
     timeout: str | None
@@ -41,7 +44,13 @@ class Start:
     replay: str | None
     aws_fallback: str | None
     standard_ports: bool
-    has_workers: bool
+    isolate: bool
+    port: list[str] | None
+    allow_host_servers: bool
+    worker_count: int
+    """The number of xdist's workers, or 0."""
+    restart_obstacle: str | None
+    """Why pytest's process could not follow a `Restart`."""
     pytest_command: list[str]
     """The start of the command that replays a finding."""
 
@@ -141,6 +150,13 @@ class Refused:
 
 
 @dataclass(frozen=True)
+class Restart:
+    """Start pytest again behind these words, which create a network namespace. No cluster has been started."""
+
+    prefix: list[str]
+
+
+@dataclass(frozen=True)
 class Cluster:
     directory: str
     variables: dict[str, str | None]
@@ -153,6 +169,8 @@ class Cluster:
     aws_services: list[str]
     replayed_test: str | None
     notes: list[str]
+    worker_prefix: list[str] = field(default_factory=list)
+    """The words that start a worker of xdist in a namespace of its own, if the suite is isolated."""
 
 
 class CaseStatus(str, Enum):

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ..refused_ports import NAMESPACE_VARIABLE
+
 if TYPE_CHECKING:
     from .hooks import ExploreHooks
 
@@ -25,6 +27,8 @@ FLAGS = {
     "explore": "Run each test that uses the cluster again for each fault that could happen at one of its requests.",
     "standard-ports": "Serve the usual ports, such as 6379 and 5432, without a password. Needs --tenfold-explore.",
     "require-complete": "Exit with 2 instead of 0 if the budget ends before the search does.",
+    "isolate": "Run the session in a network namespace with only loopback, where the cluster has the standard ports.",
+    "allow-host-servers": "Do not isolate, although a test with a fixed address can then write to this host's servers.",
     "strict": "Report a finding also if an injected error reaches the test.",
 }
 OPTIONS = {
@@ -96,6 +100,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         group.addoption(f"--tenfold-{name}", action="store_true", help=help_text)
     for name, (metavar, help_text) in OPTIONS.items():
         group.addoption(f"--tenfold-{name}", metavar=metavar, help=help_text)
+    port_help = "Also serve a protocol on this port, as in postgres=54321. May be repeated."
+    group.addoption("--tenfold-port", action="append", metavar="PROTOCOL=PORT", help=port_help)
 
 
 def explore_hooks(config: pytest.Config) -> ExploreHooks | None:
@@ -113,7 +119,7 @@ def _start(config: pytest.Config, arguments: Namespace) -> None:
 
     hooks = ExploreHooks(arguments, list(map(str, config.invocation_params.args)), directory)
     config.add_cleanup(hooks.close)
-    hooks.start()
+    hooks.start(config)
     config.pluginmanager.register(hooks, HOOKS_NAME)
     config.pluginmanager.register(hooks.runner)
 
@@ -122,7 +128,9 @@ def _start_if_asked(config: pytest.Config, arguments: Namespace) -> None:
     is_asked = arguments.tenfold_explore or arguments.tenfold_replay
     if arguments.tenfold_standard_ports and not is_asked:  # The tests would reach whatever is on those ports.
         raise pytest.UsageError("--tenfold-standard-ports needs --tenfold-explore")
-    if is_asked and not arguments.help and explore_hooks(config) is None:
+    # The marked tests of an isolated session need the cluster from the start too, since nothing else has its ports.
+    is_isolated = arguments.tenfold_isolate or NAMESPACE_VARIABLE in os.environ
+    if (is_asked or is_isolated) and not arguments.help and explore_hooks(config) is None:
         _start(config, arguments)
 
 
@@ -140,5 +148,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if explore_hooks(config) is None and any(item.get_closest_marker("tenfold_explore") for item in items):
+    if explore_hooks(config) is None and any(map(_has_enabled_marker, items)):
         _start(config, config.option)
+
+
+def _has_enabled_marker(item: pytest.Item) -> bool:
+    mark = item.get_closest_marker("tenfold_explore")
+    return mark is not None and mark.kwargs.get("enabled") is not False

@@ -23,6 +23,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
+from .adapters.advice import describe_tried_ports
 from .messages import CaseResult, CaseStatus
 
 
@@ -64,6 +65,9 @@ class Summary:
         self._judged = sum(result.judged for result in results)
         self._gave_up = sum(result.gave_up for result in results)
         self._advice = list(dict.fromkeys(text for document in documents for text in document.get("advice", ())))
+        tried_ports = {port for document in documents for port in document.get("tried_ports", ())}
+        if tried_ports and not self.sites:
+            self._advice.append(describe_tried_ports(tried_ports))
         self._has_failures = has_failures
         self._requires_complete = requires_complete
 
@@ -103,7 +107,7 @@ class Summary:
         if self.statuses[CaseStatus.REPRODUCED]:
             return "the test fails under the plan"
         if set(self.statuses) == {CaseStatus.NO_REQUESTS}:
-            return "no test reached the cluster; use the variables of `tenfold env`, or --tenfold-standard-ports"
+            return "no test reached the cluster; use the variables of `tenfold env`, or --tenfold-isolate"
         clauses = self._describe_plans()
         if self.half_done:
             clauses.append(f"faults at {format_count(len(self.half_done), 'site')} left work half done")

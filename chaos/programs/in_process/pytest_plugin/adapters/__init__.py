@@ -6,6 +6,7 @@ import sys
 from functools import partial
 
 from ...import_hook import ImportHook
+from ...refused_ports import RefusedPorts
 from ..messages import Cluster
 from . import advice, botocore, fixed_addresses, libpq, moto, testcontainers
 from .context import Context, Patches
@@ -16,7 +17,10 @@ ADAPTERS = (botocore, fixed_addresses, libpq, moto, testcontainers)
 class Adapters:
     """Patches each library as soon as it has been imported, for the rest of the process's life."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, refused_ports: RefusedPorts | None = None) -> None:
+        self._refused_ports = refused_ports
+        if refused_ports is not None:
+            refused_ports.take()  # Those so far come from the cluster's own start.
         self._context = Context(cluster)
         self._fixed_advice = list(cluster.notes)
         for adapter in ADAPTERS:
@@ -28,10 +32,15 @@ class Adapters:
         except AttributeError as error:
             self._fixed_advice.append(f"this version of {module} is not supported, so it is left as it is: {error}")
 
-    @property
-    def in_use(self) -> list[str]:
-        """The adapters that have changed something so far."""
-        return sorted(self._context.in_use)
+    def observations(self) -> dict[str, object]:
+        """Return what the summary needs: the adapters that have changed something, the advice, and the tried ports."""
+        return {"adapters": sorted(self._context.in_use), "advice": self.advice(), "tried_ports": self.tried_ports()}
+
+    def tried_ports(self) -> list[int]:
+        """Return the loopback ports, other than the cluster's, to which the suite has tried to connect so far."""
+        if self._refused_ports is not None:
+            self._context.tried_ports |= self._refused_ports.take()
+        return sorted(self._context.tried_ports.difference(self._context.cluster.own_ports))
 
     def advice(self) -> list[str]:
         """Say which parts of the imported suite cannot reach the cluster, and what to change."""

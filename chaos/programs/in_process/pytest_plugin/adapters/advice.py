@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from ..messages import Cluster
 from ..stacks import DRIVERS
@@ -17,10 +17,31 @@ SERVED_CONTAINERS = (
     *("redis", "valkey", "core", "community", "compose", "generic"),
 )
 """The modules of testcontainers whose service the cluster serves, and those that are about no service."""
+NATIVE_CLIENTS = {"confluent_kafka": "kafka", "pylibmc": "memcached"}
+"""Libraries that connect in C, where no adapter sees it, and their protocols."""
+NAMED_PORTS_MAX = 8
+
+
+def describe_tried_ports(ports: Collection[int]) -> str:
+    """Return the advice for a suite that has connected to these ports instead of the cluster, or "" for none."""
+    if not ports:
+        return ""
+    named = sorted(ports)[:NAMED_PORTS_MAX]
+    return (
+        f"the cluster does not serve these loopback ports, which were tried: {', '.join(map(str, named))}; "
+        f"serve each with --tenfold-port=PROTOCOL={named[0]}, where PROTOCOL is postgres, redis or another"
+    )
 
 
 def about_imports(cluster: Cluster) -> Iterator[str]:
+    """Yield a sentence for each imported library or setting that keeps requests from the cluster."""
     modules = sys.modules
+    for library, protocol in NATIVE_CLIENTS.items():
+        if library in modules and (port := cluster.standard_ports[protocol]) not in cluster.own_ports:
+            yield (
+                f"{library} connects in C, so a fixed address such as localhost:{port} reaches the cluster only with "
+                "--tenfold-isolate or --tenfold-standard-ports"
+            )
     if "postgres" not in cluster.ports and any(driver in modules for driver in DRIVERS["postgres"]):
         yield "the cluster has no Postgres; install its server programs, and check them with `tenfold doctor`"
     for library, variable in FAKES.items():

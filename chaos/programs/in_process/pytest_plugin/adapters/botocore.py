@@ -15,15 +15,25 @@ from .context import Context, Patches
 ENDPOINT_VARIABLE = "AWS_ENDPOINT_URL"
 
 
+def _configured_endpoint(service_id: str) -> str | None:
+    """Return the endpoint in the environment. As in botocore, a service's own variable wins over the general one.
+
+    Tenfold hides the values that it has inherited, so such a variable comes from the suite itself.
+    """
+    suffix = service_id.upper().replace(" ", "_").replace("-", "_")
+    return os.environ.get(f"{ENDPOINT_VARIABLE}_{suffix}") or os.environ.get(ENDPOINT_VARIABLE)
+
+
 def _patch_endpoints(module: Any, context: Context) -> None:
     creator = module.ClientCreator
     get_client_args = creator._get_client_args
 
     @wraps(get_client_args)
     def with_endpoint(self: Any, model: Any, region: Any, is_secure: Any, url: Any, *rest: Any, **named: Any) -> Any:
-        context.aws_hosts[str(model.metadata.get("serviceId", "")).lower().replace(" ", "-")] = model.endpoint_prefix
+        service_id = str(model.metadata.get("serviceId", ""))
+        context.aws_hosts[service_id.lower().replace(" ", "-")] = model.endpoint_prefix
         if url is None:
-            url = os.environ.get(ENDPOINT_VARIABLE) or context.cluster.variables[ENDPOINT_VARIABLE]
+            url = _configured_endpoint(service_id) or context.cluster.variables[ENDPOINT_VARIABLE]
         return get_client_args(self, model, region, is_secure, url, *rest, **named)
 
     creator._get_client_args = with_endpoint

@@ -16,6 +16,8 @@ LOOPBACK_NAMES = ("", "localhost", HOST, "0.0.0.0", "::1")
 class Context:
     cluster: Cluster
     in_use: set[str] = field(default_factory=set)
+    tried_ports: set[int] = field(default_factory=set)
+    """The loopback ports that clients have asked for, and that no adapter has replaced."""
     aws_hosts: dict[str, str] = field(default_factory=dict)
     """The first label of each AWS service's host name, by its id in botocore's events."""
 

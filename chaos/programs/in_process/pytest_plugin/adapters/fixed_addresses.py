@@ -23,6 +23,8 @@ def _redirect(family: int, address: Any, context: Context) -> Any:
     if family not in (socket.AF_INET, socket.AF_INET6) or address[0] not in LOOPBACK_NAMES:
         return address
     protocol = next((name for name, port in cluster.standard_ports.items() if port == address[1]), None)
+    if protocol is None:
+        context.tried_ports.add(address[1])
     if protocol is None or cluster.ports.get(protocol) == address[1]:
         return address
     if protocol not in cluster.ports or family == socket.AF_INET6:  # A client of `localhost` goes on to IPv4.
@@ -55,6 +57,8 @@ def _patch_uvloop(module: Any, context: Context) -> None:
                 if (address := _redirect(socket.AF_INET, resolved, context)) != resolved:
                     host, port = address
                     break
+        elif host in LOOPBACK_NAMES and str(port).isdecimal():
+            context.tried_ports.add(int(port))
         return await connect(loop, protocol_factory, host, port, **options)
 
     async def create_unix_connection(loop: Any, protocol_factory: Any, path: Any = None, **options: Any) -> Any:

@@ -20,6 +20,7 @@ def _changes(parameters: Mapping[str, Any], context: Context) -> dict[str, str]:
     if not (is_socket or host in LOOPBACK_NAMES) or (port == str(own_port) and not is_socket):
         return {}
     if port != str(context.cluster.standard_ports["postgres"]) and not is_socket:
+        context.tried_ports.update(int(number) for number in port.split(",") if number.isdecimal())
         return {}
     if own_port is None:
         raise ConnectionRefusedError("Tenfold hides the host's own Postgres, and has none; see `tenfold doctor`")

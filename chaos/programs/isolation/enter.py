@@ -1,0 +1,169 @@
+"""A script that creates a network namespace with only loopback, and replaces itself with a command in it.
+
+Usage: enter.py DESCRIPTION [COMMAND...]
+
+DESCRIPTION is the JSON of a `Namespace`. The command finds it in a variable, with the values that were chosen here.
+Without a command, the script only tries whether the namespace can be created. If any step fails, nothing is run.
+
+A user who is not root gets the necessary rights from a user namespace; see user_namespaces(7). The user keeps the same
+ids in it, and so loses those rights again when the command starts. The kernel allows this only in a process without
+threads, which is why it is a script of its own. It runs with `python -I -S` and may use only the standard library.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import json
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+NAMESPACE_VARIABLE = "TENFOLD_NAMESPACE"
+RELAY_SCRIPT = Path(__file__).with_name("relay.py")
+EXIT_REFUSED = 2
+
+# From <sched.h>, <sys/mount.h>, <linux/sockios.h>, <net/if.h> and <asm/socket.h>.
+CLONE_NEWNS = 0x0002_0000
+CLONE_NEWUSER = 0x1000_0000
+CLONE_NEWNET = 0x4000_0000
+MS_BIND = 0x1000
+MS_REC = 0x4000
+MS_SLAVE = 0x8_0000
+SIOCSIFFLAGS = 0x8914
+IFF_UP = 1
+INTERFACE_REQUEST = struct.Struct("16sh22x")  # name, flags
+SO_ATTACH_FILTER = 26
+
+REFUSAL_FILTER = (
+    (0xB1, 0, 0, 0),  # x = the length of the IP header
+    (0x50, 0, 0, 13),  # a = the TCP flags
+    (0x15, 0, 3, 0x14),  # unless a is RST and ACK, drop
+    (0x40, 0, 0, 4),  # a = the sequence number
+    (0x15, 0, 1, 0),  # unless a is 0, drop
+    (0x06, 0, 0, 0xFFFF),  # keep
+    (0x06, 0, 0, 0),  # drop
+)
+"""A classic BPF program that keeps only the answer to a connection to a closed port (RFC 9293, section 3.10.7.1)."""
+
+
+class StepFailed(Exception):
+    """The kernel has refused one step of creating the namespace."""
+
+
+@contextmanager
+def _step(name: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StepFailed(f"{name}: {error.strerror}") from None
+
+
+def _call_libc(function: str, *arguments: object) -> None:
+    """Raises OSError. Python has `os.unshare` only from version 3.12 on, and no `mount`."""
+    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def _unshare(flags: int) -> None:
+    """Move into new namespaces. Root does without a user namespace if it can, since Postgres must change its user."""
+    try:
+        _call_libc("unshare", flags)
+    except PermissionError:
+        user, group = os.geteuid(), os.getegid()
+        _call_libc("unshare", flags | CLONE_NEWUSER)
+        Path("/proc/self/uid_map").write_text(f"{user} {user} 1")
+        Path("/proc/self/setgroups").write_text("deny")  # The kernel requires this before the next line.
+        Path("/proc/self/gid_map").write_text(f"{group} {group} 1")
+
+
+def _start_loopback() -> None:
+    with socket.socket() as any_socket:
+        fcntl.ioctl(any_socket, SIOCSIFFLAGS, INTERFACE_REQUEST.pack(b"lo", IFF_UP))
+
+
+def _cover_sockets(paths: list[str]) -> None:
+    """Mount /dev/null over each path, so that connections are refused. The host's own mounts stay as they are."""
+    _call_libc("mount", None, b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None)
+    for path in filter(os.path.exists, paths):
+        _call_libc("mount", os.fsencode(os.devnull), os.fsencode(path), None, ctypes.c_ulong(MS_BIND), None)
+
+
+def _start_relay() -> socket.socket:
+    """Start the relay outside the namespace. It runs until the returned socket is closed."""
+    own_end, relay_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with relay_end:
+        command = [sys.executable, "-I", "-S", str(RELAY_SCRIPT)]
+        quiet = subprocess.DEVNULL
+        subprocess.run(command, stdin=relay_end.fileno(), stdout=quiet, stderr=quiet, start_new_session=True)
+    return own_end
+
+
+def _open_route(route: dict[str, Any], relay: socket.socket) -> None:
+    """Listen inside the namespace, pass that socket to the relay, and record its address in `route`."""
+    host, port = route["inside"]
+    with socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET) as listener:
+        route["inside"] = listener.getsockname()[:2]
+        socket.send_fds(relay, [json.dumps(route["outside"]).encode()], [listener.fileno()])
+
+
+def _record_refusals() -> socket.socket:
+    """Return a raw socket in which the kernel queues a packet for each refused connection."""
+    instructions = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *line) for line in REFUSAL_FILTER))
+    program = struct.pack("HP", len(REFUSAL_FILTER), ctypes.addressof(instructions))
+    recorder = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_TCP)
+    recorder.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, program)
+    return recorder
+
+
+def _bequeath(sock: socket.socket) -> int:
+    """Keep a socket open in the command, and return its descriptor."""
+    sock.set_inheritable(True)
+    return sock.detach()
+
+
+def create_namespace(description: dict[str, Any]) -> None:
+    """Move this process into a new namespace, and complete `description`. Raises StepFailed."""
+    relay = _start_relay() if description["routes"] else None
+    with _step("unshare"):
+        _unshare(CLONE_NEWNET | (CLONE_NEWNS if description["hidden_sockets"] else 0))
+    with _step("starting loopback"):
+        _start_loopback()
+    if description["hidden_sockets"]:
+        with _step("covering Unix sockets"):
+            _cover_sockets(description["hidden_sockets"])
+    if relay is not None:
+        with _step("opening a route to a named server"):
+            for route in description["routes"]:
+                _open_route(route, relay)
+        _bequeath(relay)
+    if description["records_refused_ports"]:
+        try:
+            description["refusals_descriptor"] = _bequeath(_record_refusals())
+        except OSError:  # The record only improves a hint, so the command can do without it.
+            description["records_refused_ports"] = False
+    description["inode"] = os.stat("/proc/self/ns/net").st_ino
+
+
+def main() -> None:
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C is to print no traceback.
+    description, command = json.loads(sys.argv[1]), sys.argv[2:]
+    try:
+        create_namespace(description)
+    except StepFailed as error:
+        print(f"error: cannot isolate the command: {error}" if command else error, file=sys.stderr)
+        sys.exit(EXIT_REFUSED)
+    if command:
+        os.execvpe(command[0], command, {**os.environ, NAMESPACE_VARIABLE: json.dumps(description)})
+
+
+if __name__ == "__main__":
+    main()
