@@ -16,8 +16,8 @@ import hashlib
 import re
 from pathlib import Path, PurePath
 
-from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, GateFault, PlannedFault
-from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, REQUEST_RACES, GateFault, PlannedFault
+from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.kinds import Kind
 
@@ -32,14 +32,19 @@ def finding_id(trace: Trace) -> str:
     Lines, values, occurrences and error codes are left out, because they change while the defect stays.
     """
     fault, request = list(trace.hits.items())[-1]
-    shape = fault.point.shape
+    return request_id(request, fault_family(fault))
+
+
+def request_id(request: Request, family: str) -> str:
+    """Return the id for a family of faults at a request."""
+    shape = request.point.shape
     site = request.call_site
     sender: tuple[str, ...]
     if site is not None:  # Under pytest the code is known, while the resource varies from test to test.
         sender = (PurePath(site.path).name, site.function, site.context)
     else:
         sender = (shape.process, shape.resource)
-    text = "\n".join((*sender, shape.protocol, shape.operation, shape.form, fault_family(fault)))
+    text = "\n".join((*sender, shape.protocol, shape.operation, shape.form, family))
     return hashlib.sha256(text.encode()).hexdigest()[:ID_DIGITS]
 
 
@@ -48,6 +53,8 @@ def fault_family(fault: PlannedFault) -> str:
     kind = fault.action.kind
     if kind in HOLDS:
         return "hold"
+    if kind in REQUEST_RACES:
+        return "request race"
     if kind in CRASHES:
         return "crash"
     if fault.action.hides_success:

@@ -47,7 +47,8 @@ class Candidate:
     @property
     def plan_id(self) -> str:
         """Names the plan in every search of the same program."""
-        return digest([(tuple(fault.point.shape), fault.point.occurrence, fault.label) for fault in self.plan])
+        faults = [(tuple(fault.point.shape), fault.point.occurrence, fault.label) for fault in self.plan]
+        return digest([*faults, *(fault.pairing for fault in self.plan if fault.pairing)])
 
 
 def digest(value: object) -> str:

@@ -73,6 +73,10 @@ class Cause(Enum):
         "Do not base a write on a read that may be stale. Read consistently, or let a condition of the write decide.",
     )
     ASSUMED_ORDER = ("assumed order", "Order the work by a version or a sequence number, not by its arrival.")
+    DEADLOCK = (
+        "deadlock",
+        "Lock rows in the same order in every request, such as by their primary key, or retry the aborted transaction.",
+    )
     UNKNOWN = ("unknown", "")
 
     def __init__(self, title: str, remedy: str) -> None:

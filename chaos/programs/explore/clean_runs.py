@@ -119,6 +119,8 @@ class CleanRuns:
             )
             return None
         self._learn_background_requests(run.trace)
+        if not self.pacing.recorded:
+            self.pacing = replace(self.pacing, recorded=run.trace.http)
         return run
 
     # -- before the plans ----------------------------------------------------------------------------------------------

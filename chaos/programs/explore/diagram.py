@@ -10,17 +10,20 @@ service, and a row for each request, with an arrow to the service and one back:
        |---- GET stock ---->|                   |
        |<------- 5 ---------|                   |
        |                    |<--- SET stock 4 --|
+
+In a race between HTTP requests, each of the two has a lifeline of its own, and a serial order replaces the clean run.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_count, shorten
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.sentences import describe_result, fault_clause
-from tenfold.chaos.programs.gating.plan import HOLDS, GateFault
+from tenfold.chaos.programs.explore.vocabulary import is_commit
+from tenfold.chaos.programs.gating.plan import HOLDS, GateFault, Lane
 from tenfold.chaos.programs.gating.trace import Event, Incident, Request, Status, Trace
 from tenfold.cluster.faults.kinds import Kind
 
@@ -28,6 +31,7 @@ CALLS_BEFORE_FAULT = 2
 CALLS_AFTER_FAULT = 3
 CONFLICTS_MAX = 3
 """With these limits, a diagram of one fault has about a dozen rows, which fit on a screen."""
+PAIR_ROWS_MAX = 16
 INCIDENTS_MAX = 6
 LABEL_CHARACTERS_MAX = 160
 RESULT_CHARACTERS_MAX = 70
@@ -48,6 +52,10 @@ def diagrams(finding: Finding) -> Html:
     """Return the failed run beside the same part of a clean run. The steps of the cause have their numbers."""
     trace, clean = finding.evidence.run.trace, finding.clean.latest
     steps = {step.request: number for number, step in enumerate(finding.diagnosis.steps, 1)}
+    if finding.comparison:
+        raced, serial, *_ = finding.comparison
+        figures = [_draw(run.title, _rows_of_pair(run.trace, steps), steps) for run in (raced, serial)]
+        return element("div.diagrams", figures)
     failed_rows = _rows(trace, _relevant_events(trace) | steps.keys())
     around_faults: set[Event] = set()
     for fault in finding.plan:
@@ -55,6 +63,28 @@ def diagrams(finding: Finding) -> Html:
             around_faults.update(_neighbours(clean, counterpart))
     clean_rows = _rows(clean, around_faults)
     return element("div.diagrams", _draw("With the fault", failed_rows, steps), _draw("Clean run", clean_rows, {}))
+
+
+def _rows_of_pair(trace: Trace, steps: Collection[Request]) -> list[Row]:
+    """Return the requests of the two HTTP requests. Of many, only the hold and those about the data of the `steps`."""
+    events = [event for event in trace.events if _lane_of(event) is not None]
+    if len(events) > PAIR_ROWS_MAX:
+        shapes = {step.point.shape for step in steps}
+        events = [
+            event for event in events if isinstance(event, Incident) or event.point.shape in shapes or is_commit(event)
+        ]
+    rows = _rows(trace, {*events[:PAIR_ROWS_MAX], *steps})
+    return rows[1:] if rows and isinstance(rows[0], int) else rows
+
+
+def _lane_of(event: Event) -> Lane | None:
+    request = event if isinstance(event, Request) else event.request
+    return request.http.lane if request is not None and request.http is not None else None
+
+
+def _name_of_sender(event: Event) -> str:
+    lane = _lane_of(event)
+    return f"request {lane}" if lane else event.actor
 
 
 def _neighbours(trace: Trace, request: Request) -> list[Request]:
@@ -122,7 +152,7 @@ def _rows(trace: Trace, relevant: set[Event]) -> list[Row]:
 def _lifelines(rows: Sequence[Row]) -> list[Lifeline]:
     """Return the lifelines from left to right. The services stand between the actors, so that arrows seldom cross."""
     events = [row for row in rows if not isinstance(row, int)]
-    actors = dict.fromkeys(Lifeline(event.actor, is_actor=True) for event in events)
+    actors = dict.fromkeys(Lifeline(_name_of_sender(event), is_actor=True) for event in events)
     requests = [event for event in events if isinstance(event, Request)]
     services = dict.fromkeys(Lifeline(request.message.protocol, is_actor=False) for request in requests)
     first_actor, *other_actors = actors or [Lifeline("", is_actor=True)]
@@ -147,9 +177,9 @@ def _draw(title: str, rows: Sequence[Row], steps: Mapping[Request, int]) -> Html
         if isinstance(row, int):
             cells.append(element("p.omitted", format_count(row, "other request"), style=whole_row))
         elif isinstance(row, Incident):
-            cells.append(element("p.incident", f"{row.actor} {row.text}", style=whole_row))
+            cells.append(element("p.incident", f"{_name_of_sender(row)} {row.text}", style=whole_row))
         else:
-            sender_line = line_of[Lifeline(row.actor, is_actor=True)]
+            sender_line = line_of[Lifeline(_name_of_sender(row), is_actor=True)]
             service_line = line_of[Lifeline(row.message.protocol, is_actor=False)]
             cells.append(_exchange(row, number, sender_line, service_line, steps.get(row)))
     columns = f"grid-template-columns: 40px repeat({max(1, 2 * len(lifelines) - 2)}, minmax(0, 1fr)) 40px"

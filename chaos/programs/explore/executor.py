@@ -8,6 +8,8 @@ the next candidate, and this module gets its result in one of three ways:
 - By a run that it shares with other candidates. Such a *chain* injects one fault after another, as long as the client
   *absorbs* each with a retry. If the run passes, all have passed. Otherwise we must find out which fault is to blame.
 
+A race between HTTP requests is judged by serial runs of its own, so `races/examiner.py` carries out its plan.
+
 For example, a chain injects errors at `SET a`, `SET b` and `SET c`, and the check fails. The error at `SET c` then runs
 alone, and passes. The one at `SET b` runs alone, fails, and is investigated. The one at `SET a` returns to the agenda.
 
@@ -29,6 +31,7 @@ from tenfold.chaos.programs.explore.follow_ups import FollowUps
 from tenfold.chaos.programs.explore.investigation import Investigation
 from tenfold.chaos.programs.explore.journal import Entry, Journal
 from tenfold.chaos.programs.explore.judge import Assessment
+from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run, Runner
 from tenfold.chaos.programs.explore.sentences import describe_failure, describe_plan
 from tenfold.chaos.programs.gating.plan import Plan
@@ -48,6 +51,7 @@ class Executor:
         agenda: Agenda,
         clean: CleanRuns,
         investigation: Investigation,
+        races: RaceExaminer,
         journal: Journal,
         selection: Selection,
     ) -> None:
@@ -57,6 +61,7 @@ class Executor:
         self._agenda = agenda
         self._clean = clean
         self._investigation = investigation
+        self._races = races
         self._journal = journal
         self._selection = selection
         self._follow_ups: FollowUps | None = None
@@ -89,6 +94,9 @@ class Executor:
     async def run(self, runner: Runner, candidate: Candidate, *, may_chain: bool) -> None:
         """Run a plan, perhaps in a chain with others, and record the result of each whose fault took effect."""
         self._agenda.take(candidate)
+        if candidate.plan[0].pairing is not None:
+            await self.run_race(runner, candidate)
+            return
         chain = self._agenda.take_chain(candidate) if may_chain else []
         pacing = replace(self._clean.pacing, chain=tuple(member.plan[0] for member in chain))
         run = await self._clean.run(runner, candidate.plan, pacing)
@@ -98,6 +106,13 @@ class Executor:
             self.record(tested[0], await self._conclude(runner, tested[0].plan, assessment))
         else:
             await self._conclude_chain(runner, tested, assessment)
+
+    async def run_race(self, runner: Runner, candidate: Candidate) -> Assessment:
+        """Run and record a race between HTTP requests."""
+        assessment, follow_ups = await self._races.examine(runner, candidate)
+        follow_ups = follow_ups if self._follow_ups is not None else ()
+        self._store(candidate, Entry.of(candidate, assessment.result, assessment.is_judged, follow_ups=follow_ups))
+        return assessment
 
     def _keep_tested(self, run: Run, members: Sequence[Candidate]) -> list[Candidate]:
         """Return the members of a chain whose faults took effect, in that order, and put the others back.

@@ -4,7 +4,7 @@ The search writes to an `Exploration`, and the reports only read it. The first o
 verdict:
 
     violation   a finding has a failed check, invariant or process
-    differs     a finding has other data than the runs without faults
+    differs     a finding has other data than the runs without faults, or a strict search has a warning
     unknown     the absence of findings means nothing: the program fails by itself, or no plan was judged
     ok          at least one plan was judged, and nothing was found
 
@@ -15,6 +15,7 @@ Each one is kept here, so that the user can disagree with it.
 
 from __future__ import annotations
 
+from bisect import insort
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -25,6 +26,7 @@ from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.excuses.allowed import depends_on_order, varies_without_faults
 from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
 from tenfold.chaos.programs.explore.findings import Finding
+from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
@@ -41,6 +43,7 @@ RESULT_REMARKS = (
     (Result.ACCEPTED, "{:,} showed an accepted finding"),
     (Result.UNCONFIRMED, "the data of {:,} differed once but not again"),
     (Result.INCONCLUSIVE, "a job queue itself lost a job in {:,} more"),
+    (Result.NOT_JUDGED, "{:,} could not be judged"),
     (Result.NOT_REACHED, "{:,} did not reach their request"),
     (Result.SKIPPED, "{:,} would only repeat a finding"),
 )
@@ -83,6 +86,11 @@ class Exploration:
     clean: list[Run] = field(default_factory=list)
     """The runs without faults from which the plans are made."""
     findings: list[Finding] = field(default_factory=list)
+    warnings: list[Finding] = field(default_factory=list)
+    race_notes: list[Finding] = field(default_factory=list)
+    """The harmless ways in which overlapped HTTP requests differ from serial ones."""
+    unjudged: dict[str, str] = field(default_factory=dict)
+    """By their routes, why a race between HTTP requests could not be judged."""
     accepted: dict[str, str] = field(default_factory=dict)
     """The summary of each accepted finding that occurred, by id."""
     coverage: Coverage = field(default_factory=Coverage)
@@ -100,6 +108,7 @@ class Exploration:
     """None while the search goes on, and if it has come to its end."""
     was_interrupted: bool = False
     requires_complete: bool = False
+    is_strict: bool = False
     is_of_test: bool = False
     """Whether pytest runs the program, so that advice must name its options."""
     runs: int = 0
@@ -108,6 +117,22 @@ class Exploration:
     """The part of the runs' time in which none of the user's commands was running."""
     remaining_s: float = 0.0
     """An estimate of the time that the waiting plans need."""
+
+    @property
+    def entries(self) -> list[Finding]:
+        """The findings, the warnings and the notes on races."""
+        return [*self.findings, *self.warnings, *self.race_notes]
+
+    def add_entry(self, entry: Finding) -> None:
+        """Add an entry to the list of its level, behind all that are as bad."""
+        insort(self._entries_of(entry.level), entry, key=lambda listed: listed.severity)
+
+    def remove_entry(self, entry: Finding) -> None:
+        entries = self._entries_of(entry.level)
+        entries[:] = [listed for listed in entries if listed is not entry]
+
+    def _entries_of(self, level: Level) -> list[Finding]:
+        return {Level.FINDING: self.findings, Level.WARNING: self.warnings, Level.NOTE: self.race_notes}[level]
 
     def add_note(self, topic: str, text: str) -> None:
         if len(self.notes) < EXAMPLES_MAX:
@@ -143,7 +168,7 @@ class Exploration:
     def verdict(self) -> Verdict:
         if any(finding.evidence.result is Result.VIOLATION for finding in self.findings):
             return Verdict.VIOLATION
-        if self.findings:
+        if self.findings or (self.is_strict and self.warnings):
             return Verdict.DIFFERS
         if self.unknown_reason or not self.coverage.judged:
             return Verdict.UNKNOWN
@@ -178,7 +203,8 @@ class Exploration:
             return self.unknown_reason
         if not coverage.judged and not self.findings:
             return self._explain_nothing_judged()
-        outcome = format_count(len(self.findings), "finding") if self.findings else "nothing was found"
+        counts = ((len(self.findings), "finding"), (len(self.warnings), "warning"))
+        outcome = " and ".join(format_count(*count) for count in counts if count[0]) or "nothing was found"
         clauses = [
             f"{outcome} in {coverage.tried:,} of {format_count(coverage.planned, 'plan')} "
             f"for {format_count(self.call_count, 'request')}"
@@ -208,6 +234,9 @@ class Exploration:
         if not coverage.planned and coverage.in_other_shards:
             plans = format_count(coverage.in_other_shards, "plan")
             return f"no plan was tried, because this shard has none of the program's {plans}; use fewer shards"
+        if not coverage.tried and self.unjudged:
+            routes, reason = next(iter(self.unjudged.items()))
+            return f"no plan was judged, because in {routes}, {reason}"
         if not coverage.tried:
             return f"no plan was tried, because {self._explain_nothing_tried()}"
         tried = (

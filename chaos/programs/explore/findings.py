@@ -21,6 +21,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.accepted import finding_id
@@ -30,6 +31,7 @@ from tenfold.chaos.programs.explore.diagnosis import Diagnosis, diagnose
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.grouping import is_same_defect
 from tenfold.chaos.programs.explore.judge import Assessment
+from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.sentences import (
     as_sentence,
@@ -39,6 +41,7 @@ from tenfold.chaos.programs.explore.sentences import (
 )
 from tenfold.chaos.programs.explore.trigger import describe_trigger
 from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, Plan
+from tenfold.chaos.programs.gating.trace import Trace
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.cluster.faults.kinds import Kind
 
@@ -55,6 +58,16 @@ UNKNOWN_REPEAT_REMEDY = (
     "number of requests or on the order of the results."
 )
 INCOMPLETE_REPLIES = (Kind.PARTIAL, Kind.SHORT_PAGE, Kind.CUT_REPLY)
+DEFAULT_SEVERITY = (2, 0)
+"""The place of wrong data among the harms of `races/verdict.py`."""
+
+
+class Comparison(NamedTuple):
+    """One run of some HTTP requests, such as "A then B", with their statuses and their effects."""
+
+    title: str
+    outcome: str
+    trace: Trace
 
 
 @dataclass
@@ -74,6 +87,26 @@ class Finding:
     def is_intermittent(self) -> bool:
         """Whether it failed once, and not in any repeat."""
         return self.failures == 1 and self.runs > 1
+
+    @property
+    def level(self) -> Level:
+        return Level.FINDING
+
+    @property
+    def severity(self) -> tuple[int, ...]:
+        """A key that sorts the worst entry first."""
+        return DEFAULT_SEVERITY
+
+    @property
+    def routes(self) -> list[str]:
+        """The routes of the HTTP requests that show it, if the runner sees those."""
+        hits = self.evidence.run.trace.hits.values()
+        return sorted({request.http.route for request in hits if request.http is not None})
+
+    @property
+    def comparison(self) -> Sequence[Comparison]:
+        """For a race between HTTP requests, its outcome and then those of the serial orders."""
+        return ()
 
     @property
     def doubt(self) -> str:

@@ -168,7 +168,7 @@ class Investigation:
         if is_intermittent and self._exploration.failed_clean_run is not None:
             return _without_verdict(evidence, Result.INCONCLUSIVE)
         finding = Finding(evidence, self._clean.knowledge.clean, runs, failures)
-        self._exploration.findings.append(finding)
+        self._exploration.add_entry(finding)
         self._on_finding(finding.plan)
         return evidence
 

@@ -23,6 +23,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from enum import Enum
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import NamedTuple
 
 from tenfold.chaos.programs.gating.ids_and_times import DATE_AND_TIME, EPOCH_NUMBER, LONG_ID, mask_ids
@@ -87,8 +88,6 @@ class Masks:
         # A place that was copied from a report may have brackets, which then stand for themselves.
         self._ignored = {*ignored, *(pattern.replace("[", "[[]") for pattern in ignored)}
         self._now_s = now_s
-        self._first_current_day = _day_of(now_s - CURRENT_S)
-        self._last_current_day = _day_of(now_s + CURRENT_S)
 
         names_by_run = [{name for record in dump for name in _names_of(record)} for dump in dumps]
         timed_names_by_run = [set(filter(self._has_current_time, names)) for names in names_by_run]
@@ -204,15 +203,19 @@ class Masks:
         return self._mask_times(text) != text
 
     def _mask_times(self, text: str) -> str:
-        """Return a text with `*` for each current time. Any other time, such as a date of birth, is data."""
+        return mask_current_times(text, self._now_s)
 
-        def mask_date(match: re.Match[str]) -> str:
-            return "*" if self._first_current_day <= match[1] <= self._last_current_day else match[0]
 
-        def mask_number(match: re.Match[str]) -> str:
-            return "*" if abs(int(match[1]) - self._now_s) < CURRENT_S else match[0]
+def mask_current_times(text: str, now_s: float) -> str:
+    """Return a text with `*` for each current time. Any other time, such as a date of birth, is data."""
 
-        return EPOCH_NUMBER.sub(mask_number, DATE_AND_TIME.sub(mask_date, text))
+    def mask_date(match: re.Match[str]) -> str:
+        return "*" if _day_of(now_s - CURRENT_S) <= match[1] <= _day_of(now_s + CURRENT_S) else match[0]
+
+    def mask_number(match: re.Match[str]) -> str:
+        return "*" if abs(int(match[1]) - now_s) < CURRENT_S else match[0]
+
+    return EPOCH_NUMBER.sub(mask_number, DATE_AND_TIME.sub(mask_date, text))
 
 
 def to_text(value: object) -> str:
@@ -255,6 +258,7 @@ def _looks_like_id(word: str) -> bool:
     return not PLAIN_NAME.fullmatch(word) or mask_ids(word) != word
 
 
+@lru_cache(maxsize=16)  # Every date of a dump is compared with the same two days.
 def _day_of(time_s: float) -> str:
     return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d}"
 

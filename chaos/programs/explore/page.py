@@ -1,7 +1,7 @@
 """The HTML report of an exploration, from top to bottom:
 
 1. The verdict, with the first finding as its lead sentence.
-2. Each finding: its steps, its remedy, two sequence diagrams, the data that differs and the command that replays it.
+2. Each finding and warning: its steps, its remedy, two sequence diagrams, the data that differs and its replay command.
 3. The coverage table, with a row for each shape of request and a column for each kind of fault.
 4. What was excused, and where the program gave up.
 
@@ -52,11 +52,17 @@ class Replay(NamedTuple):
     command: str
 
 
-def write_page(path: Path, name: str, exploration: Exploration, replays: Sequence[Replay]) -> None:
+def write_page(
+    path: Path, name: str, exploration: Exploration, replays: Sequence[Replay], warning_replays: Sequence[Replay] = ()
+) -> None:
     """Write the report on the program `name`. `replays` has an entry for each finding."""
     sections: list[Content] = []
     for number, (finding, replay) in enumerate(zip(exploration.findings, replays, strict=True), 1):
         sections.append(finding_section(f"Finding {number}", finding, replay))
+    for number, (warning, replay) in enumerate(zip(exploration.warnings, warning_replays, strict=True), 1):
+        sections.append(finding_section(f"Warning {number}", warning, replay))
+    if exploration.race_notes or exploration.unjudged:
+        sections.append(_other_races_section(exploration))
     if exploration.failed_clean_run:
         sections.append(section("The run without faults", "", _outputs(exploration.failed_clean_run)))
     if exploration.clean:
@@ -101,6 +107,7 @@ def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
         (difference.change, difference.text, element("code", difference.place))
         for difference in differences[:DIFFERENCES_MAX]
     ]
+    outcomes = [(run.title, run.outcome) for run in finding.comparison]
     variants = (element("li", describe_plan(plan)) for plan in finding.variants[:ROWS_MAX])
     variants_title = f"{format_count(len(finding.variants), 'other plan')} with the same cause"
     recurrence = f"It failed in {finding.failures} of {format_count(finding.runs, 'run')}. To replay it:"
@@ -112,8 +119,9 @@ def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
         element("p", element("strong", "Fault: "), as_sentence(finding.trigger)),
         [element("p", remark) for remark in finding.reservations],
         element("p", element("strong", "Remedy: "), finding.remedy),
+        table(("Order", "Statuses and effects"), outcomes) if outcomes else None,
         diagrams(finding),
-        table(("Data", "Compared with a clean run", "Place"), rows) if rows else None,
+        table(("Data", f"Compared with a {'serial' if outcomes else 'clean'} run", "Place"), rows) if rows else None,
         omission(len(rows), len(differences), "differences"),
         _outputs(evidence.run),
         details(variants_title, element("ul", variants)) if finding.variants else None,
@@ -168,7 +176,7 @@ def _cell(results: Counter[Result]) -> Html | str:
         return ""
     if any(results[result] for result in FINDINGS):
         tone = "bad"
-    elif tried < planned or results[Result.UNCONFIRMED] or results[Result.ACCEPTED]:
+    elif tried < planned or any(results[result] for result in (Result.UNCONFIRMED, Result.ACCEPTED, Result.WARNING)):
         tone = "warning"
     elif results[Result.GAVE_UP] or results[Result.DELAYED]:
         tone = NEUTRAL_TONE
@@ -176,6 +184,17 @@ def _cell(results: Counter[Result]) -> Html | str:
         tone = "good"
     breakdown = ", ".join(f"{count:,} {result}" for result, count in results.items() if count)
     return element("span", badge(f"{tried:,}/{planned:,}", tone), title=breakdown)
+
+
+def _other_races_section(exploration: Exploration) -> Html:
+    rows = [(", ".join(entry.routes), "harmless", entry.summary) for entry in exploration.race_notes]
+    rows += [(routes, "not judged", as_sentence(reason)) for routes, reason in exploration.unjudged.items()]
+    return section(
+        "Other races between HTTP requests",
+        "These differ harmlessly from a serial order, or could not be compared with one.",
+        table(("Routes", "Result", "Reason"), rows[:ROWS_MAX]),
+        omission(min(len(rows), ROWS_MAX), len(rows), "races"),
+    )
 
 
 def _excused_section(exploration: Exploration) -> Html:

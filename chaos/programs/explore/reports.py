@@ -89,17 +89,18 @@ def _describe_progress(exploration: Exploration) -> str:
 
 @dataclass(frozen=True)
 class Report:
-    """The results of exploring the program `name`. `replays` has an entry for each finding."""
+    """The results of exploring the program `name`. Each finding and each warning has its entry among the replays."""
 
     name: str
     exploration: Exploration
     directory: Path
     replays: Sequence[Replay]
+    warning_replays: Sequence[Replay] = ()
 
     def write_files(self) -> None:
         """Write report.json and report.html."""
         (self.directory / "report.json").write_text(json.dumps(self.document(), indent=2) + "\n", encoding="utf-8")
-        write_page(self.directory / HTML_REPORT, self.name, self.exploration, self.replays)
+        write_page(self.directory / HTML_REPORT, self.name, self.exploration, self.replays, self.warning_replays)
 
     def document(self) -> JsonObject:
         """Return what `--json` prints."""
@@ -122,6 +123,9 @@ class Report:
                 **{result.replace(" ", "_"): coverage.totals[result] for result in Result},
             },
             "findings": list(map(_finding_document, exploration.findings, self.replays)),
+            "warnings": list(map(_finding_document, exploration.warnings, self.warning_replays)),
+            "harmless_races": [{"summary": entry.summary, "routes": entry.routes} for entry in exploration.race_notes],
+            "unjudged_races": dict(exploration.unjudged),
             "accepted": dict(exploration.accepted),
             "excused": [
                 {
@@ -154,6 +158,7 @@ class Report:
         lines = [f"incomplete: {exploration.shortfall}", ""] if exploration.shortfall else []
         for number, (finding, replay) in enumerate(zip(exploration.findings, self.replays, strict=True), 1):
             lines += [f"finding {number}: {finding.headline}", *_finding_lines(finding, replay), ""]
+        lines += self._race_lines()
         lines += [f"accepted {identifier}: {summary}" for identifier, summary in exploration.accepted.items()]
         lines += self._excuse_lines()
         lines += [f"note: {text}" for text in list(exploration.notes.values())[:TERMINAL_NOTES_MAX]]
@@ -163,6 +168,18 @@ class Report:
         lines += [f"verdict: {exploration.verdict}: {exploration.reason}", f"report:  {self.directory / HTML_REPORT}"]
         # The lines quote the data of the program, which must not move the cursor or forge a line of the report.
         return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
+
+    def _race_lines(self) -> list[str]:
+        """Return a line for each warning, a count of the notes, and the races that could not be judged."""
+        exploration = self.exploration
+        lines = [
+            f"warning {number}: {warning.headline} Id {' '.join(warning.ids)}; replay with {replay.command}"
+            for number, (warning, replay) in enumerate(zip(exploration.warnings, self.warning_replays, strict=True), 1)
+        ]
+        if exploration.race_notes:
+            lines.append(f"note: the report lists {format_count(len(exploration.race_notes), 'harmless race')}")
+        unjudged = list(exploration.unjudged.items())[:TERMINAL_NOTES_MAX]
+        return [*lines, *(f"not judged: {routes}: {reason}" for routes, reason in unjudged)]
 
     def _excuse_lines(self) -> list[str]:
         """Return one example for each rule, and one for each plan whose outcome may be intended."""
@@ -179,6 +196,7 @@ class Report:
 def _finding_lines(finding: Finding, replay: Replay) -> list[str]:
     lines = [f"  {number}. {step}" for number, step in enumerate(finding.story, 1)]
     lines.append(f"  fault:  {as_sentence(finding.trigger)}")
+    lines += [f"  {run.title + ':':<11} {run.outcome}" for run in finding.comparison]
     lines += [f"  {remark}" for remark in finding.reservations]
     return [*lines, f"  remedy: {finding.remedy}", f"  replay: {replay.command}", f"  ids:    {' '.join(finding.ids)}"]
 
@@ -190,6 +208,8 @@ def _finding_document(finding: Finding, replay: Replay) -> JsonObject:
         "summary": finding.summary,
         "cause": finding.cause.key,
         "process": finding.process,
+        "routes": finding.routes,
+        "outcomes": {run.title: run.outcome for run in finding.comparison},
         "steps": list(finding.story),
         "intermittent": finding.is_intermittent,
         "runs": finding.runs,

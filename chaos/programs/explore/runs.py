@@ -93,12 +93,16 @@ class Result(StrEnum):
     """A check or an invariant failed, or a process hung or kept crashing."""
     DIFFERS = "differs"
     """The data differs from that of the clean runs, and no rule excuses that."""
+    WARNING = "warning"
+    """Two HTTP requests have left the right data, but one of them was answered wrongly."""
     ACCEPTED = "accepted"
     """It failed, and the file of accepted findings has its id."""
     UNCONFIRMED = "not repeated"
     """Its data differed once, and not again."""
     INCONCLUSIVE = "inconclusive"
     """It failed, but a job queue itself had lost a job, so the plan counts as not tried."""
+    NOT_JUDGED = "not judged"
+    """Two HTTP requests never overlapped, or their serial runs disagree, so the plan counts as not tried."""
     NOT_REACHED = "not reached"
     """The program never sent the request at which a fault was aimed."""
     NO_EFFECT = "no effect"
@@ -111,7 +115,7 @@ class Result(StrEnum):
 
 
 FINDINGS = (Result.VIOLATION, Result.DIFFERS)
-TRIED = (Result.PASSED, Result.GAVE_UP, Result.DELAYED, Result.ACCEPTED, Result.UNCONFIRMED, *FINDINGS)
+TRIED = (Result.PASSED, Result.GAVE_UP, Result.DELAYED, Result.ACCEPTED, Result.UNCONFIRMED, Result.WARNING, *FINDINGS)
 """The results of the plans that ran, and whose faults took effect."""
 UNCOUNTED = (Result.NO_EFFECT, Result.ASSUMED)
 """These plans are left out of both numbers in "tried 40 of 87 plans"."""

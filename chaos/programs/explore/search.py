@@ -4,7 +4,8 @@ A *plan* is a fault at one request of the program, or sometimes two. A *runner* 
 always from the same data. A search has three phases:
 
 1. It makes *clean runs*, which have no faults, to learn the program's requests and its right data (`clean_runs.py`).
-2. It derives plans from those requests (`planner.py`), and puts them on the *agenda*, best first (`agenda.py`).
+2. It derives plans from those requests (`planner.py`, and `races/planner.py` for a web application), and puts them on
+   the *agenda*, best first (`agenda.py`).
 3. It takes one plan after another and gives it a result (`executor.py`), until none is left or the time *budget* ends.
    A run may add further plans. A run that fails is repeated until it is a *finding* (`investigation.py`).
 
@@ -32,6 +33,9 @@ from tenfold.chaos.programs.explore.investigation import REPEATS_MAX, Investigat
 from tenfold.chaos.programs.explore.journal import Journal
 from tenfold.chaos.programs.explore.judge import Assessment, Criteria, Knowledge
 from tenfold.chaos.programs.explore.planner import Planner
+from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
+from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
@@ -64,6 +68,8 @@ class Settings:
     chains: bool = True
     """Whether a run may go on to further plans once a retry has absorbed its fault."""
     requires_complete: bool = False
+    logs: LogUse = field(default_factory=LogUse)
+    """Which data is only a log. The searches of a suite share what they learn about that."""
 
     @property
     def criteria(self) -> Criteria:
@@ -86,7 +92,9 @@ class Search:
         clock: Clock | None = None,
         journal: Journal | None = None,
     ) -> None:
-        self.exploration = exploration = Exploration(requires_complete=settings.requires_complete)
+        self.exploration = exploration = Exploration(
+            requires_complete=settings.requires_complete, is_strict=settings.rules.strict
+        )
         self._runners = runners
         self._settings = settings
         self._on_progress = on_progress
@@ -101,8 +109,11 @@ class Search:
         self._investigation = Investigation(
             self._clean, exploration, criteria, settings.accepted, self._agenda.note_finding
         )
+        races = RaceExaminer(
+            self._clean, exploration, self._clock, settings.logs, settings.rules.ignore, settings.accepted
+        )
         self._executor = Executor(
-            exploration, self._agenda, self._clean, self._investigation, journal or Journal(), settings.selection
+            exploration, self._agenda, self._clean, self._investigation, races, journal or Journal(), settings.selection
         )
         self._busy_runners = 0
         self._plan_ended = asyncio.Event()
@@ -126,6 +137,10 @@ class Search:
         if not await self._clean.record(self._runners, _generic_operations_of(plan)):
             return None
         runner, investigation = self._runners[0], self._investigation
+        candidate = Candidate(plan, digest(plan), Round.FIRST, 0)
+        if plan[0].pairing is not None:
+            self._settings.logs.observe(self.knowledge.clean.latest)
+            return await self._executor.run_race(runner, candidate)
         for runs in range(1, REPEATS_MAX + 1):
             assessment = await investigation.repeat(runner, plan, extra_wait=True)
             if assessment.result is Result.DIFFERS:
@@ -136,7 +151,7 @@ class Search:
             may_end_differently = self.knowledge.clean.is_concurrent
             if not may_end_differently or self.exploration.cut_short:
                 break
-        self._executor.record(Candidate(plan, digest(plan), Round.FIRST, 0), assessment)
+        self._executor.record(candidate, assessment)
         return assessment
 
     # -- the steps of a search -----------------------------------------------------------------------------------------
@@ -145,6 +160,8 @@ class Search:
         """Record the clean runs and plan. Return False if there is nothing to explore."""
         if not await self._clean.record(self._runners):
             return False
+        self._settings.logs.observe(self.knowledge.clean.latest)
+        self._agenda.add(race_candidates(self.knowledge.clean, self._settings.selection))
         self._agenda.add(Planner(self.knowledge.clean, self._settings.selection).single_faults())
         self._executor.enable_follow_ups(self.knowledge.clean)
         self._plans_start_s = self._clock.monotonic()

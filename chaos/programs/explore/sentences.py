@@ -39,10 +39,13 @@ def describe_shape(shape: Shape) -> str:
 
 def describe_plan(plan: Plan) -> str:
     """Return a plan in brief, such as "lose-reply at INCR hits #2 of worker"."""
-    return ", then ".join(
-        f"{fault.label} at {describe_shape(fault.point.shape)} #{fault.point.occurrence} of {fault.point.shape.process}"
-        for fault in plan
-    )
+    return ", then ".join(map(_describe_planned_fault, plan))
+
+
+def _describe_planned_fault(fault: PlannedFault) -> str:
+    point = fault.point
+    owner = " and ".join(fault.pairing.routes) if fault.pairing else point.shape.process
+    return f"{fault.label} at {describe_shape(point.shape)} #{point.occurrence} of {owner}"
 
 
 def describe_actor(name: str) -> str:

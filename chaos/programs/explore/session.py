@@ -18,6 +18,7 @@ from tenfold.chaos.programs.explore.accepted import read_accepted
 from tenfold.chaos.programs.explore.advice import advise_on_failure
 from tenfold.chaos.programs.explore.agenda import Scope, Shard
 from tenfold.chaos.programs.explore.exploration import Exploration
+from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.journal import Journal
 from tenfold.chaos.programs.explore.page import Replay
 from tenfold.chaos.programs.explore.program_runner import program_runner
@@ -191,13 +192,23 @@ async def open_search(
 
 
 def write_report(experiment: Experiment, exploration: Exploration, directory: Path) -> Report:
-    """Write an experiment file for each finding, and the reports."""
-    replays = []
-    for number, finding in enumerate(exploration.findings, 1):
-        path = directory / f"finding-{number}.yaml"
-        path.write_text(format_experiment(replace(experiment, plan=finding.plan), directory), encoding="utf-8")
-        replays.append(Replay(path, shlex.join(["tenfold", "chaos", "test", str(path)])))
-    report = Report(experiment.name, exploration, directory, replays)
+    """Write an experiment file for each finding and warning, and the reports."""
+
+    def write_replays(entries: Sequence[Finding]) -> list[Replay]:
+        replays = []
+        for number, entry in enumerate(entries, 1):
+            path = directory / f"{entry.level}-{number}.yaml"
+            path.write_text(format_experiment(replace(experiment, plan=entry.plan), directory), encoding="utf-8")
+            replays.append(Replay(path, shlex.join(["tenfold", "chaos", "test", str(path)])))
+        return replays
+
+    report = Report(
+        experiment.name,
+        exploration,
+        directory,
+        write_replays(exploration.findings),
+        write_replays(exploration.warnings),
+    )
     report.write_files()
     return report
 

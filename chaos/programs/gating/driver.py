@@ -28,6 +28,7 @@ from typing import assert_never
 from tenfold.chaos.programs.gating import events
 from tenfold.chaos.programs.gating.actors import Actor, Actors, Gate
 from tenfold.chaos.programs.gating.events import Command, Input, Sender
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.scheduler import Scheduler
@@ -104,6 +105,13 @@ class Driver:
     def note_end(self) -> None:
         """Inject no further fault, and count the writes that still follow."""
         self._step(events.Ended())
+
+    def note_http_began(self, http: HttpRequest) -> None:
+        """Attribute the store requests of its server to an HTTP request from now on."""
+        self._step(events.HttpBegan(http))
+
+    def note_http_ended(self, http: HttpRequest, status: int) -> None:
+        self._step(events.HttpEnded(http, status))
 
     async def finish_faults(self) -> None:
         """Wait until no crash, hold or expiry is under way."""

@@ -8,10 +8,11 @@ and carries out the commands. A *gate* is the place in a node or proxy where a r
     Arrived, Replied, Died, Tick        Kill       Killed
     Settling                            Expire     Expired
     Ended                               Restart    none
+    HttpBegan, HttpEnded
 
-All of them are plain values, in which numbers stand for gates and senders. A run can therefore be recorded as a list of
-events, and replayed without any process. tests/chaos/programs/explore/transcripts has such recordings, which contain
-the names of these classes and fields.
+All but the last two are plain values, in which numbers stand for gates and senders. A run can therefore be recorded as
+a list of events, and replayed without any process. tests/chaos/programs/explore/transcripts has such recordings, which
+contain the names of these classes and fields.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
 
 
@@ -103,7 +105,22 @@ class Ended:
     """The runner takes the program's work to be done, and begins to check it. No further fault is injected."""
 
 
-Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended
+@dataclass(frozen=True)
+class HttpBegan:
+    """An HTTP request is about to reach the application."""
+
+    http: HttpRequest
+
+
+@dataclass(frozen=True)
+class HttpEnded:
+    """The application has answered an HTTP request."""
+
+    http: HttpRequest
+    status: int
+
+
+Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended | HttpBegan | HttpEnded
 
 
 # -- commands ----------------------------------------------------------------------------------------------------------

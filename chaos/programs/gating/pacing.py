@@ -7,10 +7,11 @@ worker was 0.2 s, for example, later runs end after 0.6 s of idleness instead of
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Plan, Shape
 from tenfold.chaos.programs.gating.trace import Operation
@@ -43,6 +44,8 @@ class Pacing:
     """The writes that the program repeats for ever. Their repetition is no progress."""
     job_queues: Collection[JobQueue] = ()
     """The libraries that earlier runs have shown, so that their rules apply from the first request."""
+    recorded: Sequence[HttpRequest] = ()
+    """The HTTP requests of a clean run. They give parallel callers their order, and `overlap` its second request."""
     chain: Plan = ()
     """Further faults, each of which is injected only if retries have absorbed all faults before it (`chain.py`)."""
     shortcuts: frozenset[Shortcut] = frozenset()

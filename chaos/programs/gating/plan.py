@@ -68,11 +68,54 @@ class GateFault(StrEnum):
     """A race in which the sender first loses its locks, leases and received messages, as after a long pause."""
     LATE_START = "late-start"
     """The first request of a replica waits, so that the others go first. The point's shape names only the replica."""
+    DOUBLE_SUBMIT = "double-submit"
+    """An HTTP request is held before a write or a lock, while a copy of it runs."""
+    OVERLAP = "overlap"
+    """The same, with another HTTP request of the client in place of the copy."""
+    RESEND = "resend"
+    """An HTTP request is sent again after it has ended, as after a lost response."""
+    SERIAL_ORDER = "serial-order"
+    """The HTTP requests of a `Pairing` run one after the other, which gives the baseline for the three faults above."""
 
 
 CRASHES = (GateFault.CRASH_BEFORE, GateFault.CRASH_AFTER)
 HOLDS = (GateFault.RACE, GateFault.STALL, GateFault.LATE_START)
 """The faults that delay a request, and then let it run unchanged."""
+OVERLAPS = (GateFault.DOUBLE_SUBMIT, GateFault.OVERLAP)
+REQUEST_RACES = (*OVERLAPS, GateFault.RESEND)
+"""The faults that send a further HTTP request. Their plans have a `Pairing`."""
+
+
+class HttpPoint(NamedTuple):
+    """Names an HTTP request of the client in a way that holds from run to run."""
+
+    route: str
+    """The method and the path without its ids, such as "POST /redeem/{id}"."""
+    occurrence: int = 1
+
+
+class Lane(StrEnum):
+    """The role of an HTTP request in a `Pairing`."""
+
+    A = "A"
+    B = "B"
+
+
+class Pairing(NamedTuple):
+    """Says which HTTP requests a run sends when the client comes to request `a`. `b` is a later one, or `a` again."""
+
+    a: HttpPoint
+    b: HttpPoint
+    order: tuple[Lane, ...] = (Lane.A, Lane.B)
+    """Which of the two are sent. In an overlap, the first is held."""
+
+    @property
+    def is_copy(self) -> bool:
+        return self.a == self.b
+
+    @property
+    def routes(self) -> tuple[str, ...]:
+        return tuple(sorted({self.a.route, self.b.route}))
 
 
 class Action(NamedTuple):
@@ -114,6 +157,8 @@ class PlannedFault:
 
     It only makes the same race more reliable, so two faults that differ in nothing else are equal.
     """
+    pairing: Pairing | None = None
+    """For a race between HTTP requests, which ones. The occurrence of `point` then counts within the first of them."""
 
     @property
     def label(self) -> str:

@@ -24,7 +24,8 @@ With the plan "kill the worker after its first INSERT", a run goes like this:
 
 Ticks let the scheduler end holds, and notice that the program has nothing left to do. It relies on `retries.py` to
 recognise a retry, `holds.py` for the length of a hold, `holdings.py` for skipping timeouts, `chain.py` for several
-faults in one run, and `activity.py` to tell work from waiting.
+faults in one run, and `activity.py` to tell work from waiting. For a web application, `http_requests.py` says to which
+HTTP request each request belongs, and `overlap_hold.py` for how long one of two is held.
 """
 
 from __future__ import annotations
@@ -39,11 +40,13 @@ from tenfold.chaos.programs.gating.chain import Chain
 from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, Restart, Sender
 from tenfold.chaos.programs.gating.holdings import Acquisitions, AfterExpiry, Expiries, Expiry
 from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order
+from tenfold.chaos.programs.gating.http_requests import HttpRequest, RunningRequests
+from tenfold.chaos.programs.gating.overlap_hold import OverlapHold
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.pending import Pending
-from tenfold.chaos.programs.gating.plan import HOLDS, Action, GateFault, Plan, PlannedFault
+from tenfold.chaos.programs.gating.plan import HOLDS, OVERLAPS, Action, GateFault, Plan, PlannedFault
 from tenfold.chaos.programs.gating.retries import FailedCall, FailedCalls
-from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request, Status, Trace
+from tenfold.chaos.programs.gating.trace import HTTP_REQUESTS_MAX, Incident, IncidentKind, Request, Status, Trace
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply
@@ -86,6 +89,9 @@ class Scheduler:
         self._order = Order([point for fault in plan for point in fault.order])
         self._out_of_turn: list[Pending] = []  # waiting for their place in the order
 
+        self._running_http = RunningRequests()
+        self._overlap: OverlapHold | None = None
+
         self._senders: dict[Sender, _SenderState] = {}
         self._dying: dict[Sender, Pending] = {}  # with the request at which each is being killed
         self._acquisitions = Acquisitions()
@@ -116,6 +122,10 @@ class Scheduler:
                 self._settling = event
             case events.Ended():
                 self._on_ended()
+            case events.HttpBegan():
+                self._on_http_began(event.http)
+            case events.HttpEnded():
+                self._on_http_ended(event.http, event.status)
             case _:
                 assert_never(event)
         commands, self._commands = self._commands, []
@@ -124,7 +134,7 @@ class Scheduler:
     @property
     def has_fault_under_way(self) -> bool:
         """Whether a crash, a hold or an expiry has begun and not ended."""
-        return bool(self._dying or self._hold or self._out_of_turn or self._expiries.is_waiting)
+        return bool(self._dying or self._hold or self._overlap or self._out_of_turn or self._expiries.is_waiting)
 
     @property
     def is_quiet(self) -> bool:
@@ -199,6 +209,9 @@ class Scheduler:
             is_handover=trace.job_queues.is_handover(message),
             may_hold_lease=self._acquisitions.has_any(sender),
         )
+        self._running_http.attribute(request, held=self._overlap.http if self._overlap else None)
+        if self._overlap is not None:
+            self._overlap.note_arrival(request, self._clock.monotonic())
         pause_s = 0.0 if self._is_serving() else self._activity.idle_s
         pending = Pending(event.gate, sender, request, pause_s)
         self._pending[event.gate, message.id] = pending
@@ -249,6 +262,8 @@ class Scheduler:
         if fault.action.kind in HOLDS:
             self._unused_faults.remove(fault)
             self._begin_hold(pending, fault)
+        elif fault.action.kind in OVERLAPS:
+            self._begin_overlap(pending, fault)
         elif fault.action.kind == GateFault.CRASH_BEFORE:
             self._record_hit(pending, fault)
             self._crash(pending)
@@ -287,7 +302,7 @@ class Scheduler:
         pending.request.fault = fault
         self.trace.reached.add(fault)
         self.trace.hits.setdefault(fault, pending.request)
-        if fault.action.kind not in HOLDS:  # A held client is waiting, and has abandoned nothing yet.
+        if fault.action.kind not in (*HOLDS, *OVERLAPS):  # A held client is waiting, and has abandoned nothing yet.
             self._acquisitions.mark_abandoned(pending.sender)
 
     # -- before a reply is written -------------------------------------------------------------------------------------
@@ -468,6 +483,43 @@ class Scheduler:
             self._order.abandon()
             self._release_those_in_turn()
 
+    # -- HTTP requests -------------------------------------------------------------------------------------------------
+
+    def _on_http_began(self, http: HttpRequest) -> None:
+        self._running_http.begin(http)
+        self._activity.note_progress()  # The client's own pauses are none of the application's.
+        if len(self.trace.http) < HTTP_REQUESTS_MAX:
+            self.trace.http.append(http)
+
+    def _on_http_ended(self, http: HttpRequest, status: int) -> None:
+        http.status = status
+        self._running_http.end(http)
+        self._activity.note_progress()  # The wait for its background work counts from here.
+        if http.lane is not None:
+            self._end_overlap()
+
+    def _begin_overlap(self, pending: Pending, fault: PlannedFault) -> None:
+        """Hold a request of the pair's first HTTP request. The hit tells `front.py` to send the second."""
+        assert self.trace.pair is not None
+        request = pending.request
+        pending.waits_since_s = self._clock.monotonic()
+        self._overlap = OverlapHold(pending, self.trace.pair)
+        text = f"is held before its {request.message.operation}"
+        self.trace.add_event(Incident(pending.sender.name, IncidentKind.HOLD, text, request))
+        self._record_hit(pending, fault)
+
+    def _end_overlap(self) -> None:
+        if self._overlap is not None:
+            pending, self._overlap = self._overlap.pending, None
+            self._release(pending)
+
+    def _end_overlap_if_over(self) -> None:
+        if self._overlap is None:
+            return
+        unanswered = [pending.request for pending in self._pending.values()]
+        if self._overlap.is_over(self._clock.monotonic(), idle_s=self._activity.idle_s, unanswered=unanswered):
+            self._end_overlap()
+
     # -- skipping timeouts ---------------------------------------------------------------------------------------------
 
     def _expire(self, acquisitions: Sequence[Pending], on_done: AfterExpiry | None = None) -> None:
@@ -508,6 +560,7 @@ class Scheduler:
     def _on_tick(self, is_busy: bool) -> None:
         self._activity.note_sample(is_busy)
         self._end_hold_if_over()
+        self._end_overlap_if_over()
         self._abandon_order_if_stuck()
         # After a fault, a write that repeats may be the bug, so only undisturbed runs show heartbeats.
         if self._settling is not None and not self.trace.hits:
@@ -531,6 +584,7 @@ class Scheduler:
         self._unused_faults.clear()
         self._order.abandon()
         self._end_hold()
+        self._end_overlap()
         self._release_those_in_turn()
         self.trace.polled_keys = self._activity.polled_keys
         self.trace.heartbeats = set(self._activity.heartbeats)
@@ -550,6 +604,11 @@ def _is_due_before(fault: PlannedFault, request: Request) -> bool:
     """Return whether a fault is to be injected before this request runs."""
     if fault.action.kind == GateFault.LATE_START:
         return fault.point.shape.process == request.actor and not request.is_startup
+    if fault.pairing is not None:
+        http = request.http
+        if fault.action.kind not in OVERLAPS or http is None or http.lane is not fault.pairing.order[0]:
+            return False
+        return http.latest_point(request.point.shape) == fault.point
     is_possible = fault.action.kind in tuple(GateFault) or fault.action in request.offered
     return fault.point == request.point and is_possible and not _acts_on_reply(fault, request)
 

@@ -29,6 +29,7 @@ from enum import Enum, auto
 from functools import lru_cache
 
 from tenfold.chaos.programs.gating.call_site import CallSite
+from tenfold.chaos.programs.gating.http_requests import HttpRequest, Pair
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
@@ -44,6 +45,8 @@ EVENTS_MAX = 5000
 EVENTS_BEFORE_FAULT = 50
 EVENTS_AFTER_FAULT = 500
 """More are kept after a fault than before it, because they show how the program reacted."""
+HTTP_REQUESTS_MAX = 1000
+"""A client that sends more is a load generator, whose first requests show all its routes."""
 SHAPES_MAX = 1000
 """Further requests are grouped by their operation alone."""
 RESOURCES_PER_SHAPE_MAX = 4
@@ -90,6 +93,8 @@ class Request:
     """Whether its sender had acquired something that expires, such as a lock or a message."""
     call_site: CallSite | None = None
     """Only a runner that can look into the sender sets this."""
+    http: HttpRequest | None = None
+    """The HTTP request for which the application sent it, if the runner sees those and it is no background work."""
     outcome: str = ""
     """For display: "ok", "dropped" or an error code. Decisions use `status`."""
     result: str = ""
@@ -218,6 +223,10 @@ class Trace:
         self.events: list[Event] = []
         """In the order in which they took effect, without housekeeping and empty polls."""
         self.shapes: dict[Shape, ShapeCalls] = {}
+        self.http: list[HttpRequest] = []
+        """The first `HTTP_REQUESTS_MAX` HTTP requests to the application, in the order in which they began."""
+        self.pair: Pair | None = None
+        """What the plan's race between HTTP requests has sent, once the client has come to it."""
         self.request_count = 0
         """All requests, including retries, housekeeping and empty polls."""
         self.actors: dict[str, str] = {}

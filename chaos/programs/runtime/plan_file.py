@@ -6,17 +6,32 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
-from tenfold.chaos.programs.gating.plan import CRASHES, Action, GateFault, PlannedFault, Point, Shape
+from tenfold.chaos.programs.gating.plan import (
+    CRASHES,
+    REQUEST_RACES,
+    Action,
+    GateFault,
+    HttpPoint,
+    Lane,
+    Pairing,
+    PlannedFault,
+    Point,
+    Shape,
+)
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
 from tenfold.chaos.programs.runtime.selection import parse_selection
 from tenfold.chaos.programs.runtime.yaml_fields import Value
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS
 from tenfold.cluster.faults.rule import INTEGER_MAX
+from tenfold.cluster.formats.counts import format_count
 
 REQUIRED_KEYS = ("process", "protocol", "op")
 POINT_KEYS = (*REQUIRED_KEYS, "resource", "shape", "occurrence")
-PLAN_KEYS = ("fault", *POINT_KEYS, "code", "applied", "mode", "all_retries", "order")
-PLANNED_FAULTS = (*sorted(ENDPOINT_KINDS), *(fault for fault in GateFault if fault is not GateFault.LATE_START))
+PLAN_KEYS = ("fault", *POINT_KEYS, "code", "applied", "mode", "all_retries", "order", "requests")
+HTTP_KEYS = ("route", "occurrence", "held")
+INTERNAL_FAULTS = (GateFault.LATE_START, GateFault.SERIAL_ORDER)
+"""The search uses these for its baselines. No finding has one."""
+PLANNED_FAULTS = (*sorted(ENDPOINT_KINDS), *(fault for fault in GateFault if fault not in INTERNAL_FAULTS))
 
 
 def read_exploration(fields: Mapping[str, Value], experiment: Experiment) -> Experiment:
@@ -37,6 +52,8 @@ def read_exploration(fields: Mapping[str, Value], experiment: Experiment) -> Exp
         if fault.action.kind in CRASHES and fault.point.shape.process not in crashable_processes(experiment):
             raise entry.error("a crash of the command needs an `invariant`, or `explore: {rerun: true}`")
         plan.append(fault)
+    if len(plan) > 1 and any(fault.pairing for fault in plan):
+        raise fields["plan"].error("a race between HTTP requests must be the only entry")
     return replace(experiment, plan=tuple(plan))
 
 
@@ -77,7 +94,30 @@ def read_planned_fault(value: Value, processes: Collection[str]) -> PlannedFault
     action = Action(kind, _text(fields, "code"), flag("applied"), _text(fields, "mode"))
     calls = fields["order"].items() if "order" in fields else ()
     order = tuple(_read_point(call, call.fields("a call of `order`", POINT_KEYS), processes) for call in calls)
-    return PlannedFault(point, action, flag("all_retries"), order)
+    return PlannedFault(point, action, flag("all_retries"), order, _read_pairing(value, fields, kind))
+
+
+def _read_pairing(value: Value, fields: Mapping[str, Value], kind: str) -> Pairing | None:
+    """Read `requests`: the HTTP request that is sent twice, or the two of an overlap in the client's order."""
+    if kind not in REQUEST_RACES:
+        if "requests" in fields:
+            raise fields["requests"].error(f"applies only to {', '.join(REQUEST_RACES)}")
+        return None
+    count = 2 if kind == GateFault.OVERLAP else 1
+    entries = list(fields["requests"].items()) if "requests" in fields else []
+    if len(entries) != count:
+        raise value.error(f"{kind} needs the key `requests`, with {format_count(count, 'HTTP request')}")
+    points, held = [], []
+    for entry in entries:
+        http = entry.fields("an HTTP request", HTTP_KEYS)
+        if "route" not in http:
+            raise entry.error("the entry needs the key `route`")
+        occurrence = http["occurrence"].integer(1, INTEGER_MAX) if "occurrence" in http else 1
+        points.append(HttpPoint(http["route"].text(), occurrence))
+        held.append("held" in http and http["held"].boolean())
+    if count == 2 and (points[0] == points[1] or all(held)):
+        raise fields["requests"].error("an overlap needs two different HTTP requests, of which one is held")
+    return Pairing(points[0], points[-1], (Lane.B, Lane.A) if held[1:] == [True] else (Lane.A, Lane.B))
 
 
 def _read_point(value: Value, fields: Mapping[str, Value], processes: Collection[str]) -> Point:
@@ -102,8 +142,16 @@ def planned_fault_document(fault: PlannedFault) -> dict[str, Any]:
         "all_retries": fault.fails_retries,
         **_point_document(fault.point),
         "order": list(map(_point_document, fault.order)),
+        "requests": _pairing_document(fault.pairing) if fault.pairing else None,
     }
     return {key: value for key, value in document.items() if value}
+
+
+def _pairing_document(pairing: Pairing) -> list[dict[str, object]]:
+    if pairing.is_copy:
+        return [pairing.a._asdict()]
+    points = {Lane.A: pairing.a, Lane.B: pairing.b}
+    return [point._asdict() | ({"held": True} if lane is pairing.order[0] else {}) for lane, point in points.items()]
 
 
 def _point_document(point: Point) -> dict[str, object]:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import NamedTuple
 
-from tenfold.chaos.programs.gating.plan import CRASHES, GateFault, PlannedFault
+from tenfold.chaos.programs.gating.plan import CRASHES, REQUEST_RACES, GateFault, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.runtime.experiment import KILL, NODE_NAME, PAUSE, NodeChoice, describe_unknown
 from tenfold.cluster.errors import invalid
@@ -18,7 +18,16 @@ from tenfold.cluster.faults.targets import PROTOCOL_ALIASES, PROTOCOL_NAMES, ope
 DEFAULT = "default"
 CRASH = "crash"
 ALL_RETRIES = "all-retries"
-NAMES = (DEFAULT, *sorted(ENDPOINT_KINDS), GateFault.LOSE_REQUEST, ALL_RETRIES, CRASH, GateFault.RACE, GateFault.STALL)
+NAMES = (
+    DEFAULT,
+    *sorted(ENDPOINT_KINDS),
+    GateFault.LOSE_REQUEST,
+    ALL_RETRIES,
+    CRASH,
+    GateFault.RACE,
+    GateFault.STALL,
+    *REQUEST_RACES,
+)
 NAMES_IN_CHAOS_TEST = MappingProxyType({KILL: CRASH, PAUSE: GateFault.STALL.value})
 
 

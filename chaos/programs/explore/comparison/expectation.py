@@ -40,6 +40,8 @@ class Variation:
     """Whether it varies only if a process starts late."""
     is_beyond_ids: bool = True
     """Whether more varies than times, ids and the order of entries. A race may be the reason for that."""
+    is_in_count: bool = False
+    """Whether the number of records varies, so that none of them is compared."""
 
 
 def variation_in_count(group: Group, clean: Sequence[list[Row]]) -> Variation | None:
@@ -48,7 +50,7 @@ def variation_in_count(group: Group, clean: Sequence[list[Row]]) -> Variation | 
     if len(fewest) == len(most):
         return None
     examples = f"from {len(fewest):,} to {format_count(len(most), 'record')} there"
-    return Variation(place_of(group), most[0].record, "not compared", examples)
+    return Variation(place_of(group), most[0].record, "not compared", examples, is_in_count=True)
 
 
 class Expectation:

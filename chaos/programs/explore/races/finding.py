@@ -1,0 +1,223 @@
+"""An entry of the report for a race between two HTTP requests. It may be a finding, a warning or a note.
+
+    finding 1: Check then act in POST /redeem/{id}: postgres:credits gains 2 records instead of 1.
+      1. A sends `select used from coupons where code = 'C1'`, and gets `SELECT 1 ('f')`.
+      2. B sends `update coupons set used = true where code = 'C1'`.
+      3. A sends `insert into credits ...`, which it does not send if it runs after B.
+      overlapped: A 200, B 200; 2 added in postgres:credits, 1 changed in postgres:coupons
+      A then B:   A 200, B 409; 1 added in postgres:credits, 1 changed in postgres:coupons
+
+Two entries have the same cause if they blame the same write, or the same read for the same routes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from tenfold.chaos.programs.explore.accepted import fault_family, request_id
+from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.explore.diagnosis import Diagnosis
+from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
+from tenfold.chaos.programs.explore.judge import Assessment
+from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend, lane_of
+from tenfold.chaos.programs.explore.races.serial import Answer, SerialOrder
+from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict
+from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.explore.sentences import as_sentence, describe_failure, describe_request
+from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, PlannedFault
+from tenfold.chaos.programs.gating.trace import Request
+
+
+@dataclass(kw_only=True, eq=False)
+class RaceFinding(Finding):
+    fault: PlannedFault
+    trial: Trial
+    verdict: Verdict
+    harm_kind: Harm
+    other_routes: set[str] = field(default_factory=set)
+    other_causes: set[Hashable] = field(default_factory=set)
+    """Those of the entries that this one has absorbed."""
+
+    @classmethod
+    def of(cls, fault: PlannedFault, trial: Trial, verdict: Verdict, clean: CleanTraces) -> RaceFinding:
+        harm = verdict.harm
+        assert harm is not None
+        results = {Level.FINDING: Result.DIFFERS, Level.WARNING: Result.WARNING, Level.NOTE: Result.PASSED}
+        result = Result.VIOLATION if harm is Harm.CHECK_FAILS else results[harm.level]
+        evidence = Assessment(trial.outcome.run, result, [entry.difference for entry in verdict.deviations])
+        runs = 1 if harm.level is Level.NOTE else 2
+        return cls(evidence, clean, runs, runs, fault=fault, trial=trial, verdict=verdict, harm_kind=harm)
+
+    @property
+    def pairing(self) -> Pairing:
+        assert self.fault.pairing is not None
+        return self.fault.pairing
+
+    @property
+    def level(self) -> Level:
+        return self.harm_kind.level
+
+    @property
+    def severity(self) -> tuple[int, ...]:
+        """A surplus comes before a loss, since it may be money that has left."""
+        has_surplus = any(difference.is_surplus for difference in self.evidence.damage)
+        return self.harm_kind, not has_surplus
+
+    @property
+    def routes(self) -> list[str]:
+        return sorted({*self.pairing.routes, *self.other_routes})
+
+    @cached_property
+    def plan(self) -> Plan:
+        return (self.fault,)
+
+    @cached_property
+    def diagnosis(self) -> Diagnosis:
+        outcome = self.trial.outcome
+        if self.fault.action.kind != GateFault.RESEND:
+            return explain_overlap(self.trial, self.verdict, outcome.run.trace.hits[self.fault])
+        planned = self.clean.latest.shapes[self.fault.point.shape].kept[0]
+        first_write = outcome.requests[Lane.A].requests_by_point().get(self.fault.point, planned)
+        return explain_resend(self.trial, self.verdict, first_write)
+
+    # -- identity ------------------------------------------------------------------------------------------------------
+
+    @property
+    def id(self) -> str:
+        """It names the write that is to blame, so that all holds which show one cause need one accepted id."""
+        return request_id(self.diagnosis.culprit, fault_family(self.fault))
+
+    @property
+    def ids(self) -> list[str]:
+        return sorted({self.id, *self.variant_ids})
+
+    @property
+    def cause_key(self) -> Hashable:
+        """Equal for one cause in other routes and tests. Without a cause, only the same routes share an entry."""
+        if self.cause is Cause.UNKNOWN:
+            return self.pairing.routes, tuple(sorted({entry.place for entry in self.damage[:1]}))
+        return _code_of(self.diagnosis.culprit)
+
+    @property
+    def _causes(self) -> set[Hashable]:
+        reads = (step.request for step in self.diagnosis.steps if not step.request.message.is_write)
+        return {self.cause_key, *((self.pairing.routes, _code_of(read)) for read in reads), *self.other_causes}
+
+    def shares_cause_with(self, other: RaceFinding) -> bool:
+        return not self._causes.isdisjoint(other._causes)
+
+    def has_same_cause(self, other: Assessment) -> bool:
+        return False  # The run of any other fault sends each HTTP request once.
+
+    def absorb(self, other: RaceFinding) -> None:
+        """Take in an entry with the same cause."""
+        self.variants += [other.plan, *other.variants]
+        self.variant_ids.update(other.ids)
+        self.other_routes.update(other.routes)
+        self.other_causes |= other._causes
+
+    # -- sentences -----------------------------------------------------------------------------------------------------
+
+    @property
+    def headline(self) -> str:
+        name = "race" if self.cause is Cause.UNKNOWN else self.cause.title
+        routes = " and ".join(self.pairing.routes)
+        if others := len(self.routes) - len(self.pairing.routes):
+            routes += f" (and {others:,} more)"
+        site = self.diagnosis.culprit.call_site
+        place = f" at {site}" if site and self.cause is not Cause.UNKNOWN else ""
+        return as_sentence(f"{name} in {routes}{place}: {self.harm}")
+
+    @property
+    def harm(self) -> str:
+        failure = self.evidence.run.violation
+        match self.harm_kind:
+            case Harm.CHECK_FAILS if failure is not None:
+                return ", and ".join([*self._describe_damage(), describe_failure(failure)])
+            case Harm.HALF_DONE:
+                damage = self._describe_damage() or [f"the data has {self.trial.outcome.effects}"]
+                return ", and ".join([self._describe_losers(), *damage])
+            case Harm.DEADLOCK:
+                return "each request waits for a lock of the other, so Postgres aborts one; the data stays right"
+            case Harm.LOSER_FAILS:
+                return f"{self._describe_losers()}; the data stays right"
+            case Harm.BOTH_SUCCEED | Harm.BOTH_DELETE:
+                actual, serial = (
+                    _statuses(side) for side in (self.trial.outcome.statuses, self._serial.example.statuses)
+                )
+                return f"the requests get {actual} instead of {serial}; the data stays right"
+            case Harm.TIMES_OR_ORDER:
+                return "only times or the order of equal entries differ"
+        return ", and ".join(self._describe_damage())
+
+    def _describe_damage(self) -> list[str]:
+        clauses = list(dict.fromkeys(difference.text for difference in self.damage))
+        shown = clauses[:DIFFERENCES_IN_SUMMARY]
+        if len(clauses) > len(shown):
+            shown[-1] += f" (and {len(clauses) - len(shown):,} more)"
+        return shown
+
+    def _describe_losers(self) -> str:
+        outcome = self.trial.outcome
+        verbs = {Answer.FAILURE: "fails", Answer.REFUSAL: "is refused"}
+        return " and ".join(
+            f"{lane} {verbs[outcome.answers[lane]]} with {outcome.statuses[lane]}" for lane in self.trial.losers
+        )
+
+    @property
+    def trigger(self) -> str:
+        pairing = self.pairing
+        if self.fault.action.kind == GateFault.RESEND:
+            return f"request A, {pairing.a.route}, is sent again as B after it has ended"
+        names = {Lane.A: pairing.a.route, Lane.B: "a copy of it" if pairing.is_copy else pairing.b.route}
+        first, second = pairing.order
+        held = describe_request(self.evidence.run.trace.hits[self.fault])
+        return f"request {first}, {names[first]}, is held before its {held} while {second}, {names[second]}, runs"
+
+    @property
+    def story(self) -> list[str]:
+        sentences = []
+        for step in self.diagnosis.steps:
+            site = step.request.call_site
+            place = f" at {site.path}:{site.line}" if site else ""
+            sentences.append(as_sentence(f"{lane_of(step.request)}{place} {step.clause}"))
+        return sentences
+
+    @property
+    def _serial(self) -> SerialOrder:
+        """The order to show beside the race. One with both requests says more than one request alone."""
+        closest, orders = self.verdict.closest, self.trial.pair_orders
+        return min(orders, key=lambda order: order.lanes[0] is not closest.lanes[0]) if orders else closest
+
+    @property
+    def comparison(self) -> Sequence[Comparison]:
+        is_resent = self.fault.action.kind == GateFault.RESEND
+        outcome = self.trial.outcome
+        orders = sorted(self.trial.pair_orders, key=lambda order: order is not self._serial) or [self._serial]
+        return [
+            Comparison("sent twice" if is_resent else "overlapped", str(outcome), outcome.run.trace),
+            *(Comparison(order.name, str(order.example), order.example.run.trace) for order in orders),
+        ]
+
+    @property
+    def reservations(self) -> list[str]:
+        others = sorted(self.other_routes.difference(self.pairing.routes))
+        return [f"The same cause shows in {', '.join(others)}."] if others else []
+
+    @property
+    def remedy(self) -> str:
+        return self.diagnosis.remedy or self.cause.remedy
+
+
+def _code_of(request: Request) -> Hashable:
+    """Return what two store requests share if the same code has sent them. One helper may send every statement."""
+    site = request.call_site
+    return request.point.shape, site and (site.path, site.line)
+
+
+def _statuses(statuses: dict[Lane, int]) -> str:
+    return " and ".join(str(statuses[lane]) for lane in sorted(statuses))

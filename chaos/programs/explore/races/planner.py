@@ -1,0 +1,136 @@
+"""Derive the races between HTTP requests from a clean trace. Nothing here does I/O or reads a clock.
+
+Each HTTP request that writes is held before each of its writes and locks, while a copy of it runs (`double-submit`), or
+a later request that touches the same data (`overlap`). Of twenty public races in web applications, nineteen need only
+one such hold, and none needs a third request.
+
+Requests with the same route, status and kinds of write form a class, of which only the first runs by default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from itertools import islice
+
+from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
+from tenfold.chaos.programs.gating.plan import Action, GateFault, Lane, Pairing, PlannedFault, Point
+from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.runtime.selection import Selection
+
+# These ranks compare with the costs in explore/planner.py, whose best is 0.
+AFTER_READ = -2
+"""The write follows a read, which the hold makes stale. Most races are of this kind."""
+AFTER_WRITE = 0
+"""The request is held halfway through its writes, which shows deadlocks and partial results."""
+AT_START = 2
+"""The request has sent nothing yet, so the result is a serial one unless the application keeps state in memory."""
+OTHER_REQUEST = 1
+"""An overlap needs twice as many serial runs as a copy does."""
+
+PARTNERS_MAX = 4
+"""Each request is overlapped with this many later ones, of different classes. A login conflicts with all of them."""
+LOOKAHEAD_MAX = 50
+"""A request that lies further ahead mostly depends on those in between."""
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+IDEMPOTENT_METHODS = ("PUT", "DELETE")
+
+
+def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candidate]:
+    """Yield the selected plans, in the order of the client's requests."""
+    requests = [http for http in clean.latest.http if http.status is not None]
+    known_classes = set()
+    for position, http in enumerate(requests):
+        if not _writes(http):
+            continue
+        partners = _partners(http, requests[position + 1 : position + 1 + LOOKAHEAD_MAX])
+        for candidate in (
+            *_holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, _class_of(http)),
+            *_resends(http),
+            *(
+                candidate
+                for partner in islice(partners, PARTNERS_MAX)
+                for candidate in _holds(
+                    GateFault.OVERLAP, Pairing(http.point, partner.point), http, (_class_of(http), _class_of(partner))
+                )
+            ),
+        ):
+            assert candidate.request is not None
+            if selection.includes(candidate.plan[0], candidate.request):
+                candidate.round = Round.REST if candidate.class_id in known_classes else candidate.round
+                known_classes.add(candidate.class_id)
+                yield candidate
+
+
+def reversed_overlaps(parent: Candidate, alone: HttpRequest) -> Iterator[Candidate]:
+    """Yield the overlaps that hold B, from a run of B `alone`. In a clean run it came after A, and may have lost."""
+    pairing = parent.plan[0].pairing
+    assert pairing is not None
+    reverse = pairing._replace(order=(Lane.B, Lane.A))
+    for candidate in _holds(GateFault.OVERLAP, reverse, alone, (pairing.routes, Lane.B, _class_of(alone))):
+        candidate.round = min(max(candidate.round, parent.round), Round.SECOND)
+        yield candidate
+
+
+def _writes(http: HttpRequest) -> list[Request]:
+    """Return its writes that changed something, without commits."""
+    writes = (request for request in http.requests if request.message.is_write and request.has_changed_data)
+    return [write for write in writes if not vocabulary.is_commit(write)]
+
+
+def _class_of(http: HttpRequest) -> Hashable:
+    """The writes tell apart the operations behind one route, such as the mutations of GraphQL."""
+    return http.route, http.status, tuple(dict.fromkeys(write.point.shape for write in _writes(http)))
+
+
+def _holds(kind: GateFault, pairing: Pairing, held: HttpRequest, context: Hashable) -> Iterator[Candidate]:
+    """Yield a plan for each write and lock of `held`. Of a loop, the first two rounds are held."""
+    previous = None
+    for point, request in held.requests_by_point().items():
+        is_empty_commit = vocabulary.is_commit(request) and request.is_miss
+        is_write_or_lock = request.changes_data or request.message.may_block
+        if is_write_or_lock and not is_empty_commit and point.occurrence <= Round.SECOND:
+            rank = AT_START if previous is None else AFTER_WRITE if previous.message.is_write else AFTER_READ
+            rank += OTHER_REQUEST if kind is GateFault.OVERLAP else 0
+            class_id = digest((kind.value, context, point))
+            yield Candidate(_plan(kind, point, pairing), class_id, Round(point.occurrence), rank, request)
+        previous = request
+
+
+def _resends(http: HttpRequest) -> Iterator[Candidate]:
+    """A client may repeat only a request that is meant to be idempotent. Any other rightly takes effect twice."""
+    if http.call.has_idempotency_key or http.call.method in IDEMPOTENT_METHODS:
+        write = _writes(http)[0]
+        plan = _plan(GateFault.RESEND, Point(write.point.shape), Pairing(http.point, http.point))
+        yield Candidate(plan, digest((GateFault.RESEND.value, _class_of(http))), Round.FIRST, AFTER_WRITE, write)
+
+
+def _plan(kind: GateFault, point: Point, pairing: Pairing) -> tuple[PlannedFault]:
+    return (PlannedFault(point, Action(kind.value), pairing=pairing),)
+
+
+def _partners(http: HttpRequest, later: Sequence[HttpRequest]) -> Iterator[HttpRequest]:
+    """Yield the first later request of each class that may write, and that touches what `http` writes or reads."""
+    known_classes = set()
+    for other in later:
+        # A request that was refused only because it came second has no write in the clean run.
+        may_write = bool(_writes(other)) or other.call.method not in SAFE_METHODS
+        is_other_call = other.call.is_portable and not other.call.has_same_arguments(http.call)
+        if may_write and is_other_call and _class_of(other) not in known_classes and _conflict(http, other):
+            known_classes.add(_class_of(other))
+            yield other
+
+
+def _conflict(first: HttpRequest, second: HttpRequest) -> bool:
+    ours, theirs = (
+        {(request.point.shape, *request.message.keys): request for request in http.requests}.values()
+        for http in (first, second)
+    )
+    return any(
+        one.conflicts_with(other)
+        for one in ours
+        for other in theirs
+        if not vocabulary.is_commit(one) and not vocabulary.is_commit(other)
+    )

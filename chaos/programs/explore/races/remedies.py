@@ -1,0 +1,78 @@
+"""Choose the remedy for a race from its requests, so that it never advises what the trace shows to be in use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from types import MappingProxyType
+
+from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
+from tenfold.chaos.programs.gating.trace import Request, Status
+
+UNKNOWN = "The result depends on how the two requests interleave. Let one lock cover all steps of each."
+HALF_DONE = (
+    "Let the request that loses undo all its writes: put them into one transaction, or do the refused one first."
+)
+ATOMIC_FORMS = MappingProxyType(
+    {
+        "redis": "one command such as SET NX or INCRBY, a Lua script, or WATCH with MULTI",
+        "memcached": "add, incr or cas",
+        "dynamodb": "a ConditionExpression or an update expression",
+        "mongodb": "a unique index, or one update whose filter has the condition",
+        "cassandra": "a lightweight transaction (IF)",
+        "s3": "If-None-Match or If-Match",
+        "elasticsearch": "op_type=create, or if_seq_no with if_primary_term",
+    }
+)
+"""How each store other than Postgres checks and writes in one step."""
+
+
+def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Request, between: Sequence[Request]) -> str:
+    """`between` has the requests that the reader sent after `read` and before `write`."""
+    if cause is Cause.STALE_CACHE_FILL:
+        return cause.remedy
+    if write.status is Status.ERROR:
+        return (
+            "The store already rejects the second write. Handle that error, and answer as if the check had found the "
+            "other request's record."
+        )
+    if any(request.is_refused and request.conflicts_with(rival) for request in between):
+        return "An earlier write of this request already changed nothing. Check its result, and stop there."
+    if not read.message.may_block and any(request.message.may_block or request.holdings for request in between):
+        return "The lock is taken only after the read. Take it first, or read again once it is held."
+    if read.message.protocol == "postgres":
+        return _for_postgres(cause, read, rival)
+    if form := ATOMIC_FORMS.get(read.message.protocol):
+        return f"Make the read and the write one step in the store, with {form}."
+    return cause.remedy
+
+
+def _for_postgres(cause: Cause, read: Request, rival: Request) -> str:
+    table = rival.message.resources[0]
+    if vocabulary.is_insertion(rival):
+        return (
+            f"A row that does not exist yet cannot be locked. Add a unique constraint to {table}, and handle its "
+            "violation. If the check counts rows, first lock the row that they belong to."
+        )
+    if read.message.may_block:
+        return (
+            "The read takes a lock, but does not hold it until the write, or takes a shared one. Send both in one "
+            "transaction, with FOR UPDATE."
+        )
+    lock = f"read the row of {table} with SELECT ... FOR UPDATE, in the transaction that writes"
+    if cause is Cause.LOST_UPDATE:
+        return f"Write only the columns that change, and compute them in the UPDATE, as in n = n + 1. Or {lock}."
+    statement = rival.message.operation
+    return f"Put the condition into the WHERE clause of the {statement}, and stop if it affects no row. Or {lock}."
+
+
+def for_resend(http: HttpRequest) -> str:
+    if http.call.has_idempotency_key:
+        return (
+            "Store the idempotency key with the response, in the transaction of the write. Answer a request with a "
+            "known key from there."
+        )
+    return (
+        f"Clients and proxies repeat a {http.call.method}. Make it set a state instead of adding to one, or use POST."
+    )

@@ -1,0 +1,158 @@
+"""The outcome of a pair of HTTP requests, and its comparison with the outcomes of a serial order.
+
+An *outcome* is the status of each request and their effects. A *serial order* sends A alone, B alone, A then B, or B
+then A. The outcomes of one order are the samples of a `Baseline`, which masks whatever varies among them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from functools import cached_property
+from http import HTTPStatus
+from typing import NamedTuple
+
+from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.programs.explore import evidence, vocabulary
+from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference
+from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
+from tenfold.chaos.programs.explore.masking import to_text
+from tenfold.chaos.programs.explore.races.effects import Effect, Effects, find_effects
+from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
+from tenfold.chaos.programs.gating.plan import Lane
+from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.client.dump import Contract, Record
+
+
+class Answer(Enum):
+    """The class of a status. A correct fix may well refuse with another code than a serial order does."""
+
+    SUCCESS = auto()
+    REFUSAL = auto()
+    FAILURE = auto()
+
+    @classmethod
+    def of(cls, status: int) -> Answer:
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            return cls.FAILURE
+        return cls.REFUSAL if status >= HTTPStatus.BAD_REQUEST else cls.SUCCESS
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What the pair of one run has done."""
+
+    run: Run
+    requests: Mapping[Lane, HttpRequest]
+    """In the order in which they were sent."""
+    effects: Effects
+
+    @classmethod
+    def of(cls, run: Run, now_s: float) -> Outcome | None:
+        """Return None if the pair was not sent, or did not end."""
+        pair, queues = run.trace.pair, run.trace.job_queues
+        if pair is None or pair.after is None or any(http.status is None for http in pair.requests.values()):
+            return None
+        effects = find_effects(pair.before, pair.after, now_s)
+        return cls(run, pair.requests, effects.without(lambda record: queues.owner_of(record) is not None))
+
+    @property
+    def statuses(self) -> dict[Lane, int]:
+        return {lane: http.status for lane, http in self.requests.items() if http.status is not None}
+
+    @property
+    def answers(self) -> dict[Lane, Answer]:
+        return {lane: Answer.of(status) for lane, status in self.statuses.items()}
+
+    def __str__(self) -> str:
+        statuses = ", ".join(f"{lane} {status}" for lane, status in self.statuses.items())
+        return f"{statuses}; {self.effects}"
+
+
+class Deviation(NamedTuple):
+    """A difference among the records with one effect."""
+
+    effect: Effect
+    difference: Difference
+
+
+class SerialOrder:
+    """The outcomes of the runs of one serial order, of which there is at least one."""
+
+    def __init__(self, samples: Sequence[Outcome], ignored: Sequence[str], now_s: float) -> None:
+        self.samples = samples
+        self.example = samples[-1]
+        self.lanes = tuple(self.example.requests)
+        self._baselines = {
+            effect: Baseline([sample.effects.records[effect] for sample in samples], ignored, now_s=now_s)
+            for effect in Effect
+        }
+
+    @property
+    def is_alone(self) -> bool:
+        return len(self.lanes) == 1
+
+    @property
+    def name(self) -> str:
+        return f"{self.lanes[0]} alone" if self.is_alone else " then ".join(self.lanes)
+
+    @cached_property
+    def disagreement(self) -> str:
+        """How its runs differ in more than the values of fields, or ""."""
+        for sample in self.samples:
+            if sample.answers != self.example.answers:
+                return f"{self.name} gave {sample} in one run, and {self.example} in another"
+        for baseline in self._baselines.values():
+            for variation in baseline.variations:
+                if variation.is_in_count and not self._may_vanish(variation.record):
+                    return f"in {variation.place}, the runs of {self.name} affect {variation.examples}"
+        return ""
+
+    def compare(self, effects: Effects) -> list[Deviation]:
+        """Return how some effects differ from those of this order, each with a clause that says so."""
+        deviations = []
+        for effect, baseline in self._baselines.items():
+            for difference in baseline.compare(effects.records[effect]):
+                if not self._is_dropped_cache_entry(effect, difference):
+                    text = self._describe(effect, difference, effects)
+                    deviations.append(Deviation(effect, replace(difference, text=text)))
+        return deviations
+
+    def _is_dropped_cache_entry(self, effect: Effect, difference: Difference) -> bool:
+        """A cache may lack any entry. It must not have a stale one, so a surplus or a wrong value counts."""
+        is_lacking = (difference.change is Change.MISSING) != (effect is Effect.DELETED)
+        is_absent = difference.is_whole_record and is_lacking and effect is not Effect.CHANGED
+        return is_absent and self._may_vanish(difference.record)
+
+    def _may_vanish(self, record: Record) -> bool:
+        return is_cache_entry(record, self.example.run.trace)
+
+    def _describe(self, effect: Effect, difference: Difference, effects: Effects) -> str:
+        record, is_missing = difference.record, difference.change is Change.MISSING
+        container = describe_container(record)
+        name = f"{container}/{record.key}" if record.key else f"a record of {container}"
+        if not difference.is_whole_record:
+            is_lost = effect is Effect.CHANGED and difference.text.endswith(" is missing")
+            return (
+                f"the change of {difference.text.removesuffix(' is missing')} is lost" if is_lost else difference.text
+            )
+        content = shorten(to_text(record.value), VALUE_CHARACTERS_MAX)
+        if effect is Effect.DELETED:
+            return f"{name} exists although it was deleted" if is_missing else f"{name} is deleted too"
+        if effect is Effect.CHANGED:
+            return f"the change of {name} to {content} is lost" if is_missing else f"{name} is changed to {content}"
+        count, usual_count = (side.counts()[container, effect] for side in (effects, self.example.effects))
+        if count != usual_count and usual_count:
+            return f"{container} gains {format_count(count, 'record')} instead of {usual_count:,}"
+        return f"{container} {'lacks' if is_missing else 'gains'} {' = '.join(filter(None, (record.key, content)))}"
+
+
+def is_cache_entry(record: Record, trace: Trace) -> bool:
+    """Return whether a record expires, and is in a cache or was filled after a miss. A TTL alone may be retention."""
+    if record.contract is not Contract.EPHEMERAL:
+        return False
+    fill = evidence.find_cache_fill(trace.requests, lambda request: vocabulary.touches(request, record, mask_ids))
+    return vocabulary.is_volatile(record) or fill is not None

@@ -1,0 +1,207 @@
+"""Judge the outcome of two overlapped HTTP requests by the outcomes of their serial orders. Nothing here does I/O.
+
+This is serial equivalence, as RaceDB checks it (Chen, Kwon and Lee, IEEE S&P 2025), with one allowance: a correct
+application may refuse the loser of a race in a way that no serial order shows. `RULES` has the rows of the table in
+docs/request-races.md. The first rule that applies decides, and an outcome to which none applies is wrong.
+
+For example, a coupon is redeemed twice. A alone gives 200 and one credit. A then B gives 200, 409 and one credit.
+
+    200, 409, one credit    passes, as a serial order
+    200, 500, one credit    warning: the loser fails, but the data is right
+    200, 200, two credits   finding
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import IntEnum
+from functools import cached_property
+
+from tenfold.chaos.programs.explore.comparison.difference import describe_container
+from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.races.effects import Effect
+from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder
+from tenfold.chaos.programs.gating.plan import Lane
+from tenfold.chaos.programs.gating.trace import Request
+
+DEADLOCK_DETECTED = "40P01"
+"""The SQLSTATE with which Postgres aborts one transaction of a deadlock."""
+
+
+class Harm(IntEnum):
+    """What is wrong with an outcome, the worst first."""
+
+    CHECK_FAILS = 1
+    WRONG_DATA = 2
+    HALF_DONE = 3
+    """A request failed or was refused, and some of its writes stay."""
+    DEADLOCK = 4
+    LOSER_FAILS = 5
+    BOTH_SUCCEED = 6
+    BOTH_DELETE = 7
+    TIMES_OR_ORDER = 8
+
+    @property
+    def level(self) -> Level:
+        if self <= Harm.HALF_DONE:
+            return Level.FINDING
+        return Level.WARNING if self <= Harm.BOTH_SUCCEED else Level.NOTE
+
+
+@dataclass(frozen=True)
+class Verdict:
+    harm: Harm | None
+    """None if the outcome passes."""
+    closest: SerialOrder
+    """The order that the outcome equals, or from which it differs least."""
+    deviations: Sequence[Deviation] = ()
+
+
+@dataclass(frozen=True)
+class Trial:
+    """An outcome with the serial orders that have run so far. More of them can only turn a harm into a milder one."""
+
+    outcome: Outcome
+    orders: Sequence[SerialOrder]
+    logs: LogUse
+    is_copy: bool
+    """Whether B is a copy of A. The two are then interchangeable, and only A alone and A then B are run."""
+
+    @cached_property
+    def deviations(self) -> dict[SerialOrder, list[Deviation]]:
+        return {order: order.compare(self.outcome.effects) for order in self.orders}
+
+    @property
+    def pair_orders(self) -> list[SerialOrder]:
+        return [order for order in self.orders if not order.is_alone]
+
+    def has_data_of(self, order: SerialOrder) -> bool:
+        return all(deviation.difference.is_reordering for deviation in self.deviations[order])
+
+    def has_answers_of(self, order: SerialOrder) -> bool:
+        ours, theirs = self.outcome.answers, order.example.answers
+        return ours == theirs or (self.is_copy and list(ours.values()) == list(theirs.values())[::-1])
+
+    def lanes_with(self, *answers: Answer) -> list[Lane]:
+        return [lane for lane, answer in self.outcome.answers.items() if answer in answers]
+
+    @cached_property
+    def losers(self) -> list[Lane]:
+        """The requests that were refused or have failed, and that get another status when they run alone.
+
+        A wrong password is refused in any case, so a lost count of such attempts is no fair loss of a race.
+        """
+        alone: dict[Lane, int] = {}
+        for order in self.orders:
+            alone |= order.example.statuses if order.is_alone else {}
+        if self.is_copy and alone:
+            alone[Lane.B] = alone[Lane.A]
+        unsuccessful = self.lanes_with(Answer.REFUSAL, Answer.FAILURE)
+        return [lane for lane in unsuccessful if lane in alone and alone[lane] != self.outcome.statuses[lane]]
+
+    def order_without(self, loser: Lane) -> SerialOrder | None:
+        """Return an order with this outcome's data in which the loser is refused or absent, and the other is alike."""
+        (winner,) = set(Lane) - {loser}
+        for order in self.orders:
+            for order_winner, order_loser in self._roles(winner, loser):
+                answers = order.example.answers
+                is_alike = answers.get(order_winner) is self.outcome.answers[winner]
+                if is_alike and answers.get(order_loser) is not Answer.SUCCESS and self._differs_only_in_logs(order):
+                    return order
+        return None
+
+    def _roles(self, winner: Lane, loser: Lane) -> Iterator[tuple[Lane, Lane]]:
+        yield winner, loser
+        if self.is_copy:
+            yield loser, winner
+
+    def _differs_only_in_logs(self, order: SerialOrder) -> bool:
+        """The loser may have left entries in a log, but never more than some serial order has."""
+        counts = self.outcome.effects.counts()
+
+        def is_log_entry(deviation: Deviation) -> bool:
+            record = deviation.difference.record
+            place = (describe_container(record), deviation.effect)
+            is_within_bounds = any(counts[place] <= other.example.effects.counts()[place] for other in self.orders)
+            return deviation.effect is not Effect.DELETED and self.logs.is_in_log(record) and is_within_bounds
+
+        return all(entry.difference.is_reordering or is_log_entry(entry) for entry in self.deviations[order])
+
+
+def find_deadlock(outcome: Outcome) -> Request | None:
+    requests = (request for http in outcome.requests.values() for request in http.requests)
+    return next((request for request in requests if request.outcome == DEADLOCK_DETECTED), None)
+
+
+def _equals_serial_order(trial: Trial) -> Verdict | None:
+    """Statuses and data are those of a serial order, apart from times and the order of equal records."""
+    equal = [order for order in trial.pair_orders if trial.has_answers_of(order) and trial.has_data_of(order)]
+    for order in equal:
+        has_same_times = any(sample.effects.retimed == trial.outcome.effects.retimed for sample in order.samples)
+        if has_same_times and not trial.deviations[order]:
+            return Verdict(None, order)
+    return Verdict(Harm.TIMES_OR_ORDER, equal[0], trial.deviations[equal[0]]) if equal else None
+
+
+def _loser_leaves_nothing(trial: Trial) -> Verdict | None:
+    """One request is refused or fails, and the data is that of the other alone."""
+    for loser in trial.losers:
+        if order := trial.order_without(loser):
+            return Verdict(_harm_of_losing(trial, order), order)
+    return None
+
+
+def _both_leave_nothing(trial: Trial) -> Verdict | None:
+    """Each request has lost to the other, as two optimistic writers may."""
+    has_lasting_effect = bool(trial.outcome.effects.without(trial.logs.is_in_log))
+    if len(trial.losers) < len(Lane) or has_lasting_effect:
+        return None
+    return Verdict(_harm_of_losing(trial, None), trial.orders[0])
+
+
+def _harm_of_losing(trial: Trial, order: SerialOrder | None) -> Harm | None:
+    if find_deadlock(trial.outcome):
+        return Harm.DEADLOCK
+    usual_failures = list(order.example.answers.values()).count(Answer.FAILURE) if order else 0
+    return Harm.LOSER_FAILS if len(trial.lanes_with(Answer.FAILURE)) > usual_failures else None
+
+
+def _both_succeed(trial: Trial) -> Verdict | None:
+    """Both succeed, and the data is that of a serial order which refuses one of them."""
+    if trial.losers:
+        return None
+    for order in filter(trial.has_data_of, trial.pair_orders):
+        only_deletes = {effect for effect, _ in trial.outcome.effects} == {Effect.DELETED}
+        return Verdict(Harm.BOTH_DELETE if only_deletes else Harm.BOTH_SUCCEED, order)
+    return None
+
+
+RULES: tuple[Callable[[Trial], Verdict | None], ...] = (
+    _equals_serial_order,
+    _loser_leaves_nothing,
+    _both_leave_nothing,
+    _both_succeed,
+)
+
+
+def judge_overlap(trial: Trial) -> Verdict:
+    """Judge two requests that have overlapped."""
+    if verdict := next(filter(None, (rule(trial) for rule in RULES)), None):
+        return verdict
+    losers = trial.losers
+    # What a loser has left shows best beside the other one alone.
+    alone = [order for order in trial.orders if order.is_alone and (trial.is_copy or order.lanes[0] not in losers)]
+    orders = (alone if losers else trial.pair_orders) or trial.orders
+    closest = min(orders, key=lambda order: len(trial.deviations[order]))
+    return Verdict(Harm.HALF_DONE if losers else Harm.WRONG_DATA, closest, trial.deviations[closest])
+
+
+def judge_resend(trial: Trial) -> Verdict:
+    """Judge a request that was sent again after its end. Its only serial order is A alone, whose data it must keep."""
+    (alone,) = trial.orders
+    if not trial.has_data_of(alone):
+        return Verdict(Harm.WRONG_DATA, alone, trial.deviations[alone])
+    first, second = trial.outcome.answers.values()
+    return Verdict(Harm.LOSER_FAILS if second is Answer.FAILURE and first is not Answer.FAILURE else None, alone)

@@ -1,0 +1,483 @@
+"""Each row of the table in docs/request-races.md, with a correct application and the nearest bug."""
+
+import asyncio
+import itertools
+import time
+
+import pytest
+
+from tenfold.chaos.programs.explore.runs import Result
+from tests.chaos.programs.explore.races.web_world import SqlError, explore_web
+
+COUPON = [("coupons", "C1", {"used": False})]
+COUNTER = [("counters", "visits", {"n": 5})]
+CHECK = [("checks", "c1", {"name": "old", "status": "new"})]
+STOCK = [("stock", "apple", {"n": 9}), ("stock", "pear", {"n": 9})]
+
+
+def assert_passes(exploration):
+    assert (exploration.verdict, exploration.entries, exploration.unjudged) == ("ok", [], {})
+    assert exploration.coverage.totals[Result.PASSED]
+
+
+def only(entries):
+    (entry,) = entries
+    return entry
+
+
+async def redeem(db, code):
+    db.begin()
+    if (await db.read("coupons", code))["used"]:
+        return 409
+    await db.change("coupons", code, used=True)
+    await db.add("credits", {"code": code, "id": db.new_id()})
+    await db.commit()
+    return 200
+
+
+# -- serial outcomes, and data that no serial order gives --------------------------------------------------------------
+
+
+def test_a_double_redemption_is_one_finding_with_the_read_and_the_write():
+    exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON)
+    finding = only(exploration.findings)
+    assert (finding.cause.key, finding.routes) == ("check-then-act", ["POST /redeem/{id}"])
+    assert "postgres:credits gains 2 records instead of 1" in finding.headline
+    assert [step.request.message.operation for step in finding.diagnosis.steps] == ["SELECT", "UPDATE", "INSERT"]
+    assert "FOR UPDATE" in finding.remedy
+    assert (exploration.exit_code, exploration.warnings) == (1, [])
+
+
+def test_a_row_lock_makes_the_redemption_serial():
+    async def redeem(db, code):
+        db.begin()
+        if (await db.read("coupons", code, for_update=True))["used"]:
+            return 409
+        await db.change("coupons", code, used=True)
+        await db.add("credits", {"code": code, "id": db.new_id()})
+        await db.commit()
+        return 200
+
+    assert_passes(explore_web([redeem], ["POST /redeem/C1"], COUPON))
+
+
+def test_a_lock_outside_a_transaction_is_not_advised_again():
+    async def redeem(db, code):
+        if (await db.read("coupons", code, for_update=True))["used"]:
+            return 409
+        await db.change("coupons", code, used=True)
+        await db.add("credits", {"code": code})
+        return 200
+
+    assert (
+        "does not hold it until the write" in only(explore_web([redeem], ["POST /redeem/C1"], COUPON).findings).remedy
+    )
+
+
+def test_a_request_that_rightly_creates_a_record_each_time_passes():
+    async def orders(db):
+        await db.read("coupons", "C1")
+        await db.add("orders", {"item": "book"}, key=db.new_id())
+        return 201
+
+    assert_passes(explore_web([orders], ["POST /orders"], COUPON))
+
+
+@pytest.mark.parametrize("status", [200, 401])
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_a_lost_increment_is_found_also_if_the_request_is_always_refused(is_atomic, status):
+    async def visit(db):
+        count = (await db.read("counters", "visits"))["n"]
+        await db.change("counters", "visits", n=(lambda n: n + 1) if is_atomic else count + 1)
+        return status
+
+    exploration = explore_web([visit], ["GET /visit"], COUNTER)
+    if is_atomic:
+        assert_passes(exploration)
+    else:
+        assert only(exploration.findings).cause.key == "lost-update"
+        assert "is 6 instead of 7" in exploration.findings[0].headline
+
+
+@pytest.mark.parametrize("writes_all_columns", [True, False])
+def test_overlap_finds_a_lost_change_of_another_route(writes_all_columns):
+    async def rename(db, code):
+        check = await db.read("checks", code)
+        await db.change("checks", code, **(check if writes_all_columns else {}) | {"name": "new"})
+        return 200
+
+    async def ping(db, code):
+        await db.change("checks", code, status="up")
+        return 200
+
+    for client in (["POST /rename/c1", "GET /ping/c1"], ["GET /ping/c1", "POST /rename/c1"]):
+        exploration = explore_web([rename, ping], client, CHECK)
+        if writes_all_columns:
+            finding = only(exploration.findings)
+            assert (finding.cause.key, len(finding.routes)) == ("lost-update", 2)
+            assert "the change of status of postgres:checks/c1 is lost" in finding.headline
+        else:
+            assert_passes(exploration)
+
+
+@pytest.mark.parametrize("inserts_if_missing", [True, False])
+def test_a_deleted_record_must_not_return(inserts_if_missing):
+    async def rename(db, code):
+        if (check := await db.read("checks", code)) is None:
+            return 404
+        if await db.change("checks", code, name="new"):
+            return 200
+        if inserts_if_missing:
+            await db.add("checks", check | {"name": "new"}, key=code)
+        return 200 if inserts_if_missing else 404
+
+    async def delete(db, code):
+        return 204 if await db.remove("checks", code) else 404
+
+    exploration = explore_web([rename, delete], ["POST /rename/c1", "POST /delete/c1"], CHECK)
+    if inserts_if_missing:
+        assert "postgres:checks/c1 exists although it was deleted" in only(exploration.findings).headline
+    else:
+        assert_passes(exploration)
+
+
+def test_overlap_sends_a_later_request_that_lost_in_the_clean_run_with_the_session_of_its_own_run():
+    async def login(db, session):
+        await db.add("sessions", {}, key=session)
+        return 200
+
+    def transition(name):
+        async def handler(db):
+            if await db.read("sessions", db.headers["Cookie"].partition("=")[2]) is None:
+                return 401
+            if (await db.read("orders", "o1"))["state"] != "paid":
+                return 409
+            if await db.change("orders", "o1", where={"state": "paid"} if name == "ship" else None, state=name):
+                await db.add(f"{name}_jobs", {"order": "o1"})
+                return 200
+            return 409
+
+        handler.__name__ = name
+        return handler
+
+    async def client(request):
+        session = request.new_id()
+        await request(f"POST /login/{session}")
+        assert await request("POST /ship", Cookie=f"id={session}") == 200
+        await request("POST /cancel", Cookie=f"id={session}")
+
+    handlers = [login, transition("ship"), transition("cancel")]
+    exploration = explore_web(handlers, client, [("orders", "o1", {"state": "paid"})], "overlap")
+    assert only(exploration.findings).routes == ["POST /cancel", "POST /ship"]
+
+
+@pytest.mark.parametrize("service", ["sqs", "payments"])
+def test_a_second_message_or_call_is_found(service):
+    async def redeem(db, code):
+        if (await db.read("coupons", code))["used"]:
+            return 409
+        await db.change("coupons", code, used=True)
+        await (db.send("mail", "thanks") if service == "sqs" else db.write("payments", "POST", "POST /pay", {"n": 1}))
+        return 200
+
+    assert "gains 2 records instead of 1" in only(explore_web([redeem], ["POST /redeem/C1"], COUPON).findings).headline
+
+
+@pytest.mark.parametrize("is_idempotent", [True, False])
+def test_the_work_of_a_slow_background_job_is_awaited(is_idempotent):
+    async def redeem(db, code):
+        if not (await db.read("coupons", code))["used"]:
+            await db.change("coupons", code, used=True)
+            await db.send("jobs", code)
+        return 202
+
+    async def worker(db):
+        while True:
+            if code := await db.receive("jobs"):
+                await db.pause(1.5)
+                await db.insert("credits", {"code": code}, key=code if is_idempotent else "")
+                await db.acknowledge("jobs", code)
+            await db.pause(0.1)
+
+    exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON, workers={"worker": worker})
+    if is_idempotent:
+        assert_passes(exploration)
+    else:
+        assert only(exploration.findings).damage[0].place == "postgres:credits"
+
+
+@pytest.mark.parametrize("invalidates", [True, False])
+def test_a_cache_may_lack_an_entry_but_not_keep_a_stale_one(invalidates):
+    async def show(db):
+        if await db.get("cached") is None:
+            count = (await db.read("counters", "visits"))["n"]
+            await db.set("cached", count, ex=True)
+            if invalidates and (await db.read("counters", "visits"))["n"] != count:
+                await db.delete("cached")
+        return 200
+
+    async def visit(db):
+        await db.change("counters", "visits", n=lambda n: n + 1)
+        await db.delete("cached")
+        return 200
+
+    exploration = explore_web([show, visit], ["GET /show", "POST /visit"], COUNTER, "overlap")
+    if invalidates:
+        assert_passes(exploration)
+    else:
+        assert only(exploration.findings).cause.key == "stale-cache-fill"
+
+
+# -- a request that loses ----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("writes_first", [False, True])
+def test_a_new_kind_of_refusal_passes_unless_it_leaves_a_write(writes_first):
+    async def attempt(db):
+        if writes_first:
+            await db.add("attempts", {"answer": 42})
+        if not await db.set("busy", 1, nx=True):
+            return 403
+        if not writes_first:
+            await db.add("attempts", {"answer": 42})
+        await db.change("counters", "visits", n=lambda n: n + 1)
+        await db.delete("busy")
+        return 200
+
+    exploration = explore_web([attempt], ["POST /attempt"], COUNTER)
+    if writes_first:
+        assert "B is refused with 403, and postgres:attempts gains 2" in only(exploration.findings).headline
+    else:
+        assert_passes(exploration)
+
+
+def registration(*, handles_error=False, before=None, after=None):
+    async def register(db):
+        if await db.read("users", "ann"):
+            status = 409
+        else:
+            if before:
+                await db.add(before, {"user": "ann"})
+            try:
+                await db.add("users", {"name": "ann"}, key="ann")
+                status = 201
+            except SqlError:
+                status = 409 if handles_error else 500
+        if after:
+            await db.add(after, {"status": status})
+        return status
+
+    return register
+
+
+def test_a_loser_that_fails_without_a_trace_is_a_warning_and_fails_only_a_strict_search():
+    exploration = explore_web([registration()], ["POST /register"])
+    warning = only(exploration.warnings)
+    assert "fails with 500" in warning.headline
+    assert "already rejects" in warning.remedy
+    assert (exploration.findings, exploration.exit_code) == ([], 0)
+    assert explore_web([registration()], ["POST /register"], settings={"strict": True}).exit_code == 1
+    assert_passes(explore_web([registration(handles_error=True)], ["POST /register"]))
+
+
+def test_a_loser_whose_earlier_write_stays_is_a_finding():
+    exploration = explore_web([registration(before="wallets")], ["POST /register"])
+    assert "fails with 500, and postgres:wallets gains 2 records" in only(exploration.findings).headline
+
+
+async def other(db):
+    await db.add("audit", {"status": 200})
+    return 200
+
+
+async def audit(db):
+    await db.rows("audit")
+    return 200
+
+
+@pytest.mark.parametrize(
+    ("others", "is_log"), [(["POST /other"], True), ([], False), (["POST /other", "GET /audit"], False)]
+)
+def test_what_a_loser_leaves_does_not_count_only_in_a_log(others, is_log):
+    handlers = [registration(after="audit"), other, audit]
+    exploration = explore_web(handlers, ["POST /register", *others], faults="double-submit")
+    assert (len(exploration.warnings), len(exploration.findings)) == ((1, 0) if is_log else (0, 1))
+
+
+def test_a_surplus_in_a_log_counts():
+    handlers = [registration(before="audit"), other]
+    assert explore_web(handlers, ["POST /register", "POST /other"], faults="double-submit").findings
+
+
+@pytest.mark.parametrize("is_sorted", [True, False])
+def test_a_deadlock_is_a_warning(is_sorted):
+    async def order(db, *items):
+        db.begin()
+        for item in sorted(items) if is_sorted else items:
+            await db.change("stock", item, n=lambda n: n - 1)
+        await db.commit()
+        return 200
+
+    exploration = explore_web([order], ["POST /order/apple/pear", "POST /order/pear/apple"], STOCK)
+    if is_sorted:
+        assert_passes(exploration)
+    else:
+        assert (only(exploration.warnings).cause.key, exploration.findings) == ("deadlock", [])
+
+
+# -- serial data with other statuses -----------------------------------------------------------------------------------
+
+
+def test_two_successes_with_serial_data_are_a_warning():
+    async def redeem(db, code):
+        if (await db.read("coupons", code))["used"]:
+            return 409
+        await db.change("coupons", code, used=True)
+        return 200
+
+    exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON)
+    assert (only(exploration.warnings).cause.key, exploration.findings) == ("check-then-act", [])
+
+
+def test_two_successful_deletes_are_a_note():
+    async def delete(db, code):
+        if await db.read("checks", code) is None:
+            return 404
+        await db.remove("checks", code)
+        return 204
+
+    exploration = explore_web([delete], ["DELETE /delete/c1"], CHECK, settings={"strict": True})
+    assert (len(exploration.race_notes), exploration.warnings, exploration.exit_code) == (1, [], 0)
+
+
+def test_another_order_of_a_list_is_a_note():
+    async def notify(db):
+        await db.push("feed", "begun")
+        await db.push("feed", "ended")
+        return 200
+
+    exploration = explore_web([notify], ["POST /notify"])
+    assert (len(exploration.race_notes), exploration.warnings, exploration.findings) == (1, [], [])
+
+
+def test_current_times_are_no_difference():
+    ticks = itertools.count()
+
+    async def touch(db):
+        await db.read("checks", "c1")
+        await db.change("checks", "c1", seen=int(time.time()) + next(ticks) // 50)  # Most runs agree by chance.
+        await db.add("pings", {"at": int(time.time()) + (db.world.driver.trace.hits != {})})
+        return 200
+
+    assert_passes(explore_web([touch], ["POST /touch"], CHECK))
+
+
+# -- outcomes that are not judged --------------------------------------------------------------------------------------
+
+
+def test_serial_runs_that_disagree_are_not_judged():
+    counts = itertools.count()
+
+    async def sample(db):
+        await db.read("checks", "c1")
+        for _ in range(1 + next(counts)):
+            await db.add("samples", {})
+        return 200
+
+    exploration = explore_web([sample], ["POST /sample"], CHECK)
+    assert (exploration.verdict, exploration.entries) == ("unknown", [])
+    assert "serial runs disagree" in exploration.unjudged["POST /sample"]
+
+
+def test_requests_that_never_overlap_are_not_judged():
+    async def locked(db, code):
+        while getattr(db.world, "is_busy_with_request", False):
+            await asyncio.sleep(0.01)
+        db.world.is_busy_with_request = True
+        status = await redeem(db, code)
+        db.world.is_busy_with_request = False
+        return status
+
+    exploration = explore_web([locked], ["POST /locked/C1"], COUPON)
+    assert exploration.verdict == "unknown"
+    assert exploration.coverage.totals[Result.NOT_JUDGED] == exploration.coverage.planned
+    assert "sent nothing" in only(exploration.unjudged.values())
+
+
+def test_requests_in_one_transaction_are_not_judged():
+    exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON, servers=("web.1",), shares_connection=True)
+    assert (exploration.verdict, exploration.entries) == ("unknown", [])
+    assert "one connection" in only(exploration.unjudged.values())
+
+
+def test_one_server_is_enough_if_it_has_several_connections():
+    finding = only(explore_web([redeem], ["POST /redeem/C1"], COUPON, servers=("web.1",)).findings)
+    assert finding.cause.key == "check-then-act"
+
+
+# -- resend, checks, merging -------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("honours_key", [True, False])
+def test_a_resent_request_with_a_key_must_take_effect_once(honours_key):
+    async def pay(db):
+        key = db.headers.get("Idempotency-Key")
+        if not (honours_key and await db.read("payments", key)):
+            await db.add("payments", {"amount": 5}, key=key if honours_key else "")
+        return 201
+
+    async def client(request):
+        await request("POST /pay", Idempotency_Key="k1")
+
+    exploration = explore_web([pay], client, faults="resend")
+    if honours_key:
+        assert_passes(exploration)
+    else:
+        assert only(exploration.findings).cause.key == "non-idempotent-retry"
+        assert explore_web([pay], ["POST /pay"], faults="resend").coverage.planned == 0
+
+
+def test_a_check_makes_a_finding_only_if_the_serial_orders_pass_it():
+    async def visit(db):
+        if not await db.set("busy", 1, nx=True):
+            await db.add("audit", {})
+            return 200
+        await db.change("counters", "visits", n=lambda n: n + 1)
+        await db.delete("busy")
+        return 200
+
+    def explore_with(check):
+        return explore_web([visit], ["POST /visit"], COUNTER, check=check).verdict
+
+    assert explore_with(lambda data: not data.table("audit")) == "violation"
+    assert explore_with(lambda data: data.table("counters") == [{"n": 6}]) == "differs"
+
+
+def test_routes_with_one_cause_have_one_entry_and_the_worst_comes_first():
+    async def gift(db, code):
+        return await redeem(db, code)
+
+    async def visit(db):
+        await db.change("counters", "visits", n=(await db.read("counters", "visits"))["n"] + 1)
+        return 200
+
+    rows = [*COUPON, ("coupons", "C2", {"used": False}), *COUNTER]
+    client = ["POST /register", "POST /visit", "POST /redeem/C1", "POST /gift/C2"]
+    exploration = explore_web([redeem, gift, visit, registration(before="wallets")], client, rows, "double-submit")
+    routes = [finding.routes for finding in exploration.findings]
+    assert routes == [["POST /gift/{id}", "POST /redeem/{id}"], ["POST /visit"], ["POST /register"]]
+
+
+def test_parallel_callers_do_not_race_in_the_clean_runs():
+    async def client(request):
+        await asyncio.gather(request("POST /redeem/C1"), request("POST /redeem/C1"))
+
+    exploration = explore_web([redeem], client, COUPON)
+    assert all(len(run.data) == 2 for run in exploration.clean)
+    assert "gains 2 records instead of 1" in only(exploration.findings).headline
+
+
+def test_an_accepted_race_does_not_count():
+    finding = only(explore_web([redeem], ["POST /redeem/C1"], COUPON).findings)
+    exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON, settings={"accepted": frozenset(finding.ids)})
+    assert (exploration.verdict, list(exploration.accepted)) == ("ok", finding.ids)
