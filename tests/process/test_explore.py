@@ -272,4 +272,4 @@ def test_the_setup_runs_once_and_a_search_is_resumed_until_its_program_changes(w
     assert assert_ok(tmp_path, *options)["coverage"]["reused"] == 4
     (tmp_path / "command.py").write_text((tmp_path / "command.py").read_text() + "\n")
     changed = assert_ok(tmp_path, *options)
-    assert (changed["coverage"]["reused"], "no result of first was reused" in changed["notes"][0]) == (0, True)
+    assert (changed["coverage"]["reused"], "command.py has changed" in changed["notes"][0]) == (0, True)

@@ -62,6 +62,14 @@ Resume = Annotated[
     Path | None,
     typer.Option(metavar="DIR", help="Reuse the results in the directory of an earlier search of the same sources."),
 ]
+Sources = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="PATH",
+        help="Name a file or directory, relative to the experiment, that a program other than Python loads. --resume "
+        "needs them all, in both searches. May be repeated.",
+    ),
+]
 Shard = Annotated[
     str | None,
     typer.Option(metavar="I/N", help="Run only part I of N of the plans, for parallel CI jobs. Default: 1/1."),
@@ -104,6 +112,7 @@ async def chaos_explore(
     thorough: Thorough = False,
     require_complete: RequireComplete = False,
     resume: Resume = None,
+    source: Sources = None,
     shard: Shard = None,
     jobs: Jobs = 1,
     fail_fast: Annotated[bool, typer.Option("--fail-fast", help="Stop at the first finding.")] = False,
@@ -142,7 +151,7 @@ async def chaos_explore(
         isolation=parse_isolation(isolate, port, allow_host_servers),
     )
     modules = tuple(module.strip() for module in preload.split(",")) if preload is not None else ()
-    rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload)
+    rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload, tuple(source or ()))
     options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted, require_complete, resume, shard)
     experiment = build_explored_experiment(options)
     guard_fresh_cluster(experiment, jobs)

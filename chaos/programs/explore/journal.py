@@ -2,8 +2,8 @@
 
 A search often ends at its time budget with plans left. Its journal helps the next one in two ways:
 
-- With `--resume`, and if the program is unchanged, the plans that passed are not run again. The header has a
-  *fingerprint* of the program to decide that.
+- With `--resume`, and if the program is unchanged, the plans that passed are not run again. `resuming` decides
+  that, from the header's *fingerprint* and from further lines with the hashes of loaded files.
 - In any case, the next search begins with the plans that had findings, and goes on with those tried longest ago.
 
 The file has one JSON object on each line, and is only appended to, so a killed search leaves a usable one:

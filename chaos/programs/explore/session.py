@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
-import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
@@ -23,8 +22,9 @@ from tenfold.chaos.programs.explore.journal import Journal
 from tenfold.chaos.programs.explore.page import Replay
 from tenfold.chaos.programs.explore.program_runner import program_runner
 from tenfold.chaos.programs.explore.reports import ProgressLine, Report
+from tenfold.chaos.programs.explore.resuming import ResumingJournal
 from tenfold.chaos.programs.explore.search import DEFAULT_BUDGET_S, Search, Settings
-from tenfold.chaos.programs.explore.sources import fingerprint
+from tenfold.chaos.programs.explore.sources import check_sources
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment
@@ -77,24 +77,20 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         scope=Scope(experiment.explore.thorough, parse_shard(options.shard), journal.last_tried(earlier)),
         requires_complete=options.requires_complete,
     )
-    header = journal.Header(journal.FORMAT, experiment.name, fingerprint(experiment), time.time())
-    before, now = resumed.header.fingerprint if resumed else None, header.fingerprint
-    is_unchanged = before is not None and now is not None and before.still_holds(now)
+    check_sources(experiment)
     directory = create_run_directory(options.out, name)
-    results = Journal(directory, header, resumed.entries if resumed and is_unchanged else None)
+    results = ResumingJournal(experiment, directory, options.resume)
     note(f"exploring {experiment.name} for at most {settings.budget_s:g} s")
-    async with open_search(experiment, settings, directory, options.jobs, results) as search:
-        exploration = search.exploration
-        if resumed is not None and not is_unchanged:
-            reason = "its files, options or packages have changed" if now else "its directory is too large to compare"
-            exploration.add_note(
-                "resume", f"no result of {options.resume} was reused for the program, because {reason}"
-            )
-        try:
-            await search.explore()
-        except asyncio.CancelledError:
-            clear_cancellation()
-            exploration.note_interruption()
+    with closing(results):
+        async with open_search(results.watched_experiment, settings, directory, options.jobs, results) as search:
+            exploration = search.exploration
+            try:
+                await search.explore()
+            except asyncio.CancelledError:
+                clear_cancellation()
+                exploration.note_interruption()
+    if results.refusal is not None:
+        exploration.add_note("resume", f"no result of {options.resume} was reused, because {results.refusal}")
     if (unused := settings.accepted - exploration.accepted.keys()) and exploration.is_complete and not options.shard:
         first, count = min(unused), format_count(len(unused), "accepted id")
         exploration.add_note("accepted", f"this program had no finding for {count}, such as {first}")
@@ -154,6 +150,7 @@ def build_explored_experiment(options: ExploreOptions) -> Experiment:
         preload=(*experiment.explore.preload, *options.rules.preload),
         thorough=experiment.explore.thorough or options.rules.thorough,
         no_preload=experiment.explore.no_preload or options.rules.no_preload,
+        sources=(*experiment.explore.sources, *options.rules.sources),
     )
     if options.rules.preload and options.rules.no_preload:
         raise invalid("preload", "cannot be combined with --no-preload")

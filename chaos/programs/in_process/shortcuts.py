@@ -4,12 +4,20 @@ import os
 
 SHORT_BACKOFF_VARIABLE = "TENFOLD_SHORT_BACKOFF"
 IMPORT_LOG_VARIABLE = "TENFOLD_IMPORT_LOG"
+LOAD_LOG_VARIABLE = "TENFOLD_LOAD_LOG"
 REPLICA_VARIABLE = "TENFOLD_REPLICA"
 """Differs among the processes that one preload server forks."""
 
 
-def apply_shortcuts() -> None:
+def apply_shortcuts(is_forked: bool = False) -> None:
     """Call this before the program starts. Only what is needed is imported, since it could hide a program's module."""
+    if path := os.environ.get(LOAD_LOG_VARIABLE):
+        from .load_log import LoadLog
+
+        load_log = LoadLog(path)
+        load_log.install()
+        if not is_forked:  # What a preload server has imported, an ordinary run has logged before.
+            load_log.log_imported_modules()
     if os.environ.get(SHORT_BACKOFF_VARIABLE):
         from .backoff import shorten_backoff
 

@@ -227,6 +227,8 @@ class ExploreRules:
     thorough: bool = False
     """Whether every plan runs by itself and with the real back-off, instead of being assumed to behave like another."""
     no_preload: bool = False
+    sources: tuple[str, ...] = ()
+    """The files and directories that programs other than Python load. `--resume` cannot see those for itself."""
 
 
 @dataclass(frozen=True)

@@ -64,7 +64,9 @@ def crashable_processes(experiment: Experiment) -> set[str]:
 
 
 def _read_rules(value: Value) -> ExploreRules:
-    fields = value.fields("`explore`", ("rerun", "strict", "ignore", "faults", "preload", "thorough", "no_preload"))
+    fields = value.fields(
+        "`explore`", ("rerun", "strict", "ignore", "faults", "preload", "thorough", "no_preload", "sources")
+    )
 
     def words(key: str) -> tuple[str, ...]:
         return tuple(word.text() for word in fields[key].words()) if key in fields else ()
@@ -77,6 +79,7 @@ def _read_rules(value: Value) -> ExploreRules:
         preload=words("preload"),
         thorough="thorough" in fields and fields["thorough"].boolean(),
         no_preload="no_preload" in fields and fields["no_preload"].boolean(),
+        sources=words("sources"),
     )
 
 

@@ -68,9 +68,25 @@ def _serve() -> dict[str, Any]:
 def _preload(import_log: str, modules: list[str]) -> None:
     """Import the modules that the user has named, which may be the program's own, and then the logged libraries."""
     with open(import_log, errors="surrogateescape") as log:
-        libraries = importlib.import_module(f"{SHORTCUTS.__package__}.preload.libraries").Libraries(log)
+        libraries = _import_helper("preload.libraries").Libraries(log)
     if hidden := libraries.own & sys.modules.keys():
         sys.exit(f"the preload server's modules would hide the program's own {', '.join(sorted(hidden))}")
+    if modules:
+        _import_named(modules)
+    libraries.preload()
+    _import_helper("backoff")
+    _import_helper("load_log")
+
+
+def _import_helper(name: str) -> Any:
+    """Import a module of the package `in_process`, which is not on the import path."""
+    return importlib.import_module(f"{SHORTCUTS.__package__}.{name}")
+
+
+def _import_named(modules: list[str]) -> None:
+    """Import the modules of `--preload`. Exit with the reason if that fails, or if forks could not share them."""
+    draws = _import_helper("preload.random_state").DrawWatcher()
+    draws.start()
     sys.path.insert(0, os.getcwd())
     try:
         for module in modules:
@@ -79,8 +95,9 @@ def _preload(import_log: str, modules: list[str]) -> None:
         reason = f"{type(error).__name__}: {error}".replace("\n", " ")
         sys.exit(f"cannot import {', '.join(modules)}: {reason}")
     sys.path.remove(os.getcwd())
-    libraries.preload()
-    importlib.import_module(f"{SHORTCUTS.__package__}.backoff")
+    draws.stop()
+    if drawing_module := draws.find_drawing_module():
+        sys.exit(f"{drawing_module} takes a random value or the time on import, which every run would then share")
 
 
 def _run_program(argv: list[str], is_module: bool) -> None:
@@ -92,7 +109,7 @@ def _run_program(argv: list[str], is_module: bool) -> None:
     if ADDS_PROGRAM_TO_PATH:
         sys.path.insert(0, os.getcwd() if is_module else os.path.dirname(os.path.realpath(argv[0])))
     sys.argv[:] = ["-m", *argv[1:]] if is_module else argv
-    SHORTCUTS.apply_shortcuts()
+    SHORTCUTS.apply_shortcuts(is_forked=True)
     try:
         if is_module:
             runpy._run_module_as_main(argv[0])  # type: ignore[attr-defined]  # what `python -m` calls

@@ -23,9 +23,15 @@ from typing import IO
 import psutil
 
 from tenfold.chaos.programs import in_process
-from tenfold.chaos.programs.in_process.shortcuts import IMPORT_LOG_VARIABLE, REPLICA_VARIABLE, SHORT_BACKOFF_VARIABLE
+from tenfold.chaos.programs.in_process.shortcuts import (
+    IMPORT_LOG_VARIABLE,
+    LOAD_LOG_VARIABLE,
+    REPLICA_VARIABLE,
+    SHORT_BACKOFF_VARIABLE,
+)
 from tenfold.chaos.programs.runtime.experiment import Command
 from tenfold.chaos.programs.runtime.python_command import PythonCommand, parse_python_command
+from tenfold.client.cli.output import note
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.process import is_alive
 
@@ -55,7 +61,7 @@ def with_shortcuts(variables: Mapping[str, str], short_backoff: bool, import_log
     added = {SHORT_BACKOFF_VARIABLE: "1"} if short_backoff else {}
     if import_log is not None:
         added[IMPORT_LOG_VARIABLE] = str(import_log)
-    if added:
+    if added or LOAD_LOG_VARIABLE in variables:
         added["PYTHONPATH"] = os.pathsep.join(filter(None, (str(STARTUP_FOLDER), variables.get("PYTHONPATH"))))
     return {**variables, **added}
 
@@ -174,6 +180,8 @@ class Preloader:
             if str(error).startswith("cannot import ") and python.words[0] == python.interpreter[0]:
                 raise invalid("preload", f"{python.words[0]} {error}") from None
             self.failures[python.target] = str(error)
+            if self._modules:  # The user has asked for this, and would wonder why the search is slow.
+                note(f"{python.target} is not preloaded: {error}")
             return None
 
     def _server_for(self, python: PythonCommand, variables: Mapping[str, str]) -> PreloadServer:

@@ -54,13 +54,24 @@ def parse_python_command(
         if not rest or not (is_module or rest[0].endswith(".py")):
             return None
         return PythonCommand(tuple(words), variables, interpreter, rest[0], is_module, tuple(rest[1:]))
-    script = words[0] if "/" in words[0] else _find(words[0], directory, variables.get("PATH", search_path))
+    script = _find(words[0], directory, variables.get("PATH", search_path))
     shebang = _read_shebang(directory / script) if script else []
     if script and shebang and INTERPRETER.fullmatch(shebang[0]):
         interpreter, rest = _split_flags(shebang)
         if not rest:
             return PythonCommand(tuple(words), variables, interpreter, script, False, tuple(words[1:]))
     return None
+
+
+def find_interpreter(words: Sequence[str], directory: Path, search_path: str) -> tuple[str, ...] | None:
+    """Return the Python interpreter and its flags if a process with these words is one, whatever it then runs."""
+    if not INTERPRETER.fullmatch(words[0]):
+        script = _find(words[0], directory, search_path)
+        words = _read_shebang(directory / script) if script else []
+    if not words or not INTERPRETER.fullmatch(words[0]):
+        return None
+    interpreter, rest = _split_flags(list(words))
+    return (*interpreter, *(word for word in rest[:1] if word.startswith("-")))  # a flag such as -S or -Ic
 
 
 def _split(command: str, arguments: Sequence[str]) -> tuple[dict[str, str], list[str]]:
@@ -87,6 +98,8 @@ def _split_flags(words: list[str]) -> tuple[tuple[str, ...], list[str]]:
 
 
 def _find(name: str, directory: Path, search_path: str) -> str | None:
+    if "/" in name:
+        return name
     return shutil.which(name, path=os.pathsep.join(str(directory / entry) for entry in search_path.split(os.pathsep)))
 
 

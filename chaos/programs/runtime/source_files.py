@@ -14,8 +14,8 @@ from tenfold.cluster.protocols import PROTOCOLS
 
 SOURCE_SUFFIXES = re.compile(r"\.(?:c|cc|class|cs|ex|go|h|jar|java|[cm]?[jt]sx?|kt|lua|php|py|rb|rs|scala|sh|sql)")
 GENERATED_DIRECTORIES = ("__pycache__", "node_modules")
-SKIPPED_DIRECTORY_MARKS = frozenset({"journal.jsonl", "report.html", "pyvenv.cfg"})
-"""These files are in the results of a search or a run, and in a virtual environment."""
+SKIPPED_DIRECTORY_MARKS = ({"journal.jsonl"}, {"report.html", "report.json"}, {"pyvenv.cfg"})
+"""The files that are in the results of a search, in those of a run, and in a virtual environment."""
 HINT_BYTES_MAX = 1 << 20
 AWS_SDKS = (b"boto3", b"aws-sdk", b"awssdk")
 """They read their variables by themselves, so a program that uses one names none."""
@@ -58,7 +58,7 @@ def named_files(experiment: Experiment) -> list[Path]:
 def walk(directory: Path) -> Iterator[Path]:
     """Yield the files below a directory, without virtual environments, results and hidden directories."""
     for parent, directories, files in os.walk(directory):
-        if parent != str(directory) and not SKIPPED_DIRECTORY_MARKS.isdisjoint(files):
+        if parent != str(directory) and any(marks.issubset(files) for marks in SKIPPED_DIRECTORY_MARKS):
             directories.clear()
             continue
         directories[:] = sorted(name for name in directories if name[0] != "." and name not in GENERATED_DIRECTORIES)

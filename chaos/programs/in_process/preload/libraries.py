@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 
 from ..shortcuts import REPLICA_VARIABLE
 from .import_log import LIBRARY, MODEL, OWN, VARIABLE, classify, is_importing
+from .random_state import DrawWatcher
 
 MONKEY_PATCHERS = ("gevent", "eventlet")
 """These must patch the standard library before other modules import from it."""
@@ -82,9 +83,12 @@ class _Trial:
         try:
             self._watch()
             resources = _threads_and_descriptors()
+            draws = DrawWatcher()
+            draws.start()
             for name in names:
                 self._changed_variables = self._variables_by_module[name]
-                if _import_unless_left_out(name, self._left_out) and _threads_and_descriptors() != resources:
+                was_imported = _import_unless_left_out(name, self._left_out)
+                if was_imported and (_threads_and_descriptors() != resources or draws.find_drawing_module()):
                     break
                 os.write(progress, b".")
         finally:

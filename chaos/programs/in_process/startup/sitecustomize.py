@@ -23,6 +23,9 @@ if __name__ == "sitecustomize":
     sys.path[:] = [entry for entry in sys.path if entry != FOLDER]
     if sys.version_info[:2] >= (3, 9):  # noqa: UP036  # A command may start any interpreter.
         import_shortcuts().apply_shortcuts()  # type: ignore[no-untyped-call]  # see above
+    elif "TENFOLD_LOAD_LOG" in os.environ:
+        with open(os.environ["TENFOLD_LOAD_LOG"], "ab") as log:
+            log.write(b"old python\x1e")  # the record `OLD_PYTHON` of load_log.py
     this_module = sys.modules.pop(__name__)
     try:
         __import__(__name__)

@@ -81,3 +81,10 @@ def test_sessions_share_a_model_only_if_they_search_the_same_folders(tmp_path):
     assert loader_class().load_data("partitions") is loader_class().load_data("partitions")
     (tmp_path / "partitions.json").write_text('{"mine": true}')
     assert loader_class(extra_search_paths=[str(tmp_path)]).load_data("partitions") == {"mine": True}
+
+
+def test_the_endpoint_of_one_aws_service_wins_over_the_general_one(monkeypatch):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    monkeypatch.setenv("AWS_ENDPOINT_URL_SECRETS_MANAGER", "http://127.0.0.1:2")
+    assert botocore._configured_endpoint("Secrets Manager") == "http://127.0.0.1:2"
+    assert botocore._configured_endpoint("SQS") == "http://127.0.0.1:1"

@@ -109,6 +109,14 @@ LIBRARIES = {
     "needs_own": "try: import settings\nexcept ImportError: pass",
     "reads_variable": "import os; MODE = os.environ.get('MODE')",
     "installed_program": "",
+    "seeds_generator": "import random; generator = random.Random()",
+    "needs_generator": "import seeds_generator",
+    "uses_shared_generator": "import random; PREFIX = random.random()",
+    "takes_uuid": "import uuid; WORKER = uuid.uuid4()",
+    "takes_secret": "import secrets; SEED = secrets.randbits(64)",
+    "reads_device": "with open('/dev/urandom', 'rb') as device: SEED = device.read(8)",
+    "reads_clock": "from time import time_ns; SEED = time_ns()",
+    "draws_later": "import multiprocessing, random, tempfile; tempfile.gettempdir(); draw = random.random",
     "last": "",
 }
 
@@ -122,7 +130,7 @@ async def test_only_harmless_libraries_are_preloaded(tmp_path, preloader):
     metadata = {"direct_url.json": json.dumps({"url": "file:///app"}), "RECORD": "installed_program.py,,"}
     write(tmp_path / "site-packages/app-1.dist-info", metadata)
     assert await run(tmp_path, "python app.py", preloader, ORDINARY) == (0, "\n")
-    assert await run(tmp_path, "python app.py", preloader) == (0, "harmless last\n")
+    assert await run(tmp_path, "python app.py", preloader) == (0, "harmless draws_later last\n")
 
 
 @pytest.mark.long
@@ -149,6 +157,22 @@ async def test_named_modules_are_preloaded_from_the_first_run_and_must_exist(tmp
     refusal = pytest.raises(InvalidArgument, match="python cannot import missing: ModuleNotFoundError")
     with closing(Preloader(["missing"], tmp_path, TIMEOUT_S)) as preloader, refusal:
         await run(tmp_path, "python app.py", preloader)
+
+
+@pytest.mark.long
+async def test_a_named_module_with_a_generator_is_not_preloaded(tmp_path):
+    write(tmp_path, {"app.py": "import ids; print(ids.new())", "ids.py": "import random; new = random.Random().random"})
+    with closing(Preloader(["ids"], tmp_path, TIMEOUT_S)) as preloader:
+        assert await run(tmp_path, "python app.py", preloader) != await run(tmp_path, "python app.py", preloader)
+        assert preloader.failures["app.py"].startswith("ids takes a random value")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("library", ["boto3", "redis", "pymongo", "psycopg", "elasticsearch", "celery.app.base"])
+async def test_the_usual_clients_are_still_preloaded(tmp_path, preloader, library):
+    write(tmp_path, {"app.py": f"import sys; print({library!r} in sys.modules); import {library}"})
+    await run(tmp_path, "python app.py", preloader, ORDINARY)
+    assert await run(tmp_path, "python app.py", preloader) == (0, "True\n")
 
 
 @pytest.mark.long
