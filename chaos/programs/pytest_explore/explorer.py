@@ -2,6 +2,9 @@
 
 It is a process of its own because Tenfold need not be installed beside pytest, and because tests freeze the clock,
 patch modules and call clients that keep the GIL.
+
+pytest first sends `Start`, and gets a `Cluster`. It then sends a `Case` for each test, and at last `Explore`. Each
+request ends with `Done` or `Refused`. The cluster is deleted when pytest closes the connection or sends SIGTERM.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ from tenfold.chaos.programs.pytest_explore.fixture_data import FixtureData
 from tenfold.chaos.programs.pytest_explore.guarding import plan_restart, worker_prefix
 from tenfold.chaos.programs.pytest_explore.options import Options, check_faults, parse_options
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess, Stopped
-from tenfold.chaos.programs.pytest_explore.runner import Bench
+from tenfold.chaos.programs.pytest_explore.runner import Resources
 from tenfold.chaos.programs.pytest_explore.suite_search import SuiteSearch
 from tenfold.chaos.programs.runtime.postgres_start import start_postgres
 from tenfold.client.clusters import create_client
@@ -89,7 +92,7 @@ def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Clus
     )
 
 
-async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | Refused:
+async def _answer(request: object, suite: SuiteSearch, resources: Resources) -> Done | Refused:
     match request:
         case CheckFaults():
             try:
@@ -97,15 +100,15 @@ async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | R
             except InvalidArgument as error:
                 return Refused(error.message)
         case WarmUp():
-            await warm_up(bench.cluster, request.protocols)
-            if "postgres" in started_protocols(bench.cluster):
-                await start_postgres(bench.cluster)  # Without a primary, the first snapshot would be refused.
+            await warm_up(resources.cluster, request.protocols)
+            if "postgres" in started_protocols(resources.cluster):
+                await start_postgres(resources.cluster)  # Without a primary, the first snapshot would be refused.
         case Case():
             result = await suite.run_once(request)
             return Done(result and asdict(result))
         case Leave():
-            await bench.fixtures.prepare(None, is_fresh=True)
-            bench.fixtures.note_unwatched_run()
+            await resources.fixtures.prepare(None, is_fresh=True)
+            resources.fixtures.note_unwatched_run()
         case Explore():
             return Done([asdict(result) for result in await suite.explore(has_time=request.has_time)])
     return Done()
@@ -113,8 +116,8 @@ async def _answer(request: object, suite: SuiteSearch, bench: Bench) -> Done | R
 
 async def _serve(process: PytestProcess, cluster: LocalCluster, options: Options, notes: list[str]) -> None:
     async with create_client(cluster) as client:
-        bench = Bench(process, cluster, client, FixtureData(process, cluster), options.timeout_s)
-        suite = SuiteSearch(options, bench)
+        resources = Resources(process, cluster, client, FixtureData(process, cluster), options.timeout_s)
+        suite = SuiteSearch(options, resources)
         answer: Done | Refused = Done(asdict(_describe(cluster, options, notes)))
         while True:
             process.send(answer)
@@ -122,7 +125,7 @@ async def _serve(process: PytestProcess, cluster: LocalCluster, options: Options
             while request is None:
                 with suppress(Stopped):  # It has crossed the results.
                     request = await process.receive()
-            answer = await _answer(request, suite, bench)
+            answer = await _answer(request, suite, resources)
 
 
 async def main(control_descriptor: int, probe_descriptor: int) -> None:

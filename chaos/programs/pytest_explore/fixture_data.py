@@ -1,7 +1,16 @@
 """Give each run of a test the data that its shared fixtures have created, without setting them up again.
 
-A shared fixture is one whose scope is wider than a function. After each that writes, the data is saved as a *layer*.
-Before a run, the layers of fixtures that have been torn down are dropped, and the top one is restored.
+A shared fixture is one whose scope is wider than a function. It may take minutes, as migrations do. After each that
+writes, the cluster's data is saved as a *layer*. Before a run, the layers of fixtures that have been torn down are
+dropped, and the top one is restored:
+
+    layers                                   before the next test of the module    before a test of another module
+    3  after the module's fixture `orders`   restored                              dropped
+    2  after the session's fixture `schema`                                        restored
+    1  after --setup and the imports
+
+If no layer has exactly the data of the fixtures that are left, all fixtures are torn down and the first layer is
+restored. If even that fails, the cluster is emptied and the setup command runs again.
 """
 
 from __future__ import annotations
@@ -32,6 +41,8 @@ class _Layer(NamedTuple):
 
 
 class FixtureData:
+    """The stack of layers. Fixtures are known by the numbers that pytest's process gives each of their setups."""
+
     def __init__(self, process: PytestProcess, cluster: LocalCluster) -> None:
         self.has_old_fixtures = False
         """Whether any shared fixture was already set up when the current run began."""
@@ -40,7 +51,8 @@ class FixtureData:
         self._process = process
         self._cluster = cluster
         self._layers: list[_Layer] = []
-        self._has_foreign_data = False  # that of a test, or of a fixture whose setup has not ended
+        self._has_foreign_data = False
+        """Whether others had written when the current shared fixture began. Its layer would contain that too."""
         self._had_faults = False
         self._has_restored = False
         self._useless_retries = 0
@@ -49,33 +61,44 @@ class FixtureData:
         """Tear down the fixtures that `test` cannot use, or all with `is_fresh`, and restore the data of the others."""
         if not self._layers:
             self._layers.append(_Layer(INITIAL, await self._save()))
-        # A fault may have closed the connection of a transaction that a class keeps open, as Django's TestCase does.
-        scope = ALL_SCOPES if is_fresh else "class" if self._had_faults else "function"
+        if is_fresh:
+            scope = ALL_SCOPES
+        elif self._had_faults:  # A fault may have closed the connection of a transaction that a class keeps open.
+            scope = "class"
+        else:
+            scope = "function"
         self._had_faults = has_faults
         fixtures = await self._release(test, scope)
-        if self._is_stale(fixtures):
-            # A restore ends open transactions, so their fixtures have to go first.
-            for wider in SCOPES[SCOPES.index(scope) + 1 :]:
-                if self._process.transactions.is_any_open():
-                    fixtures = await self._release(test, wider)
-            if not await self._restore(fixtures):
-                fixtures = await self._release(test, ALL_SCOPES)
-                if not await self._restore(fixtures):
-                    await self._cluster.reset()
-                    await self._process.exchange(RepeatSetup())
+        if self._needs_restore(fixtures):
+            fixtures = await self._restore_or_start_over(test, scope, fixtures)
             self._process.has_changed_data = False
             self._has_restored = True
         self.has_old_fixtures = bool(fixtures)
 
+    async def _restore_or_start_over(self, test: str | None, scope: str, fixtures: Collection[int]) -> Collection[int]:
+        """Restore the data of as many of `fixtures` as possible, and return those. All up to `scope` are gone."""
+        # A restore ends open transactions, so their fixtures have to go first.
+        for wider in SCOPES[SCOPES.index(scope) + 1 :]:
+            if self._process.transactions.is_any_open():
+                fixtures = await self._release(test, wider)
+        if await self._try_restore(fixtures):
+            return fixtures
+        fixtures = await self._release(test, ALL_SCOPES)
+        if not await self._try_restore(fixtures):
+            await self._cluster.reset()
+            await self._process.exchange(RepeatSetup())
+        return fixtures
+
     async def note_phase(self, change: PhaseChange) -> None:
         """Save what a shared fixture has written. pytest waits meanwhile."""
         process = self._process
-        if change.phase is Phase.SHARED_FIXTURE and not change.finished_fixture:
+        is_fixture_beginning = change.phase is Phase.SHARED_FIXTURE and not change.finished_fixture
+        if is_fixture_beginning:
             self._has_foreign_data = process.has_changed_data
         elif change.finished_fixture and process.has_changed_data:
             snapshot = None if self._has_foreign_data else await self._save()
             self._layers.append(_Layer(change.finished_fixture, snapshot))
-            process.has_changed_data = snapshot is None
+            process.has_changed_data = snapshot is None  # The data equals the top layer only if that was saved.
 
     def may_have_broken_fixtures(self) -> bool:
         """Return whether a test whose ordinary run got a client's error should have another with fresh fixtures.
@@ -85,20 +108,26 @@ class FixtureData:
         return self.has_old_fixtures and self._has_restored and self._useless_retries < USELESS_RETRIES_MAX
 
     def note_retry(self, *, has_helped: bool) -> None:
-        self._useless_retries += not has_helped
+        if not has_helped:
+            self._useless_retries += 1
 
     def note_unwatched_run(self) -> None:
+        """Note that a test runs while no gate is open, and so may change any data."""
         self._process.has_changed_data = True
 
     async def _release(self, test: str | None, scope: str) -> Collection[int]:
-        """Return the shared fixtures that are left."""
+        """Tear down the fixtures that `test` does not share, and all up to `scope`. Return the shared ones left."""
         self._process.begin_run()
+        # The gate has no plan here. It only shows whether a teardown writes, or ends a transaction.
         async with open_gates(self._cluster, Driver((), self._process, Pacing())):
             fixtures: list[int] = (await self._process.exchange(Release(test, scope))).fixtures
         return fixtures
 
-    def _is_stale(self, fixtures: Collection[int]) -> bool:
-        return self._process.has_changed_data or any(layer.fixture not in fixtures for layer in self._layers[1:])
+    def _needs_restore(self, fixtures: Collection[int]) -> bool:
+        return self._process.has_changed_data or self._has_layer_of_other_fixture(fixtures)
+
+    def _has_layer_of_other_fixture(self, fixtures: Collection[int]) -> bool:
+        return any(layer.fixture not in fixtures for layer in self._layers[1:])
 
     async def _save(self) -> Snapshot | None:
         try:
@@ -107,13 +136,14 @@ class FixtureData:
             self.refusal = str(refusal)
             return None
 
-    async def _restore(self, fixtures: Collection[int]) -> bool:
-        """Return False if no layer has just the data of `fixtures`."""
+    async def _try_restore(self, fixtures: Collection[int]) -> bool:
+        """Restore the layer that has exactly the data of `fixtures`. Return False if there is none."""
         while len(self._layers) > 1 and self._layers[-1].fixture not in fixtures:
             if snapshot := self._layers.pop().snapshot:
                 await self._cluster.discard_snapshot(snapshot)
         snapshot = self._layers[-1].snapshot
-        if snapshot is None or any(layer.fixture not in fixtures for layer in self._layers[1:]):
+        # A snapshot contains all layers below it, so one torn-down fixture among those spoils it.
+        if snapshot is None or self._has_layer_of_other_fixture(fixtures):
             return False
         with suppress(SnapshotRefused):
             await self._cluster.restore(snapshot)

@@ -1,12 +1,22 @@
 """Turn the attempts at one test into the runs of a search: find out what each failure is due to.
 
-Some failures need a further experiment, such as the same run with fresh fixtures, or a delay without any reordering.
+An `Attempt` says only that the test has failed. The search needs to know whether that shows a bug. These questions are
+asked in order, and some need a further attempt:
+
+1. Is a used shared fixture to blame, and not the fault? Then the plan runs again with fresh fixtures.
+2. Does a rule of `excuses.py` apply, because the code has honestly reported the fault? If not, it is a *violation*.
+   After a hold, a *control* run shows whether the delay alone fails the test.
+3. An excused run has *given up*. Has the failed call left its work half done? Two clean runs show the data around it.
+
+For example, `transfer()` gets an error at its second write and raises it. The test fails, but that is excused. The data
+is neither that before the call nor that after it, so the summary says "half done".
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 
 from tenfold.chaos.programs.explore.comparison import Baseline, Difference, Dump
 from tenfold.chaos.programs.explore.evidence import CleanTraces, count_write_calls
@@ -25,7 +35,7 @@ from tenfold.chaos.programs.pytest_explore.excuses import (
 )
 from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, describe_half_done
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording
-from tenfold.chaos.programs.pytest_explore.runner import Attempt, Bench, CaseRunner, Pause
+from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pause, Resources
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
 HANGS = "the test hangs"
@@ -37,26 +47,43 @@ OBSERVED_RUNS = 2
 """The data around a call is taken from two clean runs, which shows the values that vary."""
 
 
+@dataclass(frozen=True)
+class Leftovers:
+    """What a call that failed openly has left behind."""
+
+    half_done: str = ""
+    """Describes a part of its work that has lasted without the rest. It is empty if the call did all or nothing."""
+
+
+@dataclass
+class _DataAroundStep:
+    """The data before and after one step of the test, from each of several clean runs."""
+
+    before: list[Dump] = field(default_factory=list)
+    after: list[Dump] = field(default_factory=list)
+
+
 class JudgedRunner(CaseRunner):
     """The `Runner` of a test's search. Its first run is the test's ordinary one, which has already happened."""
 
-    def __init__(self, case: Case, bench: Bench) -> None:
-        super().__init__(case, bench)
-        self.half_done: dict[Plan, str] = {}
-        """For each excused failure that could have left work half done, what it has left, or ""."""
+    def __init__(self, case: Case, resources: Resources) -> None:
+        super().__init__(case, resources)
+        self.leftovers: dict[Plan, Leftovers] = {}
+        """For each excused failure that could have left work half done, and whose run shows whether it has."""
         self._recent_runs: dict[Plan, Run] = {}
-        self._unused_first: Run | None = None
+        self._unused_first: Run | None = None  # until the search has taken it as its first clean run
         self._fresh_count = 0
-        self._clean: list[Attempt] = []
+        self._clean: list[Attempt] = []  # the first, and the latest rerun without faults
         self._delay_excuses: dict[Plan, Excuse | None] = {}
-        self._states: dict[int, tuple[list[Dump], list[Dump]]] = {}
+        self._data_around: dict[int, _DataAroundStep] = {}
 
     async def run_first(self, pacing: Pacing) -> Attempt:
+        """Give the test its ordinary run. It is repeated if a restore may have broken a fixture's connection."""
         first = await self.attempt((), pacing, is_rerun=False)
         raised = first.recording.ending.raised
-        if raised and raised.client_errors and self._bench.fixtures.may_have_broken_fixtures():
+        if raised and raised.client_errors and self._resources.fixtures.may_have_broken_fixtures():
             first = await self.attempt((), pacing, is_rerun=False, is_fresh=True)
-            self._bench.fixtures.note_retry(has_helped=first.has_passed)
+            self._resources.fixtures.note_retry(has_helped=first.has_passed)
         self._unused_first = first.run
         self._clean.append(first)
         return first
@@ -86,15 +113,21 @@ class JudgedRunner(CaseRunner):
 
     async def _rule_out_old_fixtures(self, failed: Attempt, pacing: Pacing) -> Attempt:
         """Return the attempt that counts. A shared fixture may keep state, or a connection that has been closed."""
-        plan, recording = failed.run.plan, failed.recording
-        if recording.trace.hits:
-            if self._find_excuse(failed) or not self._has_unusual_error_before_fault(recording):
-                return failed
-        elif not self._has_unusual_error_before_fault(recording) and (await self.attempt((), pacing)).has_passed:
-            return failed  # The fixtures are as good as ever, so the test fails by itself.
+        if not await self._may_be_due_to_fixtures(failed, pacing):
+            return failed
         self._fresh_count += 1
         self.needs_fresh_fixtures = self._fresh_count >= FRESH_RETRIES_MAX
-        return await self.attempt(plan, pacing, is_fresh=True)
+        return await self.attempt(failed.run.plan, pacing, is_fresh=True)
+
+    async def _may_be_due_to_fixtures(self, failed: Attempt, pacing: Pacing) -> bool:
+        has_unusual_error = self._has_unusual_error_before_fault(failed.recording)
+        if failed.run.trace.hits:
+            return has_unusual_error and self._find_excuse(failed) is None
+        if has_unusual_error:
+            return True
+        # No fault took effect. If the same fixtures now pass, they are as good as ever, and the test fails by itself.
+        repetition = await self.attempt((), pacing)
+        return not repetition.has_passed
 
     def _has_unusual_error_before_fault(self, recording: Recording) -> bool:
         """Return whether a client raised an error that no fault of this run explains, and that clean runs lack."""
@@ -109,19 +142,23 @@ class JudgedRunner(CaseRunner):
         return find_excuse(failed.recording, self._clean[-1].recording)
 
     async def _judge(self, failed: Attempt, pacing: Pacing) -> None:
+        """Mark the run of a failed test as a violation, or as one that has given up."""
         run = failed.run
         failure = _failure_of(failed, self._case.node_id)
         run.commands = [failure.run]
-        excuse = (self._find_excuse(failed) or await self._excuse_delay(failed, pacing)) if run.trace.hits else None
+        excuse = None
+        if run.trace.hits:  # Only a fault can excuse a failure.
+            excuse = self._find_excuse(failed) or await self._excuse_delay(failed, pacing)
         if excuse is None:
             run.violation = failure
             if count_write_calls(run.trace).total() < count_write_calls(self._clean[-1].run.trace).total():
                 run.data = None  # The test stopped early, so its data differs whatever the fault has done.
             return
-        if (half_done := await self._find_half_done(failed, pacing)) is not None:
-            self.half_done[run.plan] = half_done
-        if half_done:
-            failure = Failure(failure.run, f"the call leaves its work half done ({half_done}), and {failure.reason}")
+        if (leftovers := await self._find_leftovers(failed, pacing)) is not None:
+            self.leftovers[run.plan] = leftovers
+            if leftovers.half_done:
+                reason = f"the call leaves its work half done ({leftovers.half_done}), and {failure.reason}"
+                failure = Failure(failure.run, reason)
         run.data = None
         run.gave_up = failure
         run.excuses.append(excuse)
@@ -144,29 +181,35 @@ class JudgedRunner(CaseRunner):
 
     # -- half-done work ------------------------------------------------------------------------------------------------
 
-    async def _find_half_done(self, failed: Attempt, pacing: Pacing) -> str | None:
-        """Describe the work that was left half done. Return "" if there is none, and None if the run cannot tell."""
+    async def _find_leftovers(self, failed: Attempt, pacing: Pacing) -> Leftovers | None:
+        """Return what the interrupted call has left behind, or None if the run cannot tell."""
         call = InterruptedCall(failed.recording, self._clean[-1].recording)
         if not call.can_be_judged or is_only_held(failed.recording):
             return None
-        if call.is_hidden:
-            return call.describe_hidden_work()
+        if call.is_hidden:  # No dump shows the writes within a fixture's transaction.
+            hidden_work = call.describe_hidden_work()
+            return None if hidden_work is None else Leftovers(hidden_work)
         if not call.has_partly_written:
-            return ""
+            return Leftovers()
         if failed.run.data is None:
             return None
-        step = call.step
-        if step not in self._states:
-            before, after = self._states[step] = [], []
+        usual = await self._observe_step(call.step, pacing)
+        if len(usual.before) < OBSERVED_RUNS:
+            return None
+        done = self.damage_of(failed.run, usual.before)
+        undone = self.damage_of(failed.run, usual.after)
+        return Leftovers(describe_half_done(done, undone))
+
+    async def _observe_step(self, step: int, pacing: Pacing) -> _DataAroundStep:
+        """Return the data around a step. The clean runs that this needs are made once for each step."""
+        if step not in self._data_around:
+            usual = self._data_around[step] = _DataAroundStep()
             for _ in range(OBSERVED_RUNS):
                 clean = await self.attempt((), pacing, checkpoints=(step, step + 1))
                 if clean.has_passed and step in clean.checkpoints and clean.run.data is not None:
-                    before.append(clean.checkpoints[step])
-                    after.append(clean.checkpoints.get(step + 1, clean.run.data))
-        before, after = self._states[step]
-        if len(before) < OBSERVED_RUNS:
-            return None
-        return describe_half_done(self.damage_of(failed.run, before), self.damage_of(failed.run, after))
+                    usual.before.append(clean.checkpoints[step])
+                    usual.after.append(clean.checkpoints.get(step + 1, clean.run.data))  # The last step has no next.
+        return self._data_around[step]
 
     def damage_of(self, run: Run, dumps: Sequence[Dump]) -> Sequence[Difference]:
         """Return how the data of a run with a fault differs from `dumps`, apart from what the services allow."""
@@ -175,6 +218,7 @@ class JudgedRunner(CaseRunner):
 
 
 def _failure_of(failed: Attempt, test: str) -> Failure:
+    """Describe a failed test as a failed command, which is what the search and its reports know."""
     ending = failed.recording.ending
     if ending.raised is None:
         reason, output = "the test is skipped", ""

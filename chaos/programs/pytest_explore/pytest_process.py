@@ -1,4 +1,14 @@
-"""pytest's process as the explorer sees it: the other end of two connections, and the only actor of every run."""
+"""pytest's process as the explorer sees it: the other end of two connections, and the only actor of every run.
+
+The *control* connection carries the commands and answers of `messages.py`. pytest's main thread serves it, and so
+cannot answer while a test waits for a reply. The *probe* connection is served by a thread of its own. When a request of
+the body arrives at the gate, the explorer asks there who has sent it, while the sender is still waiting:
+
+    gate       INCRBY from port 50412 is waiting
+    explorer   Probe(port=50412, number=3)
+    pytest     Origin(site=wallet.py:20, step=2)
+    explorer   lets the scheduler decide about the request
+"""
 
 from __future__ import annotations
 
@@ -29,7 +39,9 @@ from tenfold.chaos.programs.runtime.threads import threads_below
 from tenfold.proto.gen.trace_pb2 import TracedRequest
 
 PROBE_TIMEOUT_S = 2.0
+"""An answer takes milliseconds, unless the sender keeps the GIL. This is below the timeouts of the common clients."""
 LINE_BYTES_MAX = 1 << 28
+"""A message is one line, and may quote the whole output of a test."""
 
 
 class Stopped(Exception):
@@ -37,7 +49,7 @@ class Stopped(Exception):
 
 
 class PytestProcess:
-    """Its requests are spared unless the body of a test is running."""
+    """Implements the gate driver's `Actors` and `Actor`. Requests are spared unless the body of a test is running."""
 
     name = process = PROCESS
     failure = ""
@@ -54,6 +66,7 @@ class PytestProcess:
         """For how long the current run has set up shared fixtures."""
         self._entered_s = 0.0
         self.before_request: Callable[[TracedRequest], None] | None = None
+        """Is called for each request of the body, before the scheduler learns of it."""
         self._reader = reader
         self._writer = writer
         self._probe = probe
@@ -73,7 +86,7 @@ class PytestProcess:
         self._writer.write(encode(message))
 
     async def receive(self) -> Any:
-        """Raises EOFError if pytest has ended, and Stopped."""
+        """Return pytest's next message. Raises EOFError if pytest has ended, and Stopped after Ctrl-C."""
         message = _decode(await self._reader.readline())
         if isinstance(message, Stop):
             raise Stopped
@@ -96,49 +109,62 @@ class PytestProcess:
         self.phase, self._entered_s = phase, now_s
 
     def interrupt(self) -> None:
+        """Raise an exception in the test that is running."""
         self._probe.sendall(encode(Interrupt()))
 
     def sender_of(self, message: TracedRequest) -> PytestProcess | None:
+        """Take note of a request at the gate. Return None, which spares it, unless the body has sent it."""
         # A read counts too, because a SELECT can call a function that writes.
-        self.has_changed_data |= not message.is_housekeeping and not message.in_transaction
+        if not message.is_housekeeping and not message.in_transaction:
+            self.has_changed_data = True
         self.transactions.note(message, is_in_body=self.phase is Phase.BODY)
         if self.phase is not Phase.BODY:
             return None
         if not message.is_housekeeping:
-            port = message.client.rpartition(":")[2]
-            if message.pid or message.client not in self._is_of_child:
-                self._is_of_child[message.client] = is_from_other_process(message, os.getppid())
-            probe = Probe(
-                int(port) if port.isdecimal() else 0, len(self.origins) + 1, self._is_of_child[message.client]
-            )
-            self.origins[message.id] = self._ask(probe)
+            probe = Probe(_client_port(message), len(self.origins) + 1, self._is_from_child(message))
+            self.origins[message.id] = self._ask_for_origin(probe)
             if self.before_request is not None:
                 self.before_request(message)
         return self
 
-    def _ask(self, probe: Probe) -> Origin:
+    def _is_from_child(self, message: TracedRequest) -> bool:
+        """Return whether another process than pytest's, which is the explorer's parent, has sent a request."""
+        # Finding the owner of a TCP connection is slow, so it is done once. A request on a Unix socket has its pid.
+        if message.pid or message.client not in self._is_of_child:
+            self._is_of_child[message.client] = is_from_other_process(message, os.getppid())
+        return self._is_of_child[message.client]
+
+    def _ask_for_origin(self, probe: Probe) -> Origin:
         """Ask pytest's process. It cannot answer while a client waits for its reply without releasing the GIL."""
+        unknown = Origin(number=probe.number)
         if self._is_answer_overdue:
             if not self._has_answer(0.0):
-                return Origin(number=probe.number)
-            self._probe_lines.readline()
+                return unknown
+            self._probe_lines.readline()  # It answers an earlier probe, whose request has gone on.
         self._probe.sendall(encode(probe))
         self._is_answer_overdue = not self._has_answer(PROBE_TIMEOUT_S)
-        return Origin(number=probe.number) if self._is_answer_overdue else _decode(self._probe_lines.readline())
+        return unknown if self._is_answer_overdue else _decode(self._probe_lines.readline())
 
     def _has_answer(self, timeout_s: float) -> bool:
         return bool(select.select([self._probe], [], [], timeout_s)[0])
 
     def is_busy(self) -> bool:
-        return self.phase is Phase.BODY and any(
-            thread.is_running for thread in threads_below(os.getppid(), os.getpid())
-        )
+        if self.phase is not Phase.BODY:
+            return False
+        # The explorer and its cluster are below pytest too, but are not part of the test.
+        return any(thread.is_running for thread in threads_below(os.getppid(), os.getpid()))
 
     def is_concurrent(self) -> bool:
         return False  # pytest always has several threads, so the runner counts those that send requests.
 
     def killed(self) -> AbstractAsyncContextManager[None]:
         raise AssertionError("no plan for a test has a crash")
+
+
+def _client_port(message: TracedRequest) -> int:
+    """Return the port from which a request came, or 0 if it came through a Unix socket."""
+    port = message.client.rpartition(":")[2]
+    return int(port) if port.isdecimal() else 0
 
 
 def _decode(line: bytes) -> Any:

@@ -1,4 +1,9 @@
-"""All that was observed in one run of a test, by the gate and inside pytest's process."""
+"""All that was observed in one run of a test, by the gate and inside pytest's process.
+
+The gate sees requests and replies, and records them in a `Trace`. pytest's process knows who sent each request, which
+is its `Origin`, and how the test ended. A `Recording` joins the two by the id of the request. With it, a rule can ask,
+for example, what the step that got a fault had already written.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +33,20 @@ class Recording:
     def origin_of(self, request: Request) -> Origin:
         return self.origins.get(request.message.id, Origin())
 
+    @property
+    def has_enclosed_write(self) -> bool:
+        """Whether the body wrote within a fixture's transaction, so that this write was never committed."""
+        writes = (request for request in self.trace.requests if request.message.is_write)
+        return any(write.message.id in self.enclosed for write in writes)
+
     def has_failed_for_good(self, fault: PlannedFault) -> bool:
         """Return whether the client saw the last attempt of a disturbed call fail, so that it had to give up."""
-        is_refused = fault.action.kind not in HOLDS and self.trace.attempts(fault)[-1].status is not Status.OK
-        return is_refused or has_failed_for_caller(fault, self.trace)
+        # A held request may fail too, but then the service has answered it, and no failure was injected.
+        is_injected_failure = fault.action.kind not in HOLDS and self.trace.attempts(fault)[-1].status is not Status.OK
+        return is_injected_failure or has_failed_for_caller(fault, self.trace)
 
     def requests_of(self, step: int) -> list[Request]:
+        """Return the requests that were sent while the test function was at this step."""
         return [request for request in self.trace.requests if self.origin_of(request).step == step]
 
     def lasting_writes(self, step: int) -> list[Request]:
@@ -42,4 +55,5 @@ class Recording:
 
 
 def has_lasted(request: Request) -> bool:
+    """Return whether a request changed data outside a transaction, or committed one."""
     return request.has_changed_data and not request.message.in_transaction

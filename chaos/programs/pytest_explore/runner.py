@@ -1,4 +1,18 @@
-"""The explorer's `Runner` for a test, which runs in pytest's process."""
+"""Run one test once in pytest's process, under a plan, and record what happens. Nothing here judges.
+
+An *attempt* restores the data of the test's shared fixtures, opens the gate, and tells pytest to run the test. pytest
+announces each phase and waits, so that the explorer can act while the data stands still:
+
+    explorer                            pytest
+    RunTest                       -->   sets up the fixtures
+    saves their data              <--   PhaseChange(finished_fixture)
+    starts to inject faults       <--   PhaseChange(BODY)
+    dumps the data, if asked to   <--   Checkpoint(step)
+    dumps the final data          <--   PhaseChange(TEARDOWN)
+    closes the gate               <--   Ending
+
+The final data is dumped before the teardown, because fixtures often delete it.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +21,7 @@ import time
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.runs import Run
@@ -36,10 +51,11 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.proto.gen.trace_pb2 import TracedRequest
 
 INTERRUPT_INTERVAL_S = 1.0
+"""How often the watchdog looks at a rerun. Timeouts are many seconds long."""
 
 
 @dataclass(frozen=True)
-class Bench:
+class Resources:
     """What the runs of all tests share. `timeout_s` is how much longer than its first run a rerun may take."""
 
     process: PytestProcess
@@ -68,7 +84,9 @@ class Attempt:
     delay_s: float
     """For how long the faults kept the test waiting."""
     shared_setup_s: float
+    """The part of its time that went into shared fixtures, which a rerun does not need again."""
     had_old_fixtures: bool
+    """Whether it used a shared fixture that an earlier run had set up."""
     checkpoints: dict[int, Dump] = field(default_factory=dict)
     """The data before each of the steps that were asked for."""
 
@@ -81,11 +99,12 @@ class Attempt:
 class CaseRunner:
     """Runs one test again and again, each time with the data of its shared fixtures."""
 
-    def __init__(self, case: Case, bench: Bench) -> None:
+    def __init__(self, case: Case, resources: Resources) -> None:
         self.run_count = 0
         self.needs_fresh_fixtures = False
+        """Whether every run sets up all fixtures again."""
         self._case = case
-        self._bench = bench
+        self._resources = resources
         self._first_duration_s = 0.0
         self._compares_data = True
         self._origins: dict[int, Origin] = {}
@@ -104,19 +123,23 @@ class CaseRunner:
         checkpoints: Collection[int] = (),
         pause: Pause | None = None,
     ) -> Attempt:
-        """Run the test. pytest reports the last attempt that is no rerun, and lets it take any time."""
-        process, fixtures = self._bench.process, self._bench.fixtures
-        await fixtures.prepare(
-            self._case.node_id, has_faults=bool(plan), is_fresh=is_fresh or self.needs_fresh_fixtures
-        )
+        """Run the test. pytest reports the last attempt that is no rerun, and lets it take any time.
+
+        `is_fresh` sets up all fixtures again. The data is dumped before each of the steps in `checkpoints`.
+        """
+        process, fixtures = self._resources.process, self._resources.fixtures
+        test = self._case.node_id
+        await fixtures.prepare(test, has_faults=bool(plan), is_fresh=is_fresh or self.needs_fresh_fixtures)
         driver = Driver(plan, process, pacing)
-        run = Run(plan, driver.trace, shortcuts=pacing.shortcuts & {Shortcut.SHORT_BACKOFF} if plan else frozenset())
+        # This is the only shortcut that a test has, and only a fault makes a client back off.
+        has_short_backoff = bool(plan) and Shortcut.SHORT_BACKOFF in pacing.shortcuts
+        run = Run(plan, driver.trace, shortcuts=frozenset([Shortcut.SHORT_BACKOFF] if has_short_backoff else []))
         process.begin_run()
-        process.before_request = None if pause is None else lambda message: _wait_at(pause, run.trace, message)
-        command = RunTest(self._case.node_id, is_rerun, bool(run.shortcuts), list(checkpoints))
+        process.before_request = None if pause is None else partial(_wait_at, pause, run.trace)
+        command = RunTest(test, is_rerun, has_short_backoff, list(checkpoints))
         dumps: dict[int, Dump] = {}
         start_s = time.time()
-        async with open_gates(self._bench.cluster, driver), driver.running():
+        async with open_gates(self._resources.cluster, driver), driver.running():
             watchdog = asyncio.create_task(self._interrupt_when_late(driver)) if is_rerun else None
             try:
                 ending, enclosure = await self._follow(command, run, dumps)
@@ -128,21 +151,23 @@ class CaseRunner:
         self.run_count += 1
         self._origins |= process.origins
         self._add_origins(run.trace)
-        recording = Recording(run.trace, ending, process.origins, *enclosure)
         return Attempt(
             run,
-            recording,
-            start_s,
-            time.time(),
-            driver.delay_s,
-            process.shared_setup_s,
-            fixtures.has_old_fixtures,
-            dumps,
+            Recording(run.trace, ending, process.origins, enclosure.requests, enclosure.hidden_commits),
+            start_s=start_s,
+            end_s=time.time(),
+            delay_s=driver.delay_s,
+            shared_setup_s=process.shared_setup_s,
+            had_old_fixtures=fixtures.has_old_fixtures,
+            checkpoints=dumps,
         )
 
     async def _follow(self, command: RunTest, run: Run, dumps: dict[int, Dump]) -> tuple[Ending, Enclosure]:
-        """Have the test run. Return its ending, and the requests that its own transaction enclosed."""
-        process = self._bench.process
+        """Have the test run, and fill in `run.data` and the `dumps` of checkpoints.
+
+        Returns the test's ending, and the requests that a fixture's transaction enclosed.
+        """
+        process = self._resources.process
         enclosure = Enclosure(frozenset(), {})
         message = await process.exchange(command)
         while not isinstance(message, Ending):
@@ -151,41 +176,49 @@ class CaseRunner:
                     dumps[message.step] = data
             else:
                 has_body_ended = process.phase is Phase.BODY and message.phase is Phase.TEARDOWN
-                await self._bench.fixtures.note_phase(message)
+                await self._resources.fixtures.note_phase(message)
                 process.enter(message.phase)
                 if has_body_ended:
                     enclosure = process.transactions.end_body()
-                    if not command.is_rerun:
-                        self._compares_data = process.has_changed_data and bool(run.trace.shapes)
-                    run.data = await self._dump() if self._compares_data else None
+                    run.data = await self._final_data(run.trace, is_rerun=command.is_rerun)
             message = await process.exchange(Continue())
         return message, enclosure
 
+    async def _final_data(self, trace: Trace, *, is_rerun: bool) -> Dump | None:
+        """Dump the data, unless the ordinary run has shown that the test leaves none to compare. A dump is slow."""
+        if not is_rerun:
+            self._compares_data = self._resources.process.has_changed_data and bool(trace.shapes)
+        return await self._dump() if self._compares_data else None
+
     async def _dump(self) -> Dump | None:
         with suppress(TenfoldError):  # The test's assertions are the check, and the data only adds to them.
-            return await dump(self._bench.client)
+            return await dump(self._resources.client)
         return None
 
     async def _interrupt_when_late(self, driver: Driver) -> None:
         """Interrupt a rerun that hangs, and then each cleanup that does. A shared fixture may take any time."""
-        process = self._bench.process
-        timeout_s = self._bench.timeout_s + self._first_duration_s
+        process = self._resources.process
+        timeout_s = self._resources.timeout_s + self._first_duration_s
         elapsed_s = 0.0
         while True:
             await asyncio.sleep(INTERRUPT_INTERVAL_S)
-            elapsed_s += 0.0 if process.phase is Phase.SHARED_FIXTURE else INTERRUPT_INTERVAL_S
+            if process.phase is not Phase.SHARED_FIXTURE:
+                elapsed_s += INTERRUPT_INTERVAL_S
             if elapsed_s > timeout_s + driver.delay_s:
                 process.interrupt()
                 elapsed_s -= timeout_s
 
     def _add_origins(self, trace: Trace) -> None:
+        """Give each request its call site, and mark the test as concurrent if several threads have sent requests."""
         threads = set()
-        kept = (request for calls in trace.shapes.values() for request in calls.kept)
-        for request in (*trace.hits.values(), *trace.requests, *kept):
+        # A long trace keeps different requests in each of these places.
+        first_attempts = (request for calls in trace.shapes.values() for request in calls.kept)
+        for request in (*trace.hits.values(), *trace.requests, *first_attempts):
             origin = self.origin_of(request)
-            request.call_site = origin.site and CallSite(*origin.site, origin.context)
-            threads.add(origin.thread)
-        if len(threads - {0}) > 1:
+            request.call_site = CallSite(*origin.site, origin.context) if origin.site else None
+            if origin.thread:
+                threads.add(origin.thread)
+        if len(threads) > 1:
             trace.concurrent_actors.add(PROCESS)
 
 

@@ -1,60 +1,97 @@
-"""Share plans among the tests of a suite: which requests get faults, and what other tests have already tried."""
+"""Share plans among the tests of a suite, so that a line which many tests reach is not explored in each of them.
+
+Each test has its own search, and so its own plans. `PlanKeys` say which plans of different tests are the same, and the
+`Ledger` counts how often each was tried. A plan is *settled* once a run has shown all that it can: it gave a finding,
+or its fault left no damage that another test's assertions could see. It is *covered*, and no test runs it, if it is
+settled or has been tried in `TESTS_PER_FAULT_MAX` tests.
+
+For example, test_signup and test_invite both call `create_user()`, whose INSERT is at users.py:12. If test_signup loses
+the reply of that INSERT and ends with the usual data, test_invite skips that plan. If test_signup passes with a second
+row, the plan is not settled, and test_invite runs it too, since it may count the rows.
+"""
 
 from __future__ import annotations
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
-from tenfold.chaos.programs.gating.plan import HOLDS, Plan, PlannedFault
-from tenfold.chaos.programs.gating.trace import Request, Trace
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin
-from tenfold.chaos.programs.runtime.selection import Selection
-from tenfold.cluster.faults.kinds import Kind
+from tenfold.chaos.programs.gating.plan import HOLDS, Plan
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Origin
 
 TESTS_PER_FAULT_MAX = 5
 """A fault that had no effect, or whose damage a test may have missed, is tried in this many tests."""
 OCCURRENCES_MAX = 3
+"""The third and all later calls of a loop count as the same call."""
+DIGEST_DIGITS = 16
 
 
-class Keys(NamedTuple):
+class PlanKeys(NamedTuple):
     """What a plan has in common with those of other tests, from the coarsest to the finest."""
 
     site: str
-    """The line that sends the request, and its operation. This one is readable."""
+    """The line that sends the request, and its operation. Reports show this one; the others are digests."""
     defect: str
     """The site and the family of the fault. Findings that share it are one."""
     fault: str
     """The site and the fault."""
     call: str
-    """Also the callers of the site, and the occurrence. A race depends on the rest of its test, too."""
+    """Also the callers of the site, and the occurrence. Plans that share it are the same."""
 
 
-def keys_of(plan: Plan, origin: Origin, test: str) -> Keys:
-    """`origin` is that of the request of the plan's last fault."""
+class Priority(NamedTuple):
+    """Sorts the best plan first. It never improves as the ledger grows, on which `SuiteSearch` relies."""
+
+    repeats_finding: bool
+    """Such a plan comes last, since it could only add an id to a known finding."""
+    is_site_tried: bool
+    """Every site gets one fault before any gets a second."""
+    rank: int
+
+
+BEST_PRIORITY = Priority(repeats_finding=False, is_site_tried=False, rank=0)
+
+
+def keys_of(plan: Plan, origin: Origin, test: str) -> PlanKeys:
+    """Return the keys of one of the plans of `test`. `origin` is that of the request of the plan's last fault."""
     fault = plan[-1]
     shape = fault.point.shape
     place = f"{origin.site.path}:{origin.site.line}" if origin.site else "an unknown line"
     site = f"{shape.operation} ({shape.protocol}) at {place}"
+
     # One line of a library commits all transactions, which only their tables tell apart.
-    request = (site, shape.form, shape.resource if shape.operation == "COMMIT" or not origin.site else "")
+    is_known_by_line = origin.site is not None and shape.operation != "COMMIT"
+    request = (site, shape.form, "" if is_known_by_line else shape.resource)
+
+    # The commands within a Redis transaction vary with its callers, but a bug at its EXEC is one bug.
+    is_redis_transaction = shape.operation == "EXEC" and origin.site is not None
+    defect = (site if is_redis_transaction else request, fault_family(fault))
+
+    # A race depends on what else its test does. Without callers, nothing shows that two tests run the same code.
+    is_tied_to_test = fault.action.kind in HOLDS or not origin.callers
+    test_function = test.partition("[")[0] if is_tied_to_test else ""
     labels = [step.label for step in plan]
-    owner = test.partition("[")[0] if not origin.callers or fault.action.kind in HOLDS else ""
-    call = (request, labels, owner, origin.callers, min(fault.point.occurrence, OCCURRENCES_MAX))
-    defect = site if shape.operation == "EXEC" and origin.site else request  # Its commands vary with its callers.
-    return Keys(site, _digest(defect, fault_family(fault)), _digest(request, labels), _digest(call))
+    call = (request, labels, test_function, origin.callers, min(fault.point.occurrence, OCCURRENCES_MAX))
+    return PlanKeys(site, _digest(*defect), _digest(request, labels), _digest(call))
 
 
 def _digest(*parts: object) -> str:
-    return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:DIGEST_DIGITS]
 
 
 class Ledger:
-    """What the tests have tried, in a file to which all workers of xdist append."""
+    """What the tests have tried, in a file to which all workers of xdist append.
+
+    Each run adds one line of words, and the ledger counts each word:
+
+        FAULT, CALL     The plan's keys of those names.
+        aimed:SITE      The plan was for this site.
+        hit:SITE        Its fault took effect there.
+        settled:CALL    No other test needs to run it.
+        found:DEFECT    It gave a finding.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / "tried.txt"
@@ -62,66 +99,37 @@ class Ledger:
         self._offset = 0
 
     def refresh(self) -> None:
-        if self._path.exists():
-            with self._path.open("rb") as file:
-                file.seek(self._offset)
-                lines = file.read().rpartition(b"\n")
-            self._offset += len(lines[0]) + len(lines[1])
-            self._counts.update(lines[0].decode().split())
+        """Count the lines that have been added. Another worker may be in the middle of the last one."""
+        if not self._path.exists():
+            return
+        with self._path.open("rb") as file:
+            file.seek(self._offset)
+            whole_lines, newline, _ = file.read().rpartition(b"\n")
+        self._offset += len(whole_lines) + len(newline)
+        self._counts.update(whole_lines.decode().split())
 
-    def record(self, keys: Keys, *, has_hit: bool, is_conclusive: bool, is_finding: bool) -> None:
-        entries = [f"aimed:{_digest(keys.site)}", keys.fault, keys.call]
-        entries += [f"hit:{_digest(keys.site)}"] if has_hit else []
-        entries += [f"settled:{keys.call}"] if is_conclusive else []
-        entries += [f"found:{keys.defect}"] if is_finding else []
+    def record(self, keys: PlanKeys, *, has_hit: bool, is_conclusive: bool, is_finding: bool) -> None:
+        site = _digest(keys.site)  # It has spaces.
+        words = [f"aimed:{site}", keys.fault, keys.call]
+        if has_hit:
+            words.append(f"hit:{site}")
+        if is_conclusive:
+            words.append(f"settled:{keys.call}")
+        if is_finding:
+            words.append(f"found:{keys.defect}")
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        with self._path.open("ab", buffering=0) as file:
-            file.write(f"{' '.join(entries)}\n".encode())
+        with self._path.open("ab", buffering=0) as file:  # With one write, the lines of workers do not mix.
+            file.write(f"{' '.join(words)}\n".encode())
         self.refresh()
 
-    def is_covered(self, keys: Keys) -> bool:
+    def is_covered(self, keys: PlanKeys) -> bool:
         return self._counts[keys.call] >= TESTS_PER_FAULT_MAX or f"settled:{keys.call}" in self._counts
 
-    def priority(self, keys: Keys, rank: int) -> tuple[bool, bool, int]:
-        """Return a key that sorts the best plan first, and that never falls as more is recorded.
-
-        Every site gets one fault before any gets a second. A plan that may only repeat a finding comes last.
-        """
+    def priority(self, keys: PlanKeys, rank: int) -> Priority:
+        """Return the priority of a plan that has this rank within its own test. Each earlier try lowers it."""
         counts, site = self._counts, _digest(keys.site)
+        # A site at which no fault ever takes effect must not keep its place at the front.
         is_site_tried = f"hit:{site}" in counts or counts[f"aimed:{site}"] >= TESTS_PER_FAULT_MAX
-        repeats = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
-        return is_site_tried and f"found:{keys.defect}" in counts, is_site_tried, rank + repeats
-
-
-@dataclass(frozen=True, kw_only=True)
-class CodeUnderTest(Selection):
-    """Leaves out the requests with which a test arranges and checks its data."""
-
-    origin_of: Callable[[Request], Origin]
-    has_application: bool
-    has_writing_helper: bool
-    written_protocols: frozenset[str]
-
-    @classmethod
-    def of(cls, selection: Selection, clean: Trace, origin_of: Callable[[Request], Origin]) -> CodeUnderTest:
-        requests = [request for calls in clean.shapes.values() for request in calls.kept]
-        writes = [request for request in requests if request.message.is_write]
-        return cls(
-            selection.choices,
-            origin_of=origin_of,
-            has_application=any(origin_of(request).layer is Layer.APPLICATION for request in requests),
-            has_writing_helper=any(origin_of(request).layer is Layer.HELPER for request in writes),
-            written_protocols=frozenset(request.message.protocol for request in writes),
-        )
-
-    def includes(self, fault: PlannedFault, request: Request) -> bool:
-        # The data of fixtures stands for old data, which no replica lacks.
-        if fault.action.kind == Kind.STALE_READS and request.message.protocol not in self.written_protocols:
-            return False
-        return super().includes(fault, request) and self._is_under_test(request)
-
-    def _is_under_test(self, request: Request) -> bool:
-        layer = self.origin_of(request).layer
-        if layer is Layer.TEST:
-            return request.message.is_write and not self.has_application and not self.has_writing_helper
-        return layer is Layer.APPLICATION or not self.has_application
+        repeats_finding = is_site_tried and f"found:{keys.defect}" in counts
+        earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
+        return Priority(repeats_finding, is_site_tried, rank + earlier_tries)

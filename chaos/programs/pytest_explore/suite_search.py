@@ -1,4 +1,15 @@
-"""Explore a suite breadth first: run every test once, and then always try the best plan of any test."""
+"""Explore a suite breadth first: run every test once, and then always try the best plan of any test.
+
+A suite has far more plans than its budget allows. Finishing one test after another would spend it all on the first
+file. So there are two phases:
+
+1. pytest calls `run_once` for each test, in its usual order. A test that passes and has plans gets a `CaseSearch`.
+2. pytest calls `explore`. It takes the search with the best plan from a priority queue, runs that one plan, and puts
+   the search back, until the budget ends. Findings of several tests that show one defect are then merged.
+
+With two tests that reach the sites A and B, and B and C, the first three plans are one each at A, B and C. Only then
+does any site get its second fault. `sharing.py` defines that order.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +20,7 @@ from collections.abc import Hashable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
@@ -21,8 +33,8 @@ from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.pytest_process import Stopped
-from tenfold.chaos.programs.pytest_explore.runner import Bench, CaseRunner
-from tenfold.chaos.programs.pytest_explore.sharing import Ledger
+from tenfold.chaos.programs.pytest_explore.runner import CaseRunner, Resources
+from tenfold.chaos.programs.pytest_explore.sharing import BEST_PRIORITY, Ledger, Priority
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
@@ -32,13 +44,31 @@ OVERHEAD_SHARE_MAX = 0.5
 """Restoring the data between the ordinary runs counts against the budget, but never takes more than this of it."""
 
 
+class _QueueEntry(NamedTuple):
+    """A search in the priority queue. The smallest entry is taken first."""
+
+    priority: Priority
+    """That of its best plan when it was queued. The true one may have become worse since."""
+    slowness: int
+    """Of equal plans, that of a quicker test is better. Tests within a factor of two count as equally quick."""
+    number: int
+    """Its place among the searches, which is pytest's order."""
+
+
+class _Defect(NamedTuple):
+    """A defect, and the finding that is reported for it."""
+
+    key: str
+    finding: Finding
+
+
 class SuiteSearch:
-    def __init__(self, options: Options, bench: Bench) -> None:
+    def __init__(self, options: Options, resources: Resources) -> None:
         self._options = options
-        self._bench = bench
+        self._resources = resources
         self._searches: list[CaseSearch] = []
-        self._ledger_in = cache(Ledger)
-        self._overhead_s = 0.0
+        self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
+        self._overhead_s = 0.0  # what the ordinary runs took beyond the tests' own time
         self._shown_s = time.monotonic()
 
     async def run_once(self, case: Case) -> CaseResult | None:
@@ -46,16 +76,15 @@ class SuiteSearch:
         if self._options.replay:
             return await self._replay(case)
         start_s = time.monotonic()
-        runner = JudgedRunner(case, self._bench)
+        runner = JudgedRunner(case, self._resources)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         self._overhead_s += time.monotonic() - start_s - (first.end_s - first.start_s)
         if not case.is_enabled:
             return CaseResult(case.node_id, CaseStatus.EXCLUDED)
         if not first.has_passed:
             raised = first.recording.ending.raised
-            return CaseResult(
-                case.node_id, CaseStatus.NOT_PASSED, shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
-            )
+            error = shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
+            return CaseResult(case.node_id, CaseStatus.NOT_PASSED, error)
         if not first.run.trace.shapes:
             return CaseResult(case.node_id, CaseStatus.NO_REQUESTS)
         search = CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)))
@@ -66,12 +95,13 @@ class SuiteSearch:
         return None
 
     async def _replay(self, case: Case) -> CaseResult:
+        """Run a test under the plan of a finding. That is its ordinary run, so pytest reports it and --pdb works."""
         assert self._options.replay is not None
         plan = self._options.replay.plan
         shapes = [fault.point.shape for fault in plan]
         generic = {(shape.protocol, shape.operation) for shape in shapes if shape.resource == ANY_RESOURCE}
         pacing = Pacing(generic, quiet_s=REPLAY_QUIET_S)
-        attempt = await CaseRunner(case, self._bench).attempt(plan, pacing, is_rerun=False)
+        attempt = await CaseRunner(case, self._resources).attempt(plan, pacing, is_rerun=False)
         hits = attempt.run.trace.hits
         notes = [
             f"injected {describe_plan((fault,))}, sent from {request.call_site or 'an unknown place'}"
@@ -80,95 +110,102 @@ class SuiteSearch:
         if len(hits) < len(plan):
             reason = f"the plan did not take effect ({describe_plan(plan)}); if the code has changed, explore again"
             return CaseResult(case.node_id, CaseStatus.UNREPEATABLE, reason, planned=1, notes=notes)
-        return CaseResult(
-            case.node_id,
-            CaseStatus.EXPLORED if attempt.has_passed else CaseStatus.REPRODUCED,
-            planned=1,
-            tried=1,
-            judged=1,
-            notes=notes,
-        )
+        status = CaseStatus.EXPLORED if attempt.has_passed else CaseStatus.REPRODUCED
+        return CaseResult(case.node_id, status, planned=1, tried=1, judged=1, notes=notes)
 
     async def explore(self, *, has_time: bool) -> list[CaseResult]:
-        """Spend the budget, and return the result of every test that has plans."""
-        budget_s = self._options.budget_s
+        """Spend the budget, and return the result of every test that has plans. `has_time` is False after -x."""
         if has_time:
+            budget_s = self._options.budget_s
+            remaining_s = budget_s - min(self._overhead_s, OVERHEAD_SHARE_MAX * budget_s)
             with suppress(Stopped):
-                await self._try_plans(
-                    time.monotonic() + budget_s - min(self._overhead_s, OVERHEAD_SHARE_MAX * budget_s)
-                )
+                await self._try_plans(time.monotonic() + remaining_s)
         return self._results()
 
     async def _try_plans(self, deadline_s: float) -> None:
-        """The queue is updated lazily: another test's step can only make a test's priority worse."""
-        # Of equal plans, that of a quicker test is better. Tests within a factor of two keep their order.
+        """Run the best plan of any test until none is left or the deadline has come.
+
+        Each step changes the priorities of other tests too, but only for the worse. So the queue is updated lazily: a
+        search whose priority is still as good as its entry says is the best one, and any other is queued again.
+        """
         queue = [
-            ((False, False, 0), int(math.log2(1 + search.rerun_s)), number)
+            _QueueEntry(BEST_PRIORITY, int(math.log2(1 + search.rerun_s)), number)
             for number, search in enumerate(self._searches)
         ]
         heapq.heapify(queue)
         while queue and time.monotonic() < deadline_s:
-            queued_priority, slowness, number = heapq.heappop(queue)
-            search = self._searches[number]
-            if time.monotonic() + search.rerun_s > deadline_s:
+            entry = heapq.heappop(queue)
+            search = self._searches[entry.number]
+            if time.monotonic() + search.rerun_s > deadline_s:  # A quicker test may still fit.
                 continue
             self._ledger_in(Path(search.case.directory)).refresh()
             priority = search.priority()
-            if priority is not None and priority <= queued_priority:
+            if priority is not None and priority <= entry.priority:
                 await search.step()
                 priority = search.priority()
                 self._show_progress(deadline_s)
             if priority is not None:
-                heapq.heappush(queue, (priority, slowness, number))
+                heapq.heappush(queue, entry._replace(priority=priority))
+
+    @property
+    def _is_progress_due(self) -> bool:
+        return time.monotonic() >= self._shown_s + PROGRESS_INTERVAL_S
 
     def _show_progress(self, deadline_s: float) -> None:
-        if time.monotonic() < self._shown_s + PROGRESS_INTERVAL_S:
+        if not self._is_progress_due:  # Counting is slow in a large suite.
             return
         searches = self._searches
+        plan_count = sum(search.exploration.coverage.tried for search in searches)
         sites = {site for search in searches for site in search.sites}
-        tried = {site for search in searches for site, is_tried in search.sites.items() if is_tried}
+        disturbed = {site for search in searches for site, is_disturbed in search.sites.items() if is_disturbed}
         defects = {search.defect_of(finding) for search in searches for finding in search.exploration.findings}
         self._show(
-            f"{format_count(sum(search.exploration.coverage.tried for search in searches), 'plan')} tried at "
-            f"{len(tried):,} of {format_count(len(sites), 'request site')}, {format_count(len(defects), 'finding')}, "
-            f"at most {max(0.0, deadline_s - time.monotonic()):.0f} s left"
+            f"{format_count(plan_count, 'plan')} tried at "
+            f"{len(disturbed):,} of {format_count(len(sites), 'request site')}, "
+            f"{format_count(len(defects), 'finding')}, at most {max(0.0, deadline_s - time.monotonic()):.0f} s left"
         )
 
     def _show(self, text: str) -> None:
-        if time.monotonic() >= self._shown_s + PROGRESS_INTERVAL_S:
+        if self._is_progress_due:
             self._shown_s = time.monotonic()
-            self._bench.process.send(Progress(text))
+            self._resources.process.send(Progress(text))
 
     def _results(self) -> list[CaseResult]:
-        also_in = self._merge_findings()
-        counted: set[str] = set()
+        """Finish every search. What several tests have in common is counted for the first of them."""
+        other_tests = self._merge_findings()
+        counted_calls: set[str] = set()
         half_done_sites: set[str] = set()
         results = []
         for search in self._searches:
-            result = search.finish(counted)
+            result = search.finish(counted_calls)
             for finding in result.findings:
-                finding["also_in"] = also_in.get(finding["defect"], [])
-            half_done = search.half_done
-            result.half_done = [text for site, text in half_done.items() if site not in half_done_sites]
-            half_done_sites |= half_done.keys()
+                finding["also_in"] = other_tests.get(finding["defect"], [])
+            result.half_done = [text for site, text in search.half_done.items() if site not in half_done_sites]
+            half_done_sites.update(search.half_done)
             results.append(result)
-        if results and (refusal := self._bench.fixtures.refusal):
+        refusal = self._resources.fixtures.refusal
+        if results and refusal:
             results[0].notes.append(f"shared fixtures ran again, because their data could not be saved: {refusal}")
         return results
 
     def _merge_findings(self) -> dict[str, list[str]]:
-        """Leave each defect with the first test that shows it, and return the others. Marked tests keep theirs."""
-        first: dict[Hashable, tuple[str, Finding]] = {}
-        also_in: dict[str, list[str]] = {}
+        """Leave each defect with the first test that shows it, and return the other tests by the defect's key.
+
+        Two findings show one defect if they share either of two keys. A marked test keeps all its findings.
+        """
+        defects: dict[Hashable, _Defect] = {}  # by both keys
+        other_tests: dict[str, list[str]] = {}
         for search in self._searches:
-            findings = search.exploration.findings
-            for finding in list(findings):
-                defect, call_path = search.defect_of(finding), search.call_path_of(finding)
-                entry = first.setdefault(defect, first.get(call_path, (defect, finding)))
-                first.setdefault(call_path, entry)
-                defect, known = entry
-                if known is not finding and not search.case.is_marked:
-                    known.variant_ids.update(finding.ids)
-                    also_in.setdefault(defect, []).append(search.case.node_id)
-                    findings[:] = [other for other in findings if other is not finding]
-        return also_in
+            kept = []
+            for finding in search.exploration.findings:
+                key, call_path = search.defect_of(finding), search.call_path_of(finding)
+                defect = defects.get(key) or defects.get(call_path) or _Defect(key, finding)
+                defects.setdefault(key, defect)
+                defects.setdefault(call_path, defect)
+                if defect.finding is finding or search.case.is_marked:
+                    kept.append(finding)
+                else:
+                    defect.finding.variant_ids.update(finding.ids)
+                    other_tests.setdefault(defect.key, []).append(search.case.node_id)
+            search.exploration.findings[:] = kept
+        return other_tests

@@ -1,4 +1,16 @@
-"""Follow the Postgres transactions of pytest's process, which fixtures often keep open around their tests."""
+"""Follow the Postgres transactions of pytest's process, which fixtures often keep open around their tests.
+
+Such a fixture sends BEGIN before the test and ROLLBACK after it. The body's requests are then *enclosed*: none is ever
+committed, and the application's own transactions become savepoints. To tell what a fault would have left behind in
+production, each enclosed request gets a *hidden commit*, which is the request that would have made it last:
+
+    BEGIN               the fixture
+    INSERT a            would commit by itself
+    SAVEPOINT x         stands for the application's BEGIN
+    INSERT b            would be committed by the RELEASE
+    RELEASE x
+    ROLLBACK            the fixture
+"""
 
 from __future__ import annotations
 
@@ -25,27 +37,36 @@ class Enclosure(NamedTuple):
 
 @dataclass
 class _Transaction:
+    """An open transaction. Requests are named by their ids, which grow with time."""
+
     server: str
     is_of_fixture: bool
     body_requests: list[int] = field(default_factory=list)
-    commits: dict[int, int] = field(default_factory=dict)
+    hidden_commits: dict[int, int] = field(default_factory=dict)
     savepoints: dict[str, int] = field(default_factory=dict)
-    """The id of the request that set each."""
+    """The request that set each."""
 
     def note_savepoints(self, message: TracedRequest) -> None:
-        """Within a test's transaction, an application begins, commits and aborts its own by means of savepoints."""
-        for verb, name in SAVEPOINT_STATEMENT.findall(message.summary) if message.is_housekeeping else ():
+        if not message.is_housekeeping:  # The values of a query may contain any text.
+            return
+        for verb, name in SAVEPOINT_STATEMENT.findall(message.summary):
             if verb.upper() == "SAVEPOINT":
                 self.savepoints[name] = message.id
-            elif start := self.savepoints.pop(name, None):
-                for request in [request for request in self.commits if request > start]:
-                    if verb.upper() == "RELEASE":
-                        self.commits[request] = message.id
-                    else:
-                        del self.commits[request]
+                continue
+            start = self.savepoints.pop(name, None)
+            if not start:
+                continue
+            within_savepoint = [request for request in self.hidden_commits if request > start]
+            for request in within_savepoint:
+                if verb.upper() == "RELEASE":  # An outer savepoint's RELEASE comes later, and replaces this one.
+                    self.hidden_commits[request] = message.id
+                else:
+                    del self.hidden_commits[request]
 
 
 class Transactions:
+    """The open transactions. It is told of every request, also of those of fixtures."""
+
     def __init__(self) -> None:
         self._open: dict[str, _Transaction] = {}  # by the client's address
 
@@ -55,25 +76,26 @@ class Transactions:
         if not message.in_transaction:
             self._open.pop(message.client, None)
             return
-        transaction = self._open.setdefault(message.client, _Transaction(message.server, not is_in_body))
+        transaction = self._open.setdefault(message.client, _Transaction(message.server, is_of_fixture=not is_in_body))
         if is_in_body:
             transaction.body_requests.append(message.id)
-            transaction.commits[message.id] = message.id
+            transaction.hidden_commits[message.id] = message.id
         transaction.note_savepoints(message)
 
     def end_body(self) -> Enclosure:
+        """Return what was enclosed in the body that has just ended, and forget it."""
         enclosed: set[int] = set()
         commits: dict[int, int] = {}
         for transaction in self._open.values():
             if transaction.is_of_fixture:
                 enclosed.update(transaction.body_requests)
-                commits |= transaction.commits
+                commits |= transaction.hidden_commits
             transaction.body_requests.clear()
-            transaction.commits.clear()
+            transaction.hidden_commits.clear()
         return Enclosure(frozenset(enclosed), commits)
 
     def is_any_open(self) -> bool:
-        """The trace does not show that a client has closed its connection, so this asks the kernel."""
+        """Return whether any is open. The trace does not show that a connection has closed, so ask the kernel."""
         self._open = {
             client: transaction
             for client, transaction in self._open.items()

@@ -1,7 +1,14 @@
 """The hooks that explore a suite. The plugin registers them once an option or a marker asks for that.
 
-Every test first gets its ordinary run, in pytest's order. The reports of a test that is worth exploring are held back
-until the end of the session, when the explorer has spent the budget on all such tests together.
+They replace pytest's way of running a test, and add a phase at the end of the session:
+
+1. `start` has the explorer start a cluster, and points the environment at it before the user's code is imported.
+2. `pytest_runtest_protocol` gives each test its *ordinary run*, without faults and in pytest's order. If the test has
+   no plans, its reports are published at once. Otherwise they are held back.
+3. `pytest_runtestloop` lets the explorer spend the budget on all held tests together. It then publishes their reports,
+   and turns that of a test with a finding into a failure.
+
+So `test_offline`, which sends no request, shows its dot at once, and `test_deposit` shows its F at the very end.
 """
 
 from __future__ import annotations
@@ -62,10 +69,9 @@ class ExploreHooks:
         self._resources = ExitStack()
         self._pid = os.getpid()
         self._initial_variables: set[str] = set()
-        self._waiting: dict[str, ItemRun] = {}
+        self._waiting: dict[str, ItemRun] = {}  # the ordinary runs whose reports are held back
         self._adapters: Adapters | None = None
-        installed = [sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest", *typed_words]]
-        self._launch = Launch(*json.loads(os.environ.get(LAUNCH_VARIABLE) or json.dumps(installed)))
+        self._launch = _read_launch(typed_words)
         self._link = ExplorerLink(self._launch)
         self._resources.callback(self._link.close)
         self.runner = ItemRunner(self._link, self._run_setup)
@@ -139,6 +145,7 @@ class ExploreHooks:
             session.config.args = [self.cluster.replayed_test]
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
+        """Start the protocols whose clients the suite has imported, and refuse a wrong marker before any test runs."""
         self._link.exchange(WarmUp([name for name, packages in DRIVERS.items() if sys.modules.keys() & packages]))
         for item in session.items:
             marker = read_marker(item)
@@ -152,18 +159,21 @@ class ExploreHooks:
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
-        if self.runner.current is not None:
+        """Give a test its ordinary run. Returning None leaves the test to pytest."""
+        if self.runner.current is not None:  # The runner calls this hook for each rerun.
             self.runner.perform_rerun()
             return True
         marker = read_marker(item)
-        if not (self.is_enabled or (marker and marker.enabled)) or not isinstance(item, pytest.Function):
+        is_wanted = self.is_enabled or (marker is not None and marker.enabled)
+        if not is_wanted or not isinstance(item, pytest.Function):  # A doctest cannot be run again.
             return None
         if item.get_closest_marker("tenfold"):
             return self._run_on_own_cluster(item)
         if not self.is_enabled:  # The present fixtures were set up without the cluster's variables.
             release(item.session, None)
         # The session's fixtures outlive its last test, because the reruns need them.
-        self.runner.add(item, (nextitem or item.session) if self.is_enabled else None)
+        next_node = (nextitem or item.session) if self.is_enabled else None
+        self.runner.add(item, next_node)
         with self._cluster_variables():
             result = self.runner.request(self._case(item, marker), item.session)
         run = self.runner.first_runs.pop(item.nodeid)
@@ -198,12 +208,14 @@ class ExploreHooks:
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, Any, None]:
+        """Once every test has had its ordinary run, explore those that are held back."""
         outcome = yield
         if self.runner.has_open_request:  # An exception, such as Ctrl-C, has ended the session in the middle of a test.
             for test, run in self._waiting.items():
                 self._publish(run, CaseResult(test, CaseStatus.NO_TIME, complete=False, first_round_complete=False))
         elif self._waiting:
-            self._explore(session, has_time=outcome.excinfo is None and not (session.shouldfail or session.shouldstop))
+            is_stopping = outcome.excinfo is not None or session.shouldfail or session.shouldstop  # as after -x
+            self._explore(session, has_time=not is_stopping)
         elif error := release(session, None):
             _fail_last_teardown(session, error)
 
@@ -216,7 +228,7 @@ class ExploreHooks:
                 results = self.runner.stop()
                 session.shouldstop = "the exploration was interrupted"
             release(session, None)
-            gc.collect()
+            gc.collect()  # Leaked connections must warn now, while that is ignored.
         for result in results:
             self._publish(self._waiting[result["test"]], CaseResult(**result))
 
@@ -224,11 +236,8 @@ class ExploreHooks:
         """Report a test's ordinary run, as a failure if there are findings."""
         item, reports = run.item, run.reports
         if result.failure:
-            call = next(report for report in reversed(reports) if report.when == "call")
-            failure = pytest.CallInfo.from_call(lambda: pytest.fail(result.failure, pytrace=False), "call")
-            assert failure.excinfo is not None
-            call.outcome, call.longrepr = "failed", item._repr_failure_py(failure.excinfo)
-            vars(call).pop("wasxfail", None)  # With it, neither the exit code nor JUnit would count the failure.
+            _turn_into_failure(run, result.failure)
+        # The result travels within a report, so that it also gets from a worker of xdist to the summary.
         session = self._adapters.observations() if self._adapters else {"advice": self.cluster.notes}
         vars(reports[-1])["tenfold_exploration"] = json.dumps({"result": asdict(result), **session})
         reports[-1].user_properties += [("tenfold_status", result.status.value), ("tenfold_plans_tried", result.tried)]
@@ -237,6 +246,23 @@ class ExploreHooks:
             for report in reports:
                 item.ihook.pytest_runtest_logreport(report=report)
             item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
+
+
+def _read_launch(typed_words: Sequence[str]) -> Launch:
+    """Return what `tenfold pytest` has passed. Without that command, Tenfold is installed in this interpreter."""
+    if passed := os.environ.get(LAUNCH_VARIABLE):
+        return Launch(*json.loads(passed))
+    return Launch(sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest", *typed_words])
+
+
+def _turn_into_failure(run: ItemRun, text: str) -> None:
+    """Rewrite the report of a passed test's call, as if it had ended with `pytest.fail(text)`."""
+    call = next(report for report in reversed(run.reports) if report.when == "call")
+    failure = pytest.CallInfo.from_call(lambda: pytest.fail(text, pytrace=False), "call")
+    assert failure.excinfo is not None
+    call.outcome = "failed"
+    call.longrepr = run.item._repr_failure_py(failure.excinfo)
+    vars(call).pop("wasxfail", None)  # With it, neither the exit code nor JUnit would count the failure.
 
 
 @contextmanager

@@ -1,4 +1,10 @@
-"""Run a test with its fixtures once more, and keep its reports from the terminal, JUnit and xdist."""
+"""Run a test with its fixtures once, and keep its reports from the terminal, JUnit and xdist.
+
+pytest expects to run each test once, and passes each report on at once. Here a test runs many times, and whether it
+has a finding is known only at the end of the session. So this calls pytest's own `runtestprotocol`, with the hook that
+publishes reports replaced by one that collects them. `hooks.py` later publishes those of the ordinary run; those of
+reruns are dropped.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +53,10 @@ class ItemRun:
 
     @property
     def ending(self) -> Ending:
+        """How the run has ended, with the observations of its body."""
         output = next((report.longreprtext for report in self.reports if report.failed), "")
-        is_skipped = any(report.skipped for report in self.reports if type(report) is pytest.TestReport)  # no subtest
+        # The report of a subtest has a subclass, and a skipped subtest does not skip its test.
+        is_skipped = any(report.skipped for report in self.reports if type(report) is pytest.TestReport)
         return self.observer.complete(Ending(self._raised, is_skipped, output))
 
     def perform(self, next_node: Any) -> None:
@@ -58,21 +66,27 @@ class ItemRun:
             "pytest_runtest_logreport": lambda report: self.reports.append(report),
             "pytest_runtest_makereport": self._make_report,
         }
+        # Recording the warnings of a rerun keeps them out of pytest's summary.
         with pytest.MonkeyPatch.context() as patch, warnings.catch_warnings(record=self.is_rerun):
             if self.is_rerun:
-                ignore_leaks()
-                replaced["pytest_exception_interact"] = lambda **_: None
-                patch.setattr(item, "user_properties", [])
-                for name in ("repr_failure", "_repr_failure_py"):  # The second one is for fixtures.
-                    patch.setattr(item, name, lambda failure, **_: self._stacks.format_failure(failure.value))
-                patch.setattr(threading, "excepthook", self.observer.note_lost_thread)
+                replaced["pytest_exception_interact"] = lambda **_: None  # --pdb must not stop at each fault.
+                self._silence_rerun(patch)
             hooks_for = item.session.gethookproxy
             patch.setattr(item.session, "gethookproxy", lambda path: _Hooks(hooks_for(path), **replaced))
-            self._stacks.watch_sockets(patch)
+            self.observer.senders.watch(patch)
             runtestprotocol(item, nextitem=next_node)
         _forget_run(item)
 
+    def _silence_rerun(self, patch: pytest.MonkeyPatch) -> None:
+        """Keep a rerun's expected failures cheap, and out of what pytest reports about the ordinary run."""
+        ignore_leaks()
+        patch.setattr(self.item, "user_properties", [])
+        for name in ("repr_failure", "_repr_failure_py"):  # The second one is for fixtures.
+            patch.setattr(self.item, name, lambda failure, **_: self._stacks.format_failure(failure.value))
+        patch.setattr(threading, "excepthook", self.observer.note_lost_thread)
+
     def _make_report(self, item: pytest.Item, call: pytest.CallInfo[None]) -> pytest.TestReport:
+        """Make the report of a phase as usual, and describe the first exception while its frames still exist."""
         report: pytest.TestReport = self._hooks.pytest_runtest_makereport(item=item, call=call)
         if report.failed and self._raised is None:
             self._raised = self.observer.describe(call.excinfo.value) if call.excinfo else Raised(report.longreprtext)

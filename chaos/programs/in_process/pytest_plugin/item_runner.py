@@ -1,4 +1,16 @@
-"""Carry out the explorer's commands: tear fixtures down, run tests, and announce the phases of each run."""
+"""Carry out the explorer's commands: tear fixtures down, run tests, and announce the phases of each run.
+
+pytest asks, but the explorer leads. While a request is open, pytest's main thread does whatever it is told:
+
+    pytest                      explorer
+    Case(test)            -->
+    tears fixtures down   <--   Release
+    runs the test         <--   RunTest
+                          <--   Done(result)
+
+A run announces each `Phase`, because only the requests of the body get faults, and because the data is saved after each
+shared fixture. pytest's hooks show where the phases begin.
+"""
 
 from __future__ import annotations
 
@@ -36,17 +48,19 @@ class ItemRunner:
     """A plugin. `on_run_end` is called after each run."""
 
     def __init__(self, link: ExplorerLink, run_setup: Callable[[], None]) -> None:
-        self._run_setup = run_setup
         self.first_runs: dict[str, ItemRun] = {}
+        """The ordinary run of each test, until the hooks take it."""
         self.current: ItemRun | None = None
         self.has_open_request = False
+        """It stays True if an exception, such as Ctrl-C, has interrupted a request."""
         self.on_run_end: Callable[[], None] = lambda: None
+        self._run_setup = run_setup
         self._link = link
         self._items: dict[str, pytest.Function] = {}
         self._next_node: Any = None
         self._phase = Phase.FIXTURE
         self._fixture_numbers = itertools.count(1)
-        self._shared_fixtures: set[int] = set()
+        self._shared_fixtures: set[int] = set()  # the numbers of those that are set up
 
     def add(self, item: pytest.Function, next_node: Any) -> None:
         """Prepare the ordinary run of a test, which keeps the fixtures that `next_node` shares."""
@@ -55,24 +69,27 @@ class ItemRunner:
 
     def request(self, message: object, session: pytest.Session) -> Any:
         """Send a request, follow the explorer's commands, and return the result. Raises UsageError if it is refused."""
-        answer: object | None = message
         self.has_open_request = True
-        while not isinstance(command := self._link.exchange(answer), Done):
-            if isinstance(command, Refused):
-                raise pytest.UsageError(command.reason)
-            if isinstance(command, Release):
-                release(session, self._items.get(command.test or ""), command.scope)
-                answer = Released(sorted(self._shared_fixtures))
-            elif isinstance(command, RunTest):
-                answer = self._run(command)
-            elif isinstance(command, RepeatSetup):
-                self._run_setup()
-                answer = Continue()
-            else:
-                _show(command, session.config)
-                answer = None
+        command = self._link.exchange(message)
+        while not isinstance(command, Done):
+            command = self._link.exchange(self._carry_out(command, session))
         self.has_open_request = False
         return command.result
+
+    def _carry_out(self, command: Any, session: pytest.Session) -> object | None:
+        """Return the answer to a command, or None if it has none."""
+        if isinstance(command, Refused):
+            raise pytest.UsageError(command.reason)
+        if isinstance(command, Release):
+            release(session, self._items.get(command.test or ""), command.scope)
+            return Released(sorted(self._shared_fixtures))
+        if isinstance(command, RunTest):
+            return self._run(command)
+        if isinstance(command, RepeatSetup):
+            self._run_setup()
+            return Continue()
+        _show(command, session.config)
+        return None
 
     def stop(self) -> Any:
         """End the request that an exception has interrupted, and return its result."""
@@ -89,7 +106,9 @@ class ItemRunner:
             checkpoints=command.checkpoints,
             on_checkpoint=lambda step: self._link.exchange(Checkpoint(step)),
         )
-        self.current, self._link.observer, self._phase = run, run.observer, Phase.FIXTURE
+        self.current = run
+        self._link.observer = run.observer
+        self._phase = Phase.FIXTURE
         shorten_backoff(command.has_short_backoff)
         try:
             if command.is_rerun:  # Plugins wrap this hook to set up warning filters and the messages of assertions.
@@ -98,7 +117,8 @@ class ItemRunner:
                 self.first_runs[command.test] = run
                 run.perform(self._next_node)
         finally:
-            self.current, self._link.observer = None, None
+            self.current = None
+            self._link.observer = None
             shorten_backoff(False)
             self.on_run_end()
         return run.ending
@@ -112,18 +132,22 @@ class ItemRunner:
         self.current.perform(item.parent)
 
     def _enter(self, phase: Phase, finished_fixture: int = 0) -> None:
+        """Announce a phase, and wait until the explorer has saved or dumped the data."""
         self._phase = phase
         self._link.exchange(PhaseChange(phase, finished_fixture))
 
     @pytest.hookimpl(hookwrapper=True)
     def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[object]) -> Generator[None, object, None]:
+        """Announce a shared fixture, and one that the body asks for with `getfixturevalue`."""
         outer_phase = self._phase
         is_shared = fixturedef.scope != "function"
-        if self.current is None or not (is_shared or outer_phase is Phase.BODY):
+        changes_phase = is_shared or outer_phase is Phase.BODY
+        if self.current is None or not changes_phase:
             yield
             return
-        number = next(self._fixture_numbers) if is_shared else 0
+        number = 0
         if is_shared:
+            number = next(self._fixture_numbers)
             self._shared_fixtures.add(number)
             fixturedef.addfinalizer(lambda: self._shared_fixtures.discard(number))
         self._enter(Phase.SHARED_FIXTURE if is_shared else Phase.FIXTURE)
@@ -141,12 +165,13 @@ class ItemRunner:
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtest_call(self, item: pytest.Item) -> Generator[None, object, None]:
+        """Announce the body, and observe it."""
         with ExitStack() as stack:
             if self.current is not None:
                 body = self._body(self.current)
                 instance = getattr(item, "instance", None) or getattr(item, "_testcase", None)
                 if isinstance(instance, unittest.TestCase):
-                    # Here the call includes setUp and tearDown, which are fixtures.
+                    # Here the call includes setUp and tearDown, which are fixtures. So `body` decorates the method.
                     name = "_callTestMethod"
                     setattr(instance, name, body(getattr(instance, name)))
                 else:
@@ -157,6 +182,7 @@ class ItemRunner:
 def release(session: pytest.Session, item: pytest.Item | None, scope: str = "session") -> BaseException | None:
     """Tear down the fixtures that `item` does not share, and all up to `scope`. Return the error, if one fails."""
     kept = None if item is None else _enclosing_node(item, scope)
+    # Outside a test, pytest captures no output, and a teardown would print into the terminal.
     capture = session.config.pluginmanager.get_plugin("capturemanager")
     if capture is not None:
         capture.resume_global_capture()
@@ -173,11 +199,13 @@ def release(session: pytest.Session, item: pytest.Item | None, scope: str = "ses
 
 def _enclosing_node(item: pytest.Item, scope: str) -> Any:
     """Return the innermost collector of a test whose fixtures have a wider scope than `scope`, or None."""
+    # Each of these collectors has the scope after the one at the same place in SCOPES.
     classes = (pytest.Class, pytest.Module, pytest.Package, pytest.Session)[SCOPES.index(scope) :]
     return next((node for node in reversed(item.listchain()) if isinstance(node, classes)), None)
 
 
 def _show(progress: Progress, config: pytest.Config) -> None:
+    """Print a line of its own between pytest's dots. A worker of xdist has no terminal."""
     terminal = config.pluginmanager.get_plugin("terminalreporter")
     if terminal is not None and not hasattr(config, "workerinput"):
         terminal.ensure_newline()

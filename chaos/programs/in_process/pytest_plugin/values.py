@@ -1,4 +1,14 @@
-"""Recognise the values with which a call reports a failure. They are known by their type, never by their name."""
+"""Recognise the values with which a call reports a failure. They are known by their type, never by their name.
+
+    Response(status=503)                    ERROR_RESPONSE
+    CompletedProcess(returncode=1)          ERROR_RESPONSE
+    {"error": "Connection reset by peer"}   ERROR, if a client has raised an error with that message
+    False                                   FALSE
+    None, 0, "", []                         EMPTY
+    503                                     OTHER, because a bare number is no status
+
+Types are compared exactly or through their bases, and never with `isinstance`, which would evaluate a lazy object.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +35,13 @@ MESSAGE_CHARACTERS_MIN = 12
 """A shorter message could be part of a text by chance."""
 DEPTH_MAX = 3
 MEMBERS_MAX = 50
+"""These two bound the search for a message within a value, which runs at each return of a traced call."""
 
 
 def describe_value(value: object, errors: Mapping[str, str]) -> tuple[Value, str]:
     """Return the kind of a returned value, and its detail. `errors` has the text of each client's error by message."""
     status = _http_status(value)
-    if type(status) in (int, http.HTTPStatus) and (status == 429 or status in range(500, 600)):
+    if _is_failure_status(status):
         return Value.ERROR_RESPONSE, f"an HTTP response with status {status:d}"
     if exit_code := _exit_code(value):
         return Value.ERROR_RESPONSE, f"exit code {exit_code}"
@@ -45,14 +56,22 @@ def describe_value(value: object, errors: Mapping[str, str]) -> tuple[Value, str
     return Value.EMPTY if is_empty else Value.OTHER, ""
 
 
+def _is_failure_status(status: object) -> bool:
+    """Return whether a status says that the server failed or was overloaded. Any other 4xx is an answer."""
+    if type(status) not in (int, http.HTTPStatus):
+        return False
+    return status == http.HTTPStatus.TOO_MANY_REQUESTS or status in range(500, 600)
+
+
 def _http_status(value: object) -> object:
+    """Return the status of a response, or None if the value is no response."""
     if type(value) is http.HTTPStatus:
         return value
     if type(value) is dict:
         return value.get(LAMBDA_STATUS_FIELD)
     if type(value) is tuple:  # Some test clients return the request too.
         return next(filter(None, map(_http_status, value[:2])), None)
-    for base in type(value).__mro__:  # `isinstance` would evaluate a lazy object.
+    for base in type(value).__mro__:
         for package, attribute in STATUS_ATTRIBUTES.items():
             if f"{base.__module__}.".startswith(f"{package}."):
                 return getattr(value, attribute, None)

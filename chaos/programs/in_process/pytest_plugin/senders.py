@@ -1,0 +1,191 @@
+"""Name the line of code that sent a request, while that request is waiting at the gate.
+
+The gate knows only the port from which a request came. There are two ways from a port to a stack:
+
+1. Most clients write to a Python socket. Its methods are wrapped, and record the stack of each write by its port.
+2. A client that is written in C, or that sends from a thread or task of its own, leaves no useful record. Its caller is
+   waiting for the reply, though. So all threads and asyncio tasks are examined, and if exactly one place is inside a
+   client, that is the sender. Otherwise the origin stays unknown, since a wrong line is worse than none.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+import socket
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing, suppress
+from itertools import takewhile
+from types import FrameType
+from typing import Any, NamedTuple
+
+import pytest
+
+from .messages import Layer, Origin
+from .stacks import TRANSPORTS, Frame, Source, Stacks, is_in_client, own_frames
+
+
+class _Stack(NamedTuple):
+    """The current frames of a thread, or of a task that is suspended in that thread."""
+
+    frames: list[Frame]
+    thread: int
+
+
+class Senders:
+    """Finds the senders during one run of a test."""
+
+    def __init__(self, stacks: Stacks) -> None:
+        self._stacks = stacks
+        self._last_writers: dict[int, Origin | None] = {}  # by local port
+        self._submitters: dict[int, list[Frame]] = {}  # of the function that each thread of a pool is running
+
+    def watch(self, patch: pytest.MonkeyPatch) -> None:
+        """Record who writes to sockets, until `patch` is undone."""
+        for name in ("send", "sendall", "sendmsg"):
+            patch.setattr(socket.socket, name, self._wrap_send(getattr(socket.socket, name)))
+        if uvloop := sys.modules.get("uvloop"):
+            patch.setattr(uvloop.Loop, "run_forever", _run_uvloop)
+        if pools := sys.modules.get("concurrent.futures.thread"):
+            patch.setattr(pools.ThreadPoolExecutor, "submit", self._wrap_submit(pools.ThreadPoolExecutor.submit))
+
+    def _wrap_send(self, send: Callable[..., Any]) -> Callable[..., Any]:
+        def record_and_send(connection: socket.socket, *arguments: Any, **keywords: Any) -> Any:
+            if connection.family in (socket.AF_INET, socket.AF_INET6):
+                with suppress(OSError):  # The socket is closed, which the real method will report.
+                    frames = self._sending_frames(sys._getframe(1))
+                    self._last_writers[connection.getsockname()[1]] = _origin_of(_Stack(frames, threading.get_ident()))
+            return send(connection, *arguments, **keywords)
+
+        return record_and_send
+
+    def _wrap_submit(self, submit: Callable[..., Any]) -> Callable[..., Any]:
+        """A pool's thread that runs only a client's method sends on behalf of the line that has submitted it."""
+
+        def submit_with_caller(pool: object, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+            frames = self._sending_frames(sys._getframe(1))
+
+            def run() -> Any:
+                self._submitters[threading.get_ident()] = frames
+                try:
+                    return function(*arguments, **keywords)
+                finally:
+                    del self._submitters[threading.get_ident()]
+
+            return submit(pool, run)
+
+        return submit_with_caller
+
+    def _sending_frames(self, innermost: FrameType) -> list[Frame]:
+        frames = self._stacks.describe_stack(traceback.walk_stack(innermost))
+        if own_frames(frames):
+            return frames
+        return frames + self._submitters.get(threading.get_ident(), [])
+
+    def origin_of(self, port: int) -> Origin:
+        """Return the origin of the request that has come from `port`. This runs in a thread of its own."""
+        if recorded := self._last_writers.get(port):
+            return recorded
+        origins = list(filter(None, map(_origin_of, _possible_senders(list(self._current_stacks(port))))))
+        is_unambiguous = len({origin.site for origin in origins}) == 1
+        return origins[0] if is_unambiguous else Origin()
+
+    def _current_stacks(self, port: int) -> Iterator[_Stack]:
+        """Yield the stack of each thread and task that runs the user's code.
+
+        Those that are known to use another connection than that of `port` are left out.
+        """
+        for thread, innermost in sys._current_frames().items():
+            stack = list(traceback.walk_stack(innermost))
+            for candidate in [stack, *map(_awaiting_frames, _tasks_of(stack))]:
+                frames = self._stacks.describe_stack(candidate)
+                if own_frames(frames) and _libpq_port(frame for frame, _ in candidate) in (None, port):
+                    yield _Stack(frames, thread)
+
+
+def _possible_senders(stacks: list[_Stack]) -> list[_Stack]:
+    """Return the stacks that may be waiting for a store, by the best evidence that any of them has."""
+    in_client = [stack for stack in stacks if is_in_client(stack.frames)]
+    # A test that waits for its web application is inside a client too.
+    in_store_client = [stack for stack in in_client if not _is_in_transport(stack.frames)]
+    if in_client:
+        return in_store_client or in_client
+    # A client that is all C, such as psycopg2, has no frame. A stack that ends in Python's code is waiting otherwise.
+    if len(stacks) == 1 and stacks[0].frames[0].source is not Source.PYTHON:
+        return stacks
+    return []
+
+
+def _is_in_transport(frames: list[Frame]) -> bool:
+    """Return whether the innermost clients of a stack are all general network packages."""
+    clients = takewhile(lambda frame: frame.source in (Source.CLIENT, Source.PYTHON), frames)
+    return all(frame.site.path in TRANSPORTS for frame in clients if frame.source is Source.CLIENT)
+
+
+def _origin_of(stack: _Stack) -> Origin | None:
+    """Return the origin of a request that this stack has sent, or None if it has none of the user's code."""
+    own = own_frames(stack.frames)
+    if not own:
+        return None
+    layer, callers = _innermost_layer(own)
+    # The user can change a line of the project, so that is a better site than one of a library further in.
+    sender = next((frame for frame in callers if frame.source is Source.PROJECT), callers[0])
+    # The ids of findings rest on this context. It has no line numbers, so that it survives edits of the file.
+    names = [frame.site.function for frame in callers if frame.source is sender.source and not _is_comprehension(frame)]
+    context = " ".join((sender.text, *names))
+    return Origin(layer, sender.site, context, tuple(frame.site for frame in callers), stack.thread)
+
+
+def _innermost_layer(own: list[Frame]) -> tuple[Layer, list[Frame]]:
+    """Return the kind of code that has called the client, and its frames."""
+    application = list(takewhile(lambda frame: frame.source is not Source.TESTS, own))
+    if application:
+        return Layer.APPLICATION, application
+    helpers = [frame for frame in own if not frame.is_test_function and not _is_comprehension(frame)]
+    if helpers:
+        return Layer.HELPER, helpers
+    return Layer.TEST, own
+
+
+def _is_comprehension(frame: Frame) -> bool:
+    return frame.site.function.endswith(("comp>", "<genexpr>"))
+
+
+def _libpq_port(frames: Iterable[FrameType]) -> int | None:
+    """Return the port of the connection for which a stack is waiting in psycopg or aiopg, if it is."""
+    for frame in frames:
+        if str(frame.f_globals.get("__name__")).startswith(("psycopg.connection", "aiopg.connection")):
+            with suppress(Exception):  # This is no method of a connection, or that has been closed.
+                connection = frame.f_locals["self"]
+                descriptor = connection.pgconn.socket if hasattr(connection, "pgconn") else connection._fileno
+                with closing(_socket.socket(fileno=os.dup(descriptor))) as duplicate:
+                    return int(duplicate.getsockname()[1])
+    return None
+
+
+def _run_uvloop(self: Any) -> None:
+    """Give uvloop's `run_forever` a frame, in which `_tasks_of` finds the loop."""
+    super(sys.modules["uvloop"].Loop, self).run_forever()
+
+
+def _tasks_of(stack: list[tuple[FrameType, int]]) -> list[Any]:
+    """Return the tasks of the event loops on a stack. Importing asyncio would import ssl before gevent can patch it."""
+    asyncio = sys.modules.get("asyncio")
+    if asyncio is None:
+        return []
+    running = (asyncio.BaseEventLoop.run_forever.__code__, _run_uvloop.__code__)
+    loops = [frame.f_locals["self"] for frame, _ in stack if frame.f_code in running]
+    return [task for loop in loops for task in asyncio.all_tasks(loop)]
+
+
+def _awaiting_frames(task: Any) -> list[tuple[FrameType, int]]:
+    """Return the chain of coroutines in which a task is suspended, from the inside out."""
+    stack = []
+    awaited = task.get_coro()
+    while frame := getattr(awaited, "cr_frame", None):
+        stack.append((frame, frame.f_lineno))
+        awaited = awaited.cr_await
+    return stack[::-1]

@@ -1,0 +1,113 @@
+"""Report the finished search of one test: its folder of files, and its result for pytest.
+
+build/chaos/pytest-20260101-120000-4711/
+    report.json                 of the whole suite; pytest's process writes this one
+    test_deposit-93c1d2/
+        report.json, report.html
+        finding-1.yaml          for --tenfold-replay
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import shlex
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import dropwhile
+from pathlib import Path
+
+from tenfold.chaos.programs.explore.exploration import Exploration
+from tenfold.chaos.programs.explore.findings import Finding
+from tenfold.chaos.programs.explore.page import Replay
+from tenfold.chaos.programs.explore.reports import Report
+from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.explore.sentences import describe_failure
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Origin
+from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS
+from tenfold.chaos.programs.pytest_explore.options import Options
+from tenfold.chaos.programs.pytest_explore.replay_file import write_replay
+
+NAME_CHARACTERS_MAX = 60
+"""Parameters can make the name of a test longer than that of a file may be."""
+NAME_DIGEST_DIGITS = 6
+"""Tell apart the tests whose shortened names are equal."""
+COPIED_FIELDS = ("reason", "complete", "findings", "accepted", "excused", "notes", "report")
+"""What a `CaseResult` takes unchanged from the test's report.json."""
+
+
+@dataclass(frozen=True)
+class CaseReport:
+    case: Case
+    options: Options
+    exploration: Exploration
+    defect_of: Callable[[Finding], str]
+    origin_of: Callable[[Finding], Origin]
+    """Returns where the request of a finding's last fault was sent from."""
+
+    def write(self) -> CaseResult:
+        """Write the test's folder, and return its result."""
+        exploration, coverage = self.exploration, self.exploration.coverage
+        self._explain_failed_clean_run()
+        directory = self._directory()
+        directory.mkdir(parents=True, exist_ok=True)
+        replays = [
+            self._write_replay(directory / f"finding-{number}.yaml", finding)
+            for number, finding in enumerate(exploration.findings, 1)
+        ]
+        report = Report(self.case.node_id, exploration, directory, replays)
+        report.write_files()
+        document = report.document()
+        for finding, entry in zip(exploration.findings, document["findings"], strict=True):
+            entry |= {"defect": self.defect_of(finding), "also_in": []}
+        return CaseResult(
+            self.case.node_id,
+            self._status(),
+            planned=coverage.planned,
+            tried=coverage.tried,
+            gave_up=coverage.totals[Result.GAVE_UP],
+            judged=coverage.judged,
+            failure=self._failure_text(report) if exploration.findings else "",
+            **{name: document[name] for name in COPIED_FIELDS},
+        )
+
+    def _explain_failed_clean_run(self) -> None:
+        """Replace the search's general reason. This test has passed once, so it is the repetition that breaks it."""
+        run = self.exploration.failed_clean_run
+        if run is None or run.failure is None:
+            return
+        advice = "look for global state, or for a database connection that is created on import"
+        if run.failure.reason == HANGS:
+            advice = f"reruns are slower, so raise --tenfold-timeout, or {advice}"
+        failure = describe_failure(run.failure)
+        self.exploration.unknown_reason = f"when it is run again without a fault, {failure}; {advice}"
+
+    def _status(self) -> CaseStatus:
+        if self.exploration.unknown_reason:
+            return CaseStatus.UNREPEATABLE
+        if self.exploration.cut_short and not self.exploration.coverage.tried:
+            return CaseStatus.NO_TIME
+        return CaseStatus.EXPLORED
+
+    def _directory(self) -> Path:
+        node_id = self.case.node_id
+        name = re.sub(r"[^A-Za-z0-9_]+", "-", node_id.partition("::")[2])[:NAME_CHARACTERS_MAX].strip("-")
+        digest = hashlib.sha256(node_id.encode()).hexdigest()[:NAME_DIGEST_DIGITS]
+        return Path(self.case.directory, f"{name}-{digest}")
+
+    def _write_replay(self, path: Path, finding: Finding) -> Replay:
+        write_replay(path, self.case, finding.plan, standard_ports=self.options.standard_ports)
+        return Replay(path, shlex.join(self.options.replay_command(path)))
+
+    def _failure_text(self, report: Report) -> str:
+        """Return the text with which the test fails: each finding, its stack, and the traceback of its run."""
+        # pytest shows the first line in its list of failures, and the suite's summary says what is incomplete.
+        lines = list(dropwhile(lambda line: not line.startswith("finding"), report.summary().splitlines()))
+        for number, finding in enumerate(self.exploration.findings, 1):
+            if callers := self.origin_of(finding).callers:
+                lines += ["", f"The request of finding {number} was sent from:"]
+                lines += [f"  {site.path}:{site.line} in {site.function}" for site in reversed(callers)]
+            # The runner has appended the exception's message, which the traceback already ends with.
+            traceback = finding.evidence.run.commands[0].output.rpartition("\n")[0]
+            lines += ["", f"The failure of finding {number}:", traceback]
+        return "\n".join(lines)
