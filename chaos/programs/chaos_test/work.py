@@ -57,6 +57,7 @@ class WorkLog:
         self.job_queues.observe(request)
         if request.is_housekeeping or self.job_queues.is_housekeeping(request) or reply.outcome != "ok":
             return
+        reply.is_empty |= self.job_queues.is_empty_poll(request, reply)
         if reply.is_empty and request.may_block:
             execution.is_idle = True
             return

@@ -312,6 +312,7 @@ class Scheduler:
         if pending is None:  # It belongs to a setup, a check or a dead sender.
             return
         request = pending.request
+        reply.is_empty |= self.trace.job_queues.is_empty_poll(request.message, reply)
         request.record_reply(reply)
         if reply.holdings:
             self._note_acquisition(pending)

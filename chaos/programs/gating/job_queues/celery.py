@@ -15,11 +15,12 @@ events are *housekeeping*. `interface.py` says what the explorer does with each 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Self
 
-from tenfold.proto.gen.trace_pb2 import TracedRequest
+from tenfold.client.dump import JSON
+from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 BINDING = "_kombu.binding."
 """Kombu keeps the queues of an exchange in a set with this prefix, and uses it before it sends or takes any task."""
@@ -58,6 +59,9 @@ class Celery:
         has_only_own_keys = bool(message.resources) and all(map(self._is_own_key, message.resources))
         return declares_queue or has_only_own_keys
 
+    def is_empty_poll(self, message: TracedRequest, reply: TracedReply) -> bool:
+        return False
+
     def is_handover(self, message: TracedRequest) -> bool:
         takes_task = message.operation == "BRPOP" and _names_priority_lists(message)
         records_task = message.shape.endswith("ZADD; HSET") and f"{self.prefix}unacked_index" in message.resources
@@ -72,10 +76,10 @@ class Celery:
     def owns(self, key: str) -> bool:
         return key == f"{self.prefix}unacked" or key.startswith(RESULT_KEY) or self._is_own_key(key)
 
-    def parked_jobs(self, keys: Collection[str]) -> set[str]:
+    def parked_jobs(self, data: Mapping[str, JSON]) -> set[str]:
         # A task is restored only if the index has the time at which it was taken.
         tasks = f"{self.prefix}unacked"
-        return {tasks} if tasks in keys and f"{tasks}_index" in keys else set()
+        return {tasks} if tasks in data and f"{tasks}_index" in data else set()
 
     def _is_own_key(self, key: str) -> bool:
         return key.startswith(self.prefix) and OWN_KEY.match(key.removeprefix(self.prefix)) is not None

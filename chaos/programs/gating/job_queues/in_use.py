@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from tenfold.chaos.programs.gating.job_queues.bullmq import BullMq
 from tenfold.chaos.programs.gating.job_queues.celery import Celery
 from tenfold.chaos.programs.gating.job_queues.interface import PROTOCOL, JobQueue
 from tenfold.chaos.programs.gating.job_queues.rq import Rq
 from tenfold.client.dump import Record
-from tenfold.proto.gen.trace_pb2 import TracedRequest
+from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
-LIBRARIES: tuple[type[JobQueue], ...] = (Celery, Rq)
+LIBRARIES: tuple[type[JobQueue], ...] = (Celery, Rq, BullMq)
 
 
 class JobQueues:
@@ -39,6 +40,9 @@ class JobQueues:
     def is_housekeeping(self, message: TracedRequest) -> bool:
         return message.protocol == PROTOCOL and any(queue.is_housekeeping(message) for queue in self)
 
+    def is_empty_poll(self, message: TracedRequest, reply: TracedReply) -> bool:
+        return message.protocol == PROTOCOL and any(queue.is_empty_poll(message, reply) for queue in self)
+
     def is_handover(self, message: TracedRequest) -> bool:
         return message.protocol == PROTOCOL and any(queue.is_handover(message) for queue in self)
 
@@ -48,5 +52,5 @@ class JobQueues:
 
     def parked_jobs(self, data: Iterable[Record]) -> set[str]:
         """Return the keys with jobs that wait for a timeout, which no node can end early."""
-        keys = {record.key for record in data if record.service == PROTOCOL}
-        return {key for queue in self for key in queue.parked_jobs(keys)}
+        values = {record.key: record.value for record in data if record.service == PROTOCOL}
+        return {key for queue in self for key in queue.parked_jobs(values)}

@@ -9,15 +9,18 @@ knowing the library, the explorer would blame the application for them, in four 
 - Some libraries lose a job if a worker fails at the *handover*, between taking the job and recording that it has. No
   application can prevent that.
 
-To add a library, implement `JobQueue` from its source, and list the class in `in_use.LIBRARIES`.
+To add a library, implement `JobQueue` from its source, and list the class in `in_use.LIBRARIES`. Then give it a
+worker in tests/compatibility/job_queues, which fails if the real library sends housekeeping that the class does not
+know.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping
 from typing import ClassVar, Protocol, Self
 
-from tenfold.proto.gen.trace_pb2 import TracedRequest
+from tenfold.client.dump import JSON
+from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 PROTOCOL = "redis"
 """The only protocol and service in which these libraries are recognised."""
@@ -27,8 +30,10 @@ class JobQueue(Protocol):
     """A library as one program has configured it. Keys are those of Redis, as the trace prints them."""
 
     name: ClassVar[str]
-    handover_note: ClassVar[str]
-    """Explains the requests for which `is_handover` is true."""
+
+    @property
+    def handover_note(self) -> str:
+        """Explains the requests for which `is_handover` is true. It is empty if there are none."""
 
     @classmethod
     def from_request(cls, message: TracedRequest) -> Self | None:
@@ -36,6 +41,9 @@ class JobQueue(Protocol):
 
     def is_housekeeping(self, message: TracedRequest) -> bool:
         """Return whether the library sends this request to manage itself, so that it is neither work nor progress."""
+
+    def is_empty_poll(self, message: TracedRequest, reply: TracedReply) -> bool:
+        """Return whether a script has looked for a job in vain. The node knows that only of Redis's own commands."""
 
     def is_handover(self, message: TracedRequest) -> bool:
         """Return whether a fault at this request loses a job whatever the application does."""
@@ -46,5 +54,8 @@ class JobQueue(Protocol):
     def owns(self, key: str) -> bool:
         """Return whether a key contains the library's own state."""
 
-    def parked_jobs(self, keys: Collection[str]) -> set[str]:
-        """Return those of the existing keys whose jobs wait for a time that the library's own clock decides."""
+    def parked_jobs(self, data: Mapping[str, JSON]) -> set[str]:
+        """Return the keys with jobs that will run after a time that the library's own clock decides.
+
+        `data` has the value of each key that exists.
+        """
