@@ -23,9 +23,9 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
 
-from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.accepted import finding_id
-from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.explore.causes.definition import Cause
+from tenfold.chaos.programs.explore.causes.steps import Step
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis, diagnose
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -40,24 +40,11 @@ from tenfold.chaos.programs.explore.sentences import (
     describe_sender,
 )
 from tenfold.chaos.programs.explore.trigger import describe_trigger
-from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, Plan
+from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.trace import Trace
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
-from tenfold.cluster.faults.kinds import Kind
 
 DIFFERENCES_IN_SUMMARY = 2
-UNKNOWN_RACE_REMEDY = (
-    "The result depends on the order of two clients. Make the steps of each one atomic or conditional."
-)
-UNKNOWN_CRASH_REMEDY = "Record the work before it starts, acknowledge it last, and make it safe to repeat."
-UNKNOWN_OUTCOME_REMEDY = (
-    "A failed call may have taken effect. Read the data back, or repeat it with an idempotency key."
-)
-UNKNOWN_REPEAT_REMEDY = (
-    "The request was repeated or continued. Check how the replies are combined, and whether a check depends on the "
-    "number of requests or on the order of the results."
-)
-INCOMPLETE_REPLIES = (Kind.PARTIAL, Kind.SHORT_PAGE, Kind.CUT_REPLY)
 DEFAULT_SEVERITY = (2, 0)
 """The place of wrong data among the harms of `races/verdict.py`."""
 
@@ -138,9 +125,8 @@ class Finding:
 
     @cached_property
     def damage(self) -> Sequence[Difference]:
-        """The differences, beginning with those in the data that the faulty request wrote."""
-        culprit = self.diagnosis.culprit
-        return sorted(self.evidence.damage, key=lambda difference: not vocabulary.touches(culprit, difference.record))
+        """The differences, beginning with those of the record that the story is about."""
+        return sorted(self.evidence.damage, key=lambda difference: difference not in self.diagnosis.differences)
 
     @property
     def harm(self) -> str:
@@ -156,8 +142,7 @@ class Finding:
         """A sentence that names the bug, its process or line, and the harm."""
         culprit = self.diagnosis.culprit
         place = f"at {culprit.call_site}" if culprit.call_site else f"in {describe_actor(self.process)}"
-        name = "unknown cause" if self.cause is Cause.UNKNOWN else self.cause.title
-        return as_sentence(f"{name} {place}: {self.harm}")
+        return as_sentence(f"{self.cause.title} {place}: {self.harm}")
 
     @property
     def trigger(self) -> str:
@@ -170,12 +155,27 @@ class Finding:
 
     @property
     def story(self) -> list[str]:
-        """The steps that lead to the harm, as sentences. There are none if the cause is unknown."""
+        """The steps that lead to the harm, as sentences. If the cause is unknown, they are the plain facts."""
+        return self._narrate(self.diagnosis.steps)
+
+    @property
+    def clean_story(self) -> list[str]:
+        """If the cause is unknown, the writes of the wrong record in a clean run, as sentences."""
+        return self._narrate(self.diagnosis.usual_steps)
+
+    @property
+    def store_errors(self) -> list[str]:
+        """The errors that a store returned by itself, such as a deadlock, unless the story has them."""
+        return self._narrate(self.diagnosis.store_errors)
+
+    def _narrate(self, steps: Sequence[Step]) -> list[str]:
         trace = self.evidence.run.trace
+        if not steps:
+            return []
         held = trace.hits[self.plan[-1]]
         overtaking = trace.requests_overtaking(held)
         sentences = []
-        for step in self.diagnosis.steps:
+        for step in steps:
             sender = describe_sender(step.request, overtaken=held if step.request in overtaking else None)
             sentences.append(as_sentence(f"{sender} {step.clause}"))
         return sentences
@@ -195,21 +195,7 @@ class Finding:
 
     @property
     def remedy(self) -> str:
-        if self.cause is not Cause.UNKNOWN:
-            return self.diagnosis.remedy or self.cause.remedy
-        fault = self.plan[-1]
-        request = self.evidence.run.trace.hits[fault]
-        if fault.action.kind in HOLDS:
-            return UNKNOWN_RACE_REMEDY
-        if fault.action.kind in CRASHES:
-            return UNKNOWN_CRASH_REMEDY
-        if fault.action.hides_success and request.message.is_write:
-            return UNKNOWN_OUTCOME_REMEDY
-        is_repeated = evidence.was_followed_up(fault, self.evidence.run.trace, self.clean)
-        if fault.action.kind in INCOMPLETE_REPLIES and is_repeated and not request.message.is_write:
-            return UNKNOWN_REPEAT_REMEDY
-        is_single_answer = fault.action in request.offered and not fault.fails_retries
-        return request.rule_for(fault.action).remedy if is_single_answer else Cause.IGNORED_ERROR.remedy
+        return self.diagnosis.remedy or self.cause.remedy
 
     def has_same_cause(self, other: Assessment) -> bool:
         """Return whether another failed run shows the same defect."""

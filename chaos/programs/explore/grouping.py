@@ -1,8 +1,8 @@
 """Decide whether a failed run shows the defect of an existing finding, so that one defect is reported once.
 
-The causes decide if they are known: the same cause at the same write is the same defect. Otherwise the *symptoms* do,
-which are the places whose data differs, or else the message of the failure. The *mechanism* of a run is what its last
-fault did to the program. It keeps apart two defects that happen to damage the same data.
+The causes decide if they are known: the same cause in the same code is the same defect, whatever its key. Otherwise the
+*symptoms* do, which are the places whose data differs, or else the message of the failure. The *mechanism* of a run is
+what its last fault did to the program. It keeps apart two defects that happen to damage the same data.
 
 For example, a worker pops a job and then stores its result. A lost reply of the pop and a crash before the write both
 leave the result missing, so they are one finding. Two increments of one counter that are each applied twice have the
@@ -15,13 +15,14 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import evidence
-from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.explore.causes.addressing import family_of
+from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis, diagnose
 from tenfold.chaos.programs.explore.judge import Assessment
 from tenfold.chaos.programs.explore.sentences import describe_failure
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault, Shape
-from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.chaos.programs.gating.trace import Request, Trace
 
 
 class Mechanism(Enum):
@@ -33,9 +34,9 @@ class Mechanism(Enum):
 
 
 class _Signature(NamedTuple):
-    """What is compared of a failed run. The shape and the kind are those of its last fault."""
+    """What is compared of a failed run. The hit request and the kind are those of its last fault."""
 
-    shape: Shape
+    hit: Request
     fault_kind: str
     mechanism: Mechanism
     symptoms: frozenset[str]
@@ -48,7 +49,7 @@ def is_same_defect(first: Assessment, second: Assessment, clean: evidence.CleanT
     if _is_same_known_bug(diagnose(first, clean), diagnose(second, clean)):
         return True
     ours, theirs = _signature_of(first), _signature_of(second)
-    if ours.shape == theirs.shape:
+    if _is_same_code(ours.hit, theirs.hit):
         return _has_same_mechanism(ours, theirs) or bool(ours.symptoms & theirs.symptoms)
     if ours.mechanism is theirs.mechanism is Mechanism.APPLIED_TWICE:
         return False  # Two different writes are not idempotent.
@@ -58,9 +59,26 @@ def is_same_defect(first: Assessment, second: Assessment, clean: evidence.CleanT
 
 
 def _is_same_known_bug(ours: Diagnosis, theirs: Diagnosis) -> bool:
-    if ours.cause is not theirs.cause or ours.cause is Cause.UNKNOWN:
+    if ours.cause is not theirs.cause or ours.cause is UNKNOWN:
         return False
-    return ours.culprit.point.shape == theirs.culprit.point.shape
+    return _is_same_code(ours.culprit, theirs.culprit)
+
+
+def _is_same_code(ours: Request, theirs: Request) -> bool:
+    """Return whether one line of the program sent both requests, perhaps for different keys."""
+    our_shape, their_shape = ours.point.shape, theirs.point.shape
+    if our_shape == their_shape:
+        return True
+    if our_shape._replace(resource="") != their_shape._replace(resource=""):
+        return False
+    if ours.call_site is not None and theirs.call_site is not None:
+        return ours.call_site == theirs.call_site
+    # A shape masks the numbers in a key but not its words, so "visits:ann" and "visits:bob" have two shapes.
+    return _families_of(our_shape) == _families_of(their_shape)
+
+
+def _families_of(shape: Shape) -> set[str]:
+    return set(map(family_of, shape.resource.split()))
 
 
 def _has_same_mechanism(ours: _Signature, theirs: _Signature) -> bool:
@@ -73,7 +91,7 @@ def _signature_of(assessment: Assessment) -> _Signature:
     trace = assessment.run.trace
     fault = list(trace.hits)[-1]
     return _Signature(
-        fault.point.shape, fault.action.kind, _mechanism_of(fault, trace), _symptoms_of(assessment, fault)
+        trace.hits[fault], fault.action.kind, _mechanism_of(fault, trace), _symptoms_of(assessment, fault)
     )
 
 

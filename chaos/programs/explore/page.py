@@ -42,7 +42,7 @@ DIFFERENCES_MAX = 10
 OUTPUT_CHARACTERS_MAX = 4000
 TEXT_CHARACTERS_MAX = 600
 NEUTRAL_TONE = "0"
-"""The first colour of the palette for charts, which means neither good nor bad."""
+"""A numbered tone is a colour for charts, which means neither good nor bad."""
 
 
 class Replay(NamedTuple):
@@ -115,7 +115,9 @@ def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
         title,
         "",
         element("p.summary", finding.headline),
-        element("ol", (element("li", step) for step in finding.story)) if finding.story else None,
+        _numbered(finding.story),
+        [element("p", "In a clean run:"), _numbered(finding.clean_story)] if finding.clean_story else None,
+        [element("p", element("strong", "Error: "), error) for error in finding.store_errors],
         element("p", element("strong", "Fault: "), as_sentence(finding.trigger)),
         [element("p", remark) for remark in finding.reservations],
         element("p", element("strong", "Remedy: "), finding.remedy),
@@ -128,6 +130,10 @@ def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
         element("p.muted", recurrence),
         element("pre", replay.command),
     )
+
+
+def _numbered(sentences: Sequence[str]) -> Html:
+    return element("ol", (element("li", sentence) for sentence in sentences))
 
 
 def _outputs(run: Run) -> list[Html]:

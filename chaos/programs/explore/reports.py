@@ -195,6 +195,8 @@ class Report:
 
 def _finding_lines(finding: Finding, replay: Replay) -> list[str]:
     lines = [f"  {number}. {step}" for number, step in enumerate(finding.story, 1)]
+    lines += [f"  clean:  {step}" for step in finding.clean_story]
+    lines += [f"  error:  {error}" for error in finding.store_errors]
     lines.append(f"  fault:  {as_sentence(finding.trigger)}")
     lines += [f"  {run.title + ':':<11} {run.outcome}" for run in finding.comparison]
     lines += [f"  {remark}" for remark in finding.reservations]
@@ -211,6 +213,8 @@ def _finding_document(finding: Finding, replay: Replay) -> JsonObject:
         "routes": finding.routes,
         "outcomes": {run.title: run.outcome for run in finding.comparison},
         "steps": list(finding.story),
+        "clean_steps": list(finding.clean_story),
+        "store_errors": list(finding.store_errors),
         "intermittent": finding.is_intermittent,
         "runs": finding.runs,
         "failed_runs": finding.failures,

@@ -65,8 +65,10 @@ def describe_sender(request: Request, *, overtaken: Request | None = None) -> st
 def describe_request(request: Request) -> str:
     """Return a request in brief, such as "UPDATE orders"."""
     names = request.message.resources[: RESOURCES_SHOWN + 1]
-    # A bucket is also listed beside its object.
+    # A bucket is also listed beside its object, and a keyspace and a bare name beside Cassandra's table.
     exact = [name for name in names if not any(other.startswith(f"{name}/") for other in names)]
+    if request.message.protocol == "cassandra":
+        exact = exact[:1]
     return shorten(" ".join([request.message.operation, *exact[:RESOURCES_SHOWN]]), SUMMARY_CHARACTERS_MAX)
 
 

@@ -8,7 +8,9 @@ The trigger tells a reader how to provoke the defect, while the cause tells what
 from __future__ import annotations
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.explore.causes.definition import Cause
+from tenfold.chaos.programs.explore.causes.locks import lock_outlived
+from tenfold.chaos.programs.explore.causes.unfinished import retry_refused
 from tenfold.chaos.programs.explore.comparison import Change
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.judge import Assessment
@@ -52,7 +54,7 @@ def _describe_hold(fault: PlannedFault, trace: Trace, cause: Cause) -> str:
         sender = "another connection" if rival.actor == held.actor else describe_actor(rival.actor)
         clause = f"{describe_call(held)} is overtaken by the {rival.message.operation} of {sender}"
     # A stall ends the sender's leases on purpose. A short lease can also run out by itself during a race.
-    if fault.action.kind == GateFault.STALL or cause is Cause.LOCK_OUTLIVED:
+    if fault.action.kind == GateFault.STALL or cause is lock_outlived:
         return f"{clause}, after its sender's lease has expired"
     return clause
 
@@ -75,6 +77,6 @@ def _describe_failed_call(fault: PlannedFault, assessment: Assessment, cause: Ca
     has_only_given_up = run.failure is run.gave_up
     if evidence.has_died(request.actor, run.trace) and not has_only_given_up:
         return f"{call} ends its process halfway when {condition}"
-    if cause is Cause.RETRY_REFUSED:
+    if cause is retry_refused:
         return f"the retry of {call} runs into its own first attempt when {condition}"
     return f"{call} is mishandled when {condition}"

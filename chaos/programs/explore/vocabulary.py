@@ -18,7 +18,7 @@ from tenfold.client.cache.settings import CACHE_DATABASE
 from tenfold.client.dump import Record
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES
 
-COMMITS = ("COMMIT", "commitTransaction", "EndTxn")
+COMMITS = ("COMMIT", "commit", "commitTransaction", "EndTxn")
 ACKNOWLEDGEMENTS = ("DeleteMessage", "DeleteMessageBatch", "OffsetCommit", "XACK")
 FETCHES = ("Fetch", "GetRecords", "ReceiveMessage", "XREAD", "XREADGROUP")
 """These deliver messages that stay until they are acknowledged, or for ever."""

@@ -5,7 +5,7 @@ a request. Requests have the same *shape* if they differ only in their values. A
 A fault *hits* the first attempt of one call.
 
     writes.py           which writes took effect for good
-    clean_traces.py     what the program usually does, and which writes a run has more or less often than that
+    clean_traces.py     what the program usually does, and which writes a run has more often than that
     faults.py           what became of the call that a fault hit
     compensation.py     whether an error handler ran, and what it undid
     interleavings.py    whether a client wrote on the strength of a read that another had outdated
@@ -15,7 +15,7 @@ These functions state facts, and judge nothing.
 """
 
 from tenfold.chaos.programs.explore.evidence.caches import find_cache_fill
-from tenfold.chaos.programs.explore.evidence.clean_traces import CleanTraces, excess_writes, missing_writes
+from tenfold.chaos.programs.explore.evidence.clean_traces import CleanTraces, excess_writes
 from tenfold.chaos.programs.explore.evidence.compensation import Compensation, find_compensation
 from tenfold.chaos.programs.explore.evidence.faults import (
     count_dropped_jobs,
@@ -43,6 +43,5 @@ __all__ = [
     "has_failed_for_caller",
     "is_applied_twice",
     "lasting_writes",
-    "missing_writes",
     "was_followed_up",
 ]

@@ -15,7 +15,7 @@ from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.evidence.writes import count_by_shape, lasting_writes, words_of
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Shape
-from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request, Trace
+from tenfold.chaos.programs.gating.trace import Request, Trace
 
 ABSENT_VALUES = frozenset(("NULL", "null", "None", "nil"))
 """A write that has one of these where a clean run has a value is the usual write, and no error handler's."""
@@ -132,15 +132,3 @@ def excess_writes(trace: Trace, clean: CleanTraces) -> list[Request]:
         if counts[shape] > max(usual[shape] for usual in clean.write_counts):
             excess.append(write)
     return excess
-
-
-def missing_writes(trace: Trace, clean: CleanTraces) -> list[Request]:
-    """Return a clean run's first write of each shape that took effect less often than in every clean run."""
-    if len(trace.events) >= EVENTS_MAX:
-        return []  # The trace has gaps, so a write that it lacks may well have happened.
-    counts = count_by_shape(lasting_writes(trace.requests))
-    missing = []
-    for shape in clean.write_counts[-1]:
-        if shape in clean.calls and counts[shape] < min(usual[shape] for usual in clean.write_counts):
-            missing.append(clean.calls[shape][0])
-    return missing

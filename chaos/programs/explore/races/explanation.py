@@ -19,8 +19,12 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.explore.causes import Cause
-from tenfold.chaos.programs.explore.diagnosis import Diagnosis, Step
+from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
+from tenfold.chaos.programs.explore.causes.conflicts import deadlock
+from tenfold.chaos.programs.explore.causes.races import check_then_act, lost_update, stale_cache_fill
+from tenfold.chaos.programs.explore.causes.repeats import non_idempotent_retry
+from tenfold.chaos.programs.explore.causes.steps import Step
+from tenfold.chaos.programs.explore.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.races import remedies
 from tenfold.chaos.programs.explore.races.serial import is_cache_entry
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
@@ -115,7 +119,7 @@ def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diag
         if lane_of(repeat) is Lane.B and lane_of(original := next(originals)) is Lane.A:
             steps = [_step(original), _step(repeat, ", so it takes effect twice")]
             assert repeat.http is not None
-            return Diagnosis(Cause.NON_IDEMPOTENT_RETRY, repeat, steps, remedy=remedies.for_resend(repeat.http))
+            return Diagnosis(non_idempotent_retry, repeat, steps, remedy=remedies.for_resend(repeat.http))
     return _list_facts(race, first_write)
 
 
@@ -164,16 +168,16 @@ def _explain_decision(race: Race, decision: StaleDecision) -> Diagnosis | None:
     read, rival, write = decision
     is_same_data = _writes_what_is_read(write, read)
     if race.fills_wrong_cache_entry(write) and not is_same_data:
-        cause, remark = Cause.STALE_CACHE_FILL, ", which stores what it read before"
+        cause, remark = stale_cache_fill, ", which stores what it read before"
     elif write.status is Status.ERROR or not race.is_serially_applied(write):
-        cause = Cause.CHECK_THEN_ACT
+        cause = check_then_act
         remark = "" if write.status is Status.ERROR else f", which has no effect or is not sent after {lane_of(rival)}"
         if write.has_changed_data and race.serial_counterpart(write) is None:
             remark = f", which it does not send if it runs after {lane_of(rival)}"
     elif is_same_data and vocabulary.is_insertion(write):
-        cause, remark = Cause.CHECK_THEN_ACT, ", without knowing of that"
+        cause, remark = check_then_act, ", without knowing of that"
     elif is_same_data:
-        cause, remark = Cause.LOST_UPDATE, ", without knowing of that"
+        cause, remark = lost_update, ", without knowing of that"
     else:
         return None
     is_uncommitted = race.requests.index(rival) < race.requests.index(read)
@@ -192,7 +196,7 @@ def _explain_deadlock(race: Race, victim: Request) -> Diagnosis:
     held = [[lock for lock in earlier if lane_of(lock) is lane][-1:] for lane in Lane]
     waiting = [lock for lock in locks[len(earlier) :] if lane_of(lock) is not lane_of(victim)][:1]
     shown = sorted({*held[0], *held[1], victim, *waiting}, key=race.requests.index)
-    return Diagnosis(Cause.DEADLOCK, victim, list(map(_step, shown)))
+    return Diagnosis(deadlock, victim, list(map(_step, shown)))
 
 
 def _list_facts(race: Race, culprit: Request) -> Diagnosis:
@@ -203,7 +207,7 @@ def _list_facts(race: Race, culprit: Request) -> Diagnosis:
 
     facts: Sequence[Request] = list(filter(is_notable, race.requests))[:FACTS_MAX]
     remedy = remedies.HALF_DONE if race.verdict.harm is Harm.HALF_DONE else remedies.UNKNOWN
-    return Diagnosis(Cause.UNKNOWN, culprit, list(map(_step, facts)), remedy=remedy)
+    return Diagnosis(UNKNOWN, culprit, list(map(_step, facts)), remedy=remedy)
 
 
 def _step(request: Request, remark: str = "") -> Step:

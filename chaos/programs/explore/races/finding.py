@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from tenfold.chaos.programs.explore.accepted import fault_family, request_id
-from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
@@ -98,7 +98,7 @@ class RaceFinding(Finding):
     @property
     def cause_key(self) -> Hashable:
         """Equal for one cause in other routes and tests. Without a cause, only the same routes share an entry."""
-        if self.cause is Cause.UNKNOWN:
+        if self.cause is UNKNOWN:
             return self.pairing.routes, tuple(sorted({entry.place for entry in self.damage[:1]}))
         return _code_of(self.diagnosis.culprit)
 
@@ -124,12 +124,12 @@ class RaceFinding(Finding):
 
     @property
     def headline(self) -> str:
-        name = "race" if self.cause is Cause.UNKNOWN else self.cause.title
+        name = "race" if self.cause is UNKNOWN else self.cause.title
         routes = " and ".join(self.pairing.routes)
         if others := len(self.routes) - len(self.pairing.routes):
             routes += f" (and {others:,} more)"
         site = self.diagnosis.culprit.call_site
-        place = f" at {site}" if site and self.cause is not Cause.UNKNOWN else ""
+        place = f" at {site}" if site and self.cause is not UNKNOWN else ""
         return as_sentence(f"{name} in {routes}{place}: {self.harm}")
 
     @property
@@ -207,10 +207,6 @@ class RaceFinding(Finding):
     def reservations(self) -> list[str]:
         others = sorted(self.other_routes.difference(self.pairing.routes))
         return [f"The same cause shows in {', '.join(others)}."] if others else []
-
-    @property
-    def remedy(self) -> str:
-        return self.diagnosis.remedy or self.cause.remedy
 
 
 def _code_of(request: Request) -> Hashable:

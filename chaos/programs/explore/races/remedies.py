@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from types import MappingProxyType
 
 from tenfold.chaos.programs.explore import vocabulary
-from tenfold.chaos.programs.explore.causes import Cause
+from tenfold.chaos.programs.explore.causes.definition import Cause
+from tenfold.chaos.programs.explore.causes.races import lost_update, stale_cache_fill
 from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.trace import Request, Status
 
@@ -30,7 +31,7 @@ ATOMIC_FORMS = MappingProxyType(
 
 def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Request, between: Sequence[Request]) -> str:
     """`between` has the requests that the reader sent after `read` and before `write`."""
-    if cause is Cause.STALE_CACHE_FILL:
+    if cause is stale_cache_fill:
         return cause.remedy
     if write.status is Status.ERROR:
         return (
@@ -61,7 +62,7 @@ def _for_postgres(cause: Cause, read: Request, rival: Request) -> str:
             "transaction, with FOR UPDATE."
         )
     lock = f"read the row of {table} with SELECT ... FOR UPDATE, in the transaction that writes"
-    if cause is Cause.LOST_UPDATE:
+    if cause is lost_update:
         return f"Write only the columns that change, and compute them in the UPDATE, as in n = n + 1. Or {lock}."
     statement = rival.message.operation
     return f"Put the condition into the WHERE clause of the {statement}, and stop if it affects no row. Or {lock}."

@@ -135,7 +135,7 @@ def test_a_failure_that_fits_no_pattern_says_so():
         client.world.data.keys["a"] += len(client.world.run.plan)
 
     (finding,) = explore(command, "error").findings
-    assert (finding.cause.key, finding.story) == ("unknown", [])
+    assert (finding.cause.key, finding.story[-1]) == ("unknown", "The command sends SET a 1 (OK).")
     assert finding.headline.startswith("Unknown cause in the command")
 
 

@@ -14,7 +14,7 @@ from tests.chaos.programs.explore import transcripts
 
 # The id that release 0.4.0 gave each first finding, its cause, and whether the comparison finds it without the check.
 EXPECTED = {
-    "broken_download": ("58ff0ea1d0", "ignored-partial-result", True),
+    "broken_download": ("58ff0ea1d0", "restarted-read", True),
     "conflict_means_exists": ("894513e8d7", "ignored-error", True),
     "crash_gap": ("95980ab5fb", "early-acknowledgement", True),
     "early_alias_switch": ("087cc7e765", "dual-write", True),
@@ -29,7 +29,7 @@ EXPECTED = {
     "no_timeout": ("e6302904bf", "unknown", False),
     "on_call_skew": ("8a2ebf8804", "check-then-act", True),
     "outlived_lock": ("f7e447a14d", "lock-outlived", True),
-    "restarted_cursor": ("e0f1238c07", "unknown", True),
+    "restarted_cursor": ("e0f1238c07", "restarted-read", True),
     "secondary_read": ("1ba8bd7068", "stale-read", True),
     "server_timeuuid": ("83c5ecbab8", "non-idempotent-retry", True),
     "spent_iterator": ("1cfd0d1b8a", "unknown", True),

@@ -1,0 +1,83 @@
+"""Decide whether two requests address the same data, and whether a request addresses a record of the final dump.
+
+`Request.conflicts_with` and `vocabulary.touches` answer this generously, since the search must not miss a race. A
+diagnosis must not connect unrelated requests, so this module also compares keys, and the equalities of SQL:
+
+    UPDATE accounts SET cents = 5 WHERE id = 'ann'   and   SELECT * FROM accounts WHERE id = 'bob'   do not overlap.
+
+What a request does not state is still taken to overlap. `SELECT * FROM accounts` overlaps both.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import lru_cache
+
+from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
+from tenfold.chaos.programs.gating.trace import Request
+from tenfold.client.dump import Record
+
+WHERE = re.compile(r"(?i) WHERE ")
+ALTERNATIVE = re.compile(r"(?i) OR | NOT | JOIN |; \w")
+"""With any of these, an equality does not restrict every row of the request."""
+EQUALITY = re.compile(r"""(\w+)"? ?= ?(?:'([^'<]*)'|(\d+)\b)""")
+"""A column and its text or number. The trace prints a binary value as '<16 bytes>', which identifies nothing."""
+KEY_SEPARATOR = re.compile(r"[:/]")
+KEY_WORD = re.compile(r"[\w*]+")
+STATEMENTS_CACHED = 4096
+
+Mask = Callable[[str], str]
+
+
+def overlaps(first: Request, second: Request) -> bool:
+    """Return whether two requests may address the same record, and at least one of them writes."""
+    if not first.conflicts_with(second):
+        return False
+    ours, theirs = first.message, second.message
+    if ours.protocol == "cassandra" and ours.resources[:1] != theirs.resources[:1]:
+        return False  # The table comes first. Its keyspace is listed too, and is shared with other tables.
+    our_row, their_row = _row_filter(ours.summary), _row_filter(theirs.summary)
+    return all(our_row[column] == their_row[column] for column in our_row.keys() & their_row.keys())
+
+
+@lru_cache(maxsize=STATEMENTS_CACHED)
+def _row_filter(statement: str) -> dict[str, str]:
+    """Return the value that a statement's WHERE demands of each column, apart from the columns that it changes."""
+    head, *clauses = WHERE.split(statement)
+    if len(clauses) != 1 or ALTERNATIVE.search(statement):
+        return {}
+    equalities = {column: text or number for column, text, number in EQUALITY.findall(clauses[0])}
+    return {column: value for column, value in equalities.items() if not re.search(rf'\b{column}"? ?=', head)}
+
+
+def addresses(request: Request, record: Record, mask: Mask) -> bool:
+    """Return whether a request may address a record, after `mask` has changed the names in both."""
+    if not vocabulary.touches(request, record, mask):
+        return False
+    if not record.key or record.service in vocabulary.MESSAGE_SERVICES:
+        return True
+    if keys := request.message.keys:
+        # A trace and a dump spell a key differently: "orders/id=7 line=2" and "7, 2".
+        words = set(KEY_WORD.findall(mask(record.key)))
+        return any(words <= set(KEY_WORD.findall(mask(key))) for key in keys)
+    row = record.value if isinstance(record.value, dict) else {}
+    key_columns = [column for column, value in row.items() if str(value) == record.key]
+    wanted = _row_filter(request.message.summary)
+    named = [wanted[column] for column in key_columns if column in wanted]
+    return not named or mask(record.key) in map(mask, named)
+
+
+def mask_random_ids(name: str) -> str:
+    return LONG_ID.sub("*", name)
+
+
+def family_of(name: str) -> str:
+    """Return what the keys have in common that one line of code builds: "visits:*" for "visits:ann"."""
+    prefix, *rest = KEY_SEPARATOR.split(mask_ids(name))
+    return ":".join([prefix, *("*" for _ in rest)])
+
+
+MASKS: tuple[Mask, ...] = (mask_random_ids, mask_ids, family_of)
+"""From exact to loose. A looser one is needed for a key that is generated anew in each run."""

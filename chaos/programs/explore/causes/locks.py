@@ -1,0 +1,111 @@
+"""Causes in which two clients both believed that they held one lock.
+
+A *claim* is the request that acquired a lock. The client that acquires it next is the *successor*.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from tenfold.chaos.programs.explore.causes import operations
+from tenfold.chaos.programs.explore.causes.addressing import overlaps
+from tenfold.chaos.programs.explore.causes.definition import Explanation, cause_rule
+from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
+from tenfold.chaos.programs.explore.causes.steps import Step, sends
+from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
+from tenfold.chaos.programs.explore.sentences import describe_request
+from tenfold.chaos.programs.gating.trace import IncidentKind, Request
+
+INEFFECTIVE_FENCE_REMEDY = (
+    "The late write has a condition, but the store accepted it. Make the condition compare a token that each new "
+    "holder of the lock increases."
+)
+WRITES_MAX = 20
+"""How many writes from the fault onwards are examined. A lock is lost at the fault, and not long after it."""
+
+
+@cause_rule(
+    "foreign-unlock",
+    title="release of another client's lock",
+    evidence="A client deleted a lock that another one held, and that holder's work was then no longer alone.",
+    remedy="Store a unique token in the lock, and delete it only if it still has your token, in one script. A client "
+    "that has not acquired the lock must not release it.",
+)
+def foreign_unlock(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    for claim, write in _writes_under_lock(record):
+        meanwhile = run.timeline.between(claim, run.timeline.commit_of(write))
+        deletions = (other for other in meanwhile if operations.is_deletion(other) and other.has_changed_data)
+        release = next((other for other in deletions if overlaps(other, claim) and run.is_rival(other, claim)), None)
+        if release is None:
+            continue
+        later = run.timeline.between(release, run.timeline.commit_of(write))
+        successor = next((other for other in later if _is_claim(run, other) and overlaps(other, claim)), None)
+        if successor is not None:
+            steps = [
+                sends(claim, ", which acquires the lock"),
+                sends(release, ", which releases that lock although it does not hold it"),
+                sends(successor, ", which acquires it too"),
+                sends(write, " as if it still had the lock"),
+            ]
+            return Explanation(release, steps)
+    return None
+
+
+@cause_rule(
+    "lock-outlived",
+    evidence="A holder's lock expired, another client went on, and the holder then wrote all the same.",
+    remedy="A lock or a lease can expire while its holder is paused. Let the store refuse the late write, by a fencing "
+    "token or a condition.",
+)
+def lock_outlived(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    for claim, write in _writes_under_lock(record):
+        if not claim.holdings:
+            continue
+        meanwhile = run.timeline.between(claim, run.timeline.commit_of(write))
+        others = [other for other in meanwhile if run.is_rival(other, claim)]
+        # A short lease also runs out without a stall. Then only its successor shows that.
+        successor = next((other for other in others if set(other.holdings) & set(claim.holdings)), None)
+        if successor is None and not _was_expired(run, claim):
+            continue
+        rival = next((other for other in others if run.timeline.has_lasted(other) and record.depends_on(other)), None)
+        if rival is None and successor is None:
+            continue
+        steps = [Step(claim, f"acquires {claim.holdings[0]}, and pauses until it has expired")]
+        if successor is not None:
+            steps.append(Step(successor, "acquires it"))
+        if rival is not None:
+            steps.append(sends(rival))
+        steps.append(Step(write, f"sends {describe_request(write)} as if it still had the lock"))
+        return Explanation(write, steps, remedy=INEFFECTIVE_FENCE_REMEDY if operations.has_condition(write) else None)
+    return None
+
+
+def _writes_under_lock(record: WrongRecord) -> Iterator[tuple[Request, Request]]:
+    """Yield each write that the record depends on and whose sender had not released a lock, with that lock's claim."""
+    run = record.run
+    start = run.timeline.position(run.overtaking[0] if run.overtaking else run.hit)
+    late_writes = [write for write in run.timeline.writes if run.timeline.visible_at(write) >= start]
+    for write in list(filter(record.depends_on, late_writes))[:WRITES_MAX]:
+        earlier = run.earlier_requests(write)
+        for position, claim in enumerate(earlier):
+            # Any later write to the lock's key has released, renewed or acquired it again.
+            if _is_claim(run, claim) and not any(
+                later.message.is_write and overlaps(later, claim) for later in earlier[:position]
+            ):
+                yield claim, write
+
+
+def _is_claim(run: FailedRun, request: Request) -> bool:
+    """Return whether a request acquired a lock. A Kafka group's membership or a job's lease is no lock."""
+    is_acquisition = bool(request.holdings) or operations.is_claim(request)
+    return is_acquisition and request.has_changed_data and not run.is_receipt(request)
+
+
+def _was_expired(run: FailedRun, claim: Request) -> bool:
+    expiries = (expiry for expiry in run.trace.incidents(IncidentKind.EXPIRY) if expiry.actor == claim.actor)
+    return any(holding in expiry.text for expiry in expiries for holding in claim.holdings)
+
+
+CAUSES = (foreign_unlock, lock_outlived)

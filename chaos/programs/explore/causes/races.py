@@ -1,0 +1,241 @@
+"""Causes in which another client's write came between two steps of one sender.
+
+Most of them rest on an *interleaving*: a read, a *rival's* write to the data that was read, and then a write by the
+reader, which has not read again. They differ in what that last write does:
+
+    worker.1  GET stock -> 5                  the read
+    worker.2  SET stock 4                     the rival
+    worker.1  SET stock 4                     it overwrites the rival: a lost update
+              or INSERT orders                it acts on an answer that no longer holds: check then act
+              or SET cache 5                  it copies the old value: a stale cache fill
+              or DEL stock                    it erases what it has never seen: an erased write
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from tenfold.chaos.programs.explore import evidence, vocabulary
+from tenfold.chaos.programs.explore.causes import operations
+from tenfold.chaos.programs.explore.causes.addressing import overlaps
+from tenfold.chaos.programs.explore.causes.definition import Explanation, cause_rule
+from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
+from tenfold.chaos.programs.explore.causes.steps import reads, sends
+from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
+from tenfold.chaos.programs.explore.evidence import Interleaving
+from tenfold.chaos.programs.gating.trace import Request
+
+WRITES_MAX = 20
+"""How many writes near the fault are examined. A race takes place at its hold, and not long after it."""
+INEFFECTIVE_CONDITION_REMEDY = (
+    "The write has a condition, but it still held after the other client's change. Let it compare a version that every "
+    "change increases, and that comes from the same read as the data. A value can change and change back."
+)
+INEFFECTIVE_LOCK_REMEDY = (
+    "The sender took a lock, but that did not keep the other client out. Let every writer take the same lock before "
+    "its read, and keep it until its write is committed. A lock on rows does not cover rows that do not exist yet."
+)
+
+
+@cause_rule(
+    "stale-cache-fill",
+    evidence="After a miss, a cache was filled with a value that was read before another client's update.",
+    remedy="Fill the cache only under a lease that an invalidation revokes, or store a version and refuse an "
+    "older one.",
+)
+def stale_cache_fill(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    for source, update, fill in _interleavings(record):
+        earlier_reads = [read for read in run.reads_behind(fill) if read in run.timeline.before(source)]
+        miss = next((read for read in earlier_reads if read.is_miss and overlaps(read, fill)), None)
+        is_copy = not source.is_miss and not overlaps(source, fill) and operations.replaces_value(fill)
+        if miss is None or not is_copy:
+            continue
+        invalidations = [other for other in run.overtaking if other.message.is_write and overlaps(other, fill)]
+        steps = [reads(miss), reads(source, " instead"), sends(update)]
+        steps += [sends(invalidation, " to update the cache") for invalidation in invalidations[:1]]
+        return Explanation(fill, [*steps, sends(fill, " with the old value")])
+    return None
+
+
+@cause_rule(
+    "paging-by-offset",
+    evidence="Another client's write moved the rows between two pages of a listing.",
+    remedy="Page by key: order by a unique column, and ask for the rows after the last one that you have seen.",
+)
+def paging_by_offset(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    if not run.is_race:
+        return None
+    for page in filter(vocabulary.pages_by_offset, run.timeline.after(run.overtaking[0]) if run.overtaking else ()):
+        if record.is_known and page.point.shape.process not in record.writing_processes:
+            continue
+        previous = next((other for other in run.earlier_requests(page) if _is_previous_page(other, page)), None)
+        change = _rival_between(previous, page, run) if previous else None
+        if previous is not None and change is not None:
+            steps = [reads(previous, " for one page"), sends(change, ", which moves the later rows")]
+            return Explanation(page, [*steps, reads(page, " for the next page, at an offset")])
+    return None
+
+
+def _is_previous_page(earlier: Request, page: Request) -> bool:
+    """The first page may have no offset, and so another form. The same range once more is no next page."""
+    if page.message.operation in vocabulary.RANGES_BY_POSITION and earlier.message.summary == page.message.summary:
+        return False
+    return earlier.point.shape._replace(form="") == page.point.shape._replace(form="")
+
+
+@cause_rule(
+    "erased-write",
+    title="delete that erases a newer write",
+    evidence="A delete that was late or repeated removed what another request had written in the meantime.",
+    remedy="Delete only the version or the entries that you have seen, by a condition or in one script, or give each "
+    "version its own key.",
+)
+def erased_write(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    if record.is_known and not record.has_shortfall:
+        return None
+    for read, newer, deletion in _interleavings(record):
+        if operations.is_deletion(deletion) and overlaps(deletion, newer) and not operations.is_deletion(newer):
+            return Explanation(deletion, [reads(read), sends(newer), sends(deletion, ", which erases that write")])
+    if not record.is_only_lacking or len(record.writes) < 2:
+        return None
+    *_, newer, deletion = record.writes
+    if not operations.is_deletion(deletion) or operations.is_deletion(newer) or not overlaps(deletion, newer):
+        return None
+    # It must have been meant for an older version: it was on its way, or had already been tried, before the write.
+    if run.timeline.commit_of(deletion) is run.hit and run.overtakes(newer):
+        return Explanation(deletion, [run.fault_step(), sends(newer), sends(deletion, " only now, which erases that")])
+    attempts = [other for other in run.timeline.before(newer) if other.message.digest == deletion.message.digest]
+    is_repeated = deletion.attempt > 1 or run.has_extra_calls(deletion.point.shape)
+    if not attempts or not is_repeated or attempts[-1].point.shape != deletion.point.shape:
+        return None
+    steps = [sends(attempts[-1])] if attempts[-1] is not run.hit else []
+    steps += [run.fault_step(), sends(newer), sends(deletion, " again, which erases that newer write")]
+    return Explanation(deletion, sorted(steps, key=lambda step: run.timeline.position(step.request)))
+
+
+@cause_rule(
+    "lost-update",
+    evidence="A write overwrote a change that came after its sender's read of that record.",
+    remedy="Change the value with one atomic operation, or write it only if it is still the one that was read (a "
+    "version or an ETag), or lock it when you read it.",
+)
+def lost_update(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    for read, rival, write in _interleavings(record):
+        if not record.is_written_by(write) or not _overwrites(write, rival) or not overlaps(read, write):
+            continue
+        # Two clients that both find nothing and both create the record have checked and then acted.
+        has_extra_record = any(entry.is_whole_record and entry.is_surplus for entry in record.differences)
+        has_lost_entry = any(not entry.is_whole_record and entry.is_shortfall for entry in record.differences)
+        if has_extra_record or (read.is_miss and not has_lost_entry):
+            continue
+        if write in run.trace.retries.get(run.fault, ()):
+            steps = [reads(read), run.fault_step(), sends(rival), sends(write, " again, which overwrites that change")]
+        else:
+            steps = [reads(read), sends(rival), sends(write, ", which overwrites that change")]
+        return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
+    return None
+
+
+def _overwrites(write: Request, rival: Request) -> bool:
+    """Return whether a write may replace a rival's value. What a script or an HTTP service does is not known."""
+    return overlaps(write, rival) and not operations.accumulates(write) and not operations.is_deletion(write)
+
+
+@cause_rule(
+    "check-then-act",
+    evidence="Two clients both acted on a read that the other's write made untrue.",
+    remedy="Let the store check the condition with the write: a unique constraint, a conditional write, a lock on what "
+    "the check reads, or a serializable transaction.",
+)
+def check_then_act(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    extra_shapes = {write.point.shape for write in record.extra_writes}
+    for read, rival, write in _interleavings(record):
+        # A stale read alone is common and mostly harmless. The rival must have made a decision too.
+        rival_reads = [other for other in run.reads_behind(rival) if overlaps(other, write) or _is_same(other, read)]
+        has_same_answer = any(_is_same(other, read) for other in rival_reads)
+        one_is_extra = bool(extra_shapes & {write.point.shape, rival.point.shape})
+        acts_in_vain = write.point.shape in extra_shapes
+        if has_same_answer or acts_in_vain or (one_is_extra and (rival_reads or operations.is_deletion(rival))):
+            steps = [reads(read), sends(rival), sends(write, ", although what it read is no longer true")]
+            return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
+    return None
+
+
+def _is_same(first: Request, second: Request) -> bool:
+    """Return whether two reads asked the same and got the same answer."""
+    return first.message.digest == second.message.digest and first.result == second.result
+
+
+@cause_rule(
+    "stale-overwrite",
+    evidence="Two clients changed or read a source in one order, and wrote its copy in the other.",
+    remedy="Store the version of the source with its copy, and refuse an older one. Or let one client write the copy, "
+    "in the order of the changes.",
+)
+def stale_overwrite(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    if len(record.writes) < 2 or record.is_only_extra:
+        return None
+    *_, newer, late = record.writes
+    if (
+        not operations.replaces_value(late)
+        or not _overwrites(late, newer)
+        or late.message.digest == newer.message.digest
+    ):
+        return None
+    for source in run.earlier_requests(late):
+        if source.point.shape == late.point.shape and source.point != late.point:
+            break  # the previous round of a loop
+        is_data = not source.message.is_write or run.is_application_write(source)
+        change = _rival_between(source, newer, run) if is_data and not overlaps(source, late) else None
+        if change is not None and run.is_rival(newer, source):
+            first = sends(source) if source.message.is_write else reads(source)
+            steps = [first, sends(change), sends(newer), sends(late, ", which puts the older value back")]
+            return Explanation(late, steps, remedy=_remedy_beyond_precautions(source, late, run))
+    return None
+
+
+def _interleavings(record: WrongRecord) -> Iterator[Interleaving]:
+    """Yield the interleavings whose last write the record depends on. The record's own writes come first."""
+    run = record.run
+    timeline = run.timeline
+    late_writes = [write for write in timeline.writes if timeline.visible_at(write) >= _start_of_fault(run)]
+    candidates = list(filter(record.depends_on, late_writes))[:WRITES_MAX]
+    for write in sorted(candidates, key=lambda write: not record.is_written_by(write)):
+        for read in run.reads_behind(write):
+            if rival := _rival_between(read, timeline.commit_of(write), run):
+                yield Interleaving(read, rival, write)
+    # Tasks of one process can also interleave away from the hold. Their equal reads tell them apart.
+    if run.is_race and run.trace.concurrent_actors:
+        yield from (found for found in evidence.find_overwrites(run.trace) if record.is_written_by(found.write))
+
+
+def _start_of_fault(run: FailedRun) -> int:
+    return run.timeline.position(run.overtaking[0] if run.overtaking else run.hit)
+
+
+def _rival_between(first: Request, last: Request, run: FailedRun) -> Request | None:
+    """Return another sender's write to the data of `first` that became visible after it and before `last`."""
+    timeline = run.timeline
+    start, end = timeline.position(first), timeline.position(last)
+    if run.is_job_bookkeeping(first):
+        return None
+    meanwhile = (write for write in timeline.writes if start < timeline.visible_at(write) < end)
+    changes = (write for write in meanwhile if overlaps(write, first) and not run.clean.is_about_lock(write))
+    return next((write for write in changes if run.is_rival(write, first)), None)
+
+
+def _remedy_beyond_precautions(read: Request, write: Request, run: FailedRun) -> str | None:
+    """Return other advice than a lock or a condition if the trace shows that the program already has one."""
+    if operations.has_condition(write) and overlaps(read, write):
+        return INEFFECTIVE_CONDITION_REMEDY
+    has_taken_lock = any(earlier.holdings and not run.is_receipt(earlier) for earlier in run.earlier_requests(write))
+    return INEFFECTIVE_LOCK_REMEDY if operations.locks_rows(read) or has_taken_lock else None
+
+
+CAUSES = (stale_cache_fill, paging_by_offset, erased_write, lost_update, stale_overwrite, check_then_act)
