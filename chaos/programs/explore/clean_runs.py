@@ -99,9 +99,10 @@ class CleanRuns:
         excuse = find_premature_check(run, self._exploration.clean)
         if excuse is None:
             return run
-        self._exploration.add_excuses([excuse], tuple(run.trace.hits))
         quiet_s = max(pacing.quiet_s, QUIET_MARGIN * run.trace.longest_pause_s) + EXTRA_WAIT_S
-        return await self._perform(runner, plan, replace(pacing, quiet_s=quiet_s, has_extra_wait=True))
+        repeat = await self._perform(runner, plan, replace(pacing, quiet_s=quiet_s, has_extra_wait=True))
+        self._exploration.add_excuses([excuse], tuple(run.trace.hits))
+        return repeat
 
     async def run_until_passed(self, runner: Runner, pacing: Pacing) -> Run | None:
         """Return a clean run that has passed, or None if the search must end. Only a race leads to a further try."""

@@ -100,7 +100,11 @@ async def chaos_explore(
     ] = False,
     ignore: Ignore = None,
     budget: Annotated[
-        str | None, typer.Option(metavar="DURATION", help="Start no further plan after this long. Default: 5m.")
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            help="Start no further plan after this long, and end any run a tenth later (at least 10s). Default: 5m.",
+        ),
     ] = None,
     timeout: Annotated[
         str | None,

@@ -22,6 +22,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from tenfold.chaos.programs.explore.agenda import Agenda
+from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -176,7 +177,10 @@ class Executor:
         failing = None
         while untried and failing is None and not self._exploration.cut_short:
             member = untried.pop()
-            assessment = await self._conclude(runner, member.plan, await self._run_alone(runner, member.plan))
+            try:
+                assessment = await self._conclude(runner, member.plan, await self._run_alone(runner, member.plan))
+            except OutOfTime:  # The failure of the chain is then reported as it is.
+                break
             self.record(member, assessment)
             if assessment.result in (*FINDINGS, Result.ACCEPTED):
                 failing = member

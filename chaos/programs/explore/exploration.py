@@ -152,6 +152,14 @@ class Exploration:
         self.was_interrupted = True
         self.unknown_reason = "the search was interrupted"
 
+    def note_unconfirmed(self, observation: str) -> None:
+        """Rule out `ok`, because a run looked wrong and no time was left to find out whether it is."""
+        text = f"the budget ended before this could be confirmed: {observation}"
+        if self.unknown_reason:
+            self.add_note(text, text)
+        else:
+            self.unknown_reason = text
+
     def excused_by(self, *rules: str) -> list[Excused]:
         return [entry for entry in self.excused.values() if entry.excuse.rule in rules]
 
@@ -183,9 +191,9 @@ class Exploration:
     @property
     def shortfall(self) -> str:
         """What a search that ran out of time has left out, or "" for any other search."""
-        if self.cut_short is not StopReason.BUDGET:
-            return ""
         coverage = self.coverage
+        if self.cut_short is not StopReason.BUDGET or not coverage.totals[Result.WAITING]:
+            return ""
         text = f"the budget ended with {format_count(coverage.totals[Result.WAITING], 'plan')} left"
         if self.remaining_s:
             text += f", which need about {_describe_estimate(self.remaining_s)} more"

@@ -12,14 +12,18 @@ by itself, the check may have come too early, or a shortcut such as a restored s
 
 In the usual case that takes two more runs: the repeat fails, and the clean run passes. If no repeat fails, a violation
 is still reported, as intermittent, because a check has said that the data was wrong. A mere difference is not.
+
+If the search runs out of time on the way, the failure is not dropped. A violation is reported with the runs so far. A
+difference may still be harmless, so it only makes the verdict `unknown`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from tenfold.chaos.programs.explore.accepted import finding_id
+from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.excuses.repeats import (
     SHORTCUT_REPEATS,
@@ -27,18 +31,28 @@ from tenfold.chaos.programs.explore.excuses.repeats import (
     compared_too_early,
     difference_not_repeated,
 )
-from tenfold.chaos.programs.explore.exploration import Exploration
+from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.fault_options import RACE
 from tenfold.chaos.programs.explore.findings import Finding, describe_damage
 from tenfold.chaos.programs.explore.judge import Assessment, Criteria, assess
 from tenfold.chaos.programs.explore.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
+from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.explore.shortcuts import EXACT_SHORTCUTS
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan, PlannedFault
 
 REPEATS_MAX = 3
 """A failure that comes in every second run shows again within three repeats seven times out of eight."""
+
+
+@dataclass
+class _Tally:
+    """The runs of one failed plan so far. `evidence` is the latest that failed."""
+
+    evidence: Assessment
+    runs: int = 1
+    failures: int = 1
 
 
 class Investigation:
@@ -82,14 +96,22 @@ class Investigation:
             return replace(first, result=Result.ACCEPTED)
         if self._join_finding(first):
             return first
+        tally = _Tally(first)
+        try:
+            return await self._examine(runner, tally)
+        except OutOfTime:
+            return self._conclude_out_of_time(tally)
+
+    async def _examine(self, runner: Runner, tally: _Tally) -> Assessment:
+        first = tally.evidence
         if first.result is Result.DIFFERS:
-            first = await self.explain_difference(runner, first)
+            first = tally.evidence = await self.explain_difference(runner, first)
             if first.result is not Result.DIFFERS:
                 return first
         # A worker may only have been slow. After a failed check, the runner has already waited to see that.
         extra_wait = first.result is Result.DIFFERS and first.run.was_stopped
-        first = await self._simplify(runner, first, extra_wait=extra_wait)
-        return await self._confirm(runner, first, extra_wait=extra_wait)
+        tally.evidence = await self._simplify(runner, first, extra_wait=extra_wait)
+        return await self._confirm(runner, tally, extra_wait=extra_wait)
 
     async def explain_difference(self, runner: Runner, first: Assessment) -> Assessment:
         """Judge a run that differs again, after further runs have shown what else varies without faults."""
@@ -119,55 +141,78 @@ class Investigation:
         alone = await self.repeat(runner, (last,), extra_wait=extra_wait)
         return alone if alone.result in FINDINGS else first
 
-    async def _confirm(self, runner: Runner, first: Assessment, *, extra_wait: bool) -> Assessment:
+    async def _confirm(self, runner: Runner, tally: _Tally, *, extra_wait: bool) -> Assessment:
         """Repeat a failed plan until it fails again, or shows that its work had only been late."""
+        first = tally.evidence
         plan = plan_to_repeat(first.run.trace)
-        for repeats in range(1, REPEATS_MAX + 1):
+        for _ in range(REPEATS_MAX):
             again = await self.repeat(runner, plan, extra_wait=extra_wait)
+            tally.runs += 1
             has_failed_without_fault = self._exploration.failed_clean_run is again.run
             if has_failed_without_fault:
                 return replace(again, result=Result.WAITING)
             if again.result in FINDINGS:
-                return await self._report(runner, again, runs=1 + repeats, failures=2)
+                tally.evidence = again
+                tally.failures += 1
+                return await self._report(runner, tally)
             if again.result is Result.DELAYED:
                 return again
             excuse = compared_too_early.apply(describe_damage(first), again.run, self._clean.pacing.quiet_s)
             if extra_wait and excuse:
                 return again.with_excuses(excuse)
-        return await self._conclude_unrepeated(runner, first, plan)
+        return await self._conclude_unrepeated(runner, tally, plan)
 
-    async def _conclude_unrepeated(self, runner: Runner, first: Assessment, plan: Plan) -> Assessment:
+    async def _conclude_unrepeated(self, runner: Runner, tally: _Tally, plan: Plan) -> Assessment:
         """Decide about a failure that no repeat has shown. They took fewer shortcuts, which may be the reason."""
+        first = tally.evidence
         suspects = _suspect_shortcuts(first.run)
         pacing = replace(self._clean.pacing, shortcuts=first.run.shortcuts)
-        runs, failures = 1 + REPEATS_MAX, 1
-        while suspects and failures <= SHORTCUT_REPEATS:
-            runs += 1
-            if (await self._run_and_assess(runner, plan, pacing)).result not in FINDINGS:
+        while suspects and tally.failures <= SHORTCUT_REPEATS:
+            again = await self._run_and_assess(runner, plan, pacing)
+            tally.runs += 1
+            if again.result not in FINDINGS:
                 break
-            failures += 1
+            tally.failures += 1
         damage = describe_damage(first)
-        if excuse := caused_by_shortcut.apply(damage, suspects, failures):
+        if excuse := caused_by_shortcut.apply(damage, suspects, tally.failures):
             self._clean.drop_shortcuts(suspects)
             return replace(first, result=Result.PASSED).with_excuses(excuse)
-        if excuse := difference_not_repeated.apply(damage, first.result, runs, failures):
+        if excuse := difference_not_repeated.apply(damage, first.result, tally.runs, tally.failures):
             return replace(first, result=Result.UNCONFIRMED).with_excuses(excuse)
-        return await self._report(runner, first, runs=runs, failures=failures)
+        return await self._report(runner, tally)
 
-    async def _report(self, runner: Runner, evidence: Assessment, *, runs: int, failures: int) -> Assessment:
+    async def _report(self, runner: Runner, tally: _Tally) -> Assessment:
         """Add a finding, unless the program now fails without faults. State outside the cluster can cause that."""
-        is_intermittent = failures == 1
-        if evidence.result is Result.VIOLATION:
+        if tally.evidence.result is Result.VIOLATION:
             # A failure that came once needs more runs to tell it from one that comes by itself now and then.
-            for _ in range(REPEATS_MAX if is_intermittent else 1):
+            for _ in range(REPEATS_MAX if tally.failures == 1 else 1):
                 if not await self._clean.recheck(runner):
-                    return _without_verdict(evidence, Result.WAITING)
-            evidence = self.assess(evidence.run)  # The rechecks have shown more of what varies.
+                    return _without_verdict(tally.evidence, Result.WAITING)
+            tally.evidence = self.assess(tally.evidence.run)  # The rechecks have shown more of what varies.
+        return self._add_finding(tally)
+
+    def _conclude_out_of_time(self, tally: _Tally) -> Assessment:
+        """Report a failure whose investigation the budget has cut short."""
+        exploration, evidence = self._exploration, tally.evidence
+        exploration.cut_short = exploration.cut_short or StopReason.BUDGET
+        plan = describe_plan(tuple(evidence.run.trace.hits))
+        if evidence.result is Result.DIFFERS:
+            exploration.note_unconfirmed(f"after {plan}, {describe_damage(evidence)}")
+            return _without_verdict(evidence, Result.WAITING)
+        text = (
+            f"the budget ended before further runs could confirm that {plan} causes its failure; replay it to be sure"
+        )
+        exploration.add_note(text, text)
+        return self._add_finding(tally)
+
+    def _add_finding(self, tally: _Tally) -> Assessment:
+        evidence = tally.evidence
         if evidence.result not in FINDINGS or self._join_finding(evidence):
             return evidence
-        if is_intermittent and self._exploration.failed_clean_run is not None:
+        may_have_failed_by_itself = tally.failures == 1 and self._exploration.failed_clean_run is not None
+        if may_have_failed_by_itself:
             return _without_verdict(evidence, Result.INCONCLUSIVE)
-        finding = Finding(evidence, self._clean.knowledge.clean, runs, failures)
+        finding = Finding(evidence, self._clean.knowledge.clean, tally.runs, tally.failures)
         self._exploration.add_entry(finding)
         self._on_finding(finding.plan)
         return evidence

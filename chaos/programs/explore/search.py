@@ -20,9 +20,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 
 from tenfold.chaos.programs.explore.agenda import Agenda, Scope
+from tenfold.chaos.programs.explore.budget import Budget, OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
@@ -48,6 +50,7 @@ from tenfold.cluster.ports import ChannelBroken, Clock
 
 DEFAULT_BUDGET_S = 300.0
 """As long as a developer waits for a test suite."""
+NO_TIME_FOR_PLANS = "no plan was tried, because the budget ended during the runs without faults; raise --budget"
 
 
 @dataclass(frozen=True)
@@ -101,6 +104,7 @@ class Search:
         self._clock = clock or LoopClock()
         self._start_s = self._clock.monotonic()
         self._plans_start_s = 0.0  # when the clean runs had ended
+        self._budget: Budget | None = None  # Only `explore` has one. A caller of `step` keeps its own time.
         self._agenda = Agenda(exploration.coverage, settings.scope)
         criteria = settings.criteria
         self._clean = CleanRuns(
@@ -124,11 +128,15 @@ class Search:
         return self._clean.knowledge
 
     async def explore(self) -> None:
-        """Run plans until none is left or the budget has ended. A run that has begun is finished."""
+        """Run plans until none is left or the budget has ended."""
+        self._budget = Budget(self._settings.budget_s, self._clock)
         try:
             if await self.start():
-                await _run_concurrently(map(self._work, self._runners))
+                await _run_concurrently(self._work(runner, self._budget) for runner in self._runners)
                 self.finish()
+        except OutOfTime:
+            self.exploration.cut_short = StopReason.BUDGET
+            self.exploration.unknown_reason = self.exploration.unknown_reason or NO_TIME_FOR_PLANS
         except (TenfoldError, ChannelBroken) as error:
             self.exploration.unknown_reason = f"the search could not go on: {error}"
 
@@ -193,18 +201,18 @@ class Search:
     def finish(self) -> None:
         """Record why the search has ended, and what its verdict does not cover."""
         exploration, coverage = self.exploration, self.exploration.coverage
-        if self._agenda and not exploration.cut_short:
+        if coverage.totals[Result.WAITING] and not exploration.cut_short:
             exploration.cut_short = StopReason.FAILS_BY_ITSELF if exploration.failed_clean_run else StopReason.BUDGET
         if tried_now := coverage.tried - coverage.reused:
             seconds_per_plan = (self._clock.monotonic() - self._plans_start_s) / tried_now
-            exploration.remaining_s = len(self._agenda) * seconds_per_plan
+            exploration.remaining_s = coverage.totals[Result.WAITING] * seconds_per_plan
         self._clean.rule_out_ok_after_race()
         self._note_untried_faults()
         self._note_unchecked_results()
 
     # -- the main loop -------------------------------------------------------------------------------------------------
 
-    async def _work(self, runner: Runner) -> None:
+    async def _work(self, runner: Runner, budget: Budget) -> None:
         """Give one runner the best plan, again and again. Each runner has such a task, and they share the agenda."""
         exploration = self.exploration
         while self._may_have_plans() and not exploration.cut_short:
@@ -218,7 +226,7 @@ class Search:
                 exploration.cut_short = StopReason.FIRST_FINDING
             elif self._executor.settle_without_run(candidate):
                 continue
-            elif self._clock.monotonic() - self._start_s > self._settings.budget_s:
+            elif budget.is_spent:
                 exploration.cut_short = StopReason.BUDGET
             else:
                 self._busy_runners += 1
@@ -240,12 +248,16 @@ class Search:
         return any(not finding.doubt for finding in self.exploration.findings)
 
     async def _run_plan(self, runner: Runner, candidate: Candidate) -> None:
-        await self._executor.run(runner, candidate, may_chain=self._settings.chains)
+        try:
+            await self._executor.run(runner, candidate, may_chain=self._settings.chains)
+        except OutOfTime:  # The plan has no result, and so counts as not run.
+            self.exploration.cut_short = self.exploration.cut_short or StopReason.BUDGET
         self._on_progress(self.exploration)
 
     async def _perform(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
-        """Run the program once, and count that. Every run of the search goes through here."""
-        run = await runner.run(plan, pacing)
+        """Run the program once, and count that. Every run of the search goes through here. Raises OutOfTime."""
+        async with self._budget.limiting() if self._budget else nullcontext():
+            run = await runner.run(plan, pacing)
         exploration = self.exploration
         exploration.runs += 1
         exploration.own_cost_s += run.own_cost_s

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.exploration import Exploration
@@ -97,7 +98,12 @@ class RaceExaminer:
             return Assessment(run, Result.NOT_REACHED, is_judged=False)
         race = await self._judge(runner, fault, run, SAMPLES)
         if race is not None and race.level is not Level.NOTE and not self._is_known(race):
-            first, race = race, await self._confirm(runner, fault)
+            first = race
+            try:
+                race = await self._confirm(runner, fault)
+            except OutOfTime:
+                self._exploration.note_unconfirmed(first.headline.removesuffix("."))
+                raise
             if race is None:
                 text = f"this happened once, and not when it was repeated: {first.headline}"
                 self._exploration.add_note(text, text)

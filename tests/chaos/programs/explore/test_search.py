@@ -300,6 +300,72 @@ def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path, requires_
     assert "Incomplete" in (tmp_path / "report.html").read_text()
 
 
+def timed_exploration(program, faults, **options):
+    """Return an exploration, and the virtual time at which its last run had ended or was cancelled."""
+    run, ends_s = program.run, []
+
+    async def timed_run(plan, pacing):
+        start_s = asyncio.get_running_loop().time()
+        try:
+            return await run(plan, pacing)
+        finally:
+            ends_s.append(sum(ends_s[-1:]) + asyncio.get_running_loop().time() - start_s)
+
+    program.run = timed_run
+    return explore(program, faults, **options), ends_s[-1]
+
+
+def slow_increment(seconds, check=None):
+    async def command(client):
+        await client.pause(seconds)
+        await client.incr("n")
+
+    return Program(command, check=check)
+
+
+def test_the_budget_ends_the_clean_runs():
+    exploration, end_s = timed_exploration(slow_increment(100), "lose-reply", budget_s=120)
+    assert (exploration.verdict, exploration.is_complete, round(end_s)) == ("unknown", False, 132)
+    assert "the budget ended during the runs without faults" in exploration.reason
+
+
+@pytest.mark.parametrize(("budget_s", "runs"), [(120, 1), (160, 2)], ids=["repeat", "clean run"])
+def test_a_failed_check_is_reported_although_the_budget_ends_its_confirmation(budget_s, runs):
+    program = slow_increment(40, check=lambda data: data.keys["n"] == 1)
+    exploration, end_s = timed_exploration(program, "lose-reply", budget_s=budget_s)
+    (finding,) = exploration.findings
+    assert (exploration.verdict, finding.runs, finding.failures, round(end_s)) == (
+        "violation",
+        runs,
+        runs,
+        round(budget_s * 1.1),
+    )
+    assert any("before further runs could confirm" in note for note in exploration.notes.values())
+
+
+def test_a_difference_that_the_budget_leaves_unconfirmed_rules_out_ok():
+    async def command(client):
+        await client.pause(30)
+        await client.set("first", 1)
+        await client.incr("n")
+
+    exploration = explore(command, "lose-reply", budget_s=150, chains=False)
+    assert (exploration.coverage.judged, exploration.findings, exploration.verdict) == (1, [], "unknown")
+    assert exploration.reason.startswith("the budget ended before this could be confirmed: after lose-reply at INCRBY")
+
+
+def test_the_failure_of_a_chain_is_reported_although_the_budget_ends_the_search_for_its_fault():
+    async def command(client):
+        await client.pause(40)
+        await client.set("a", 1)
+        client.attempts = 1
+        with suppress(ConnectionError):
+            await client.set("b", 1)
+
+    (finding,) = explore(Program(command, check=lambda data: "b" in data.keys), "error", budget_s=120).findings
+    assert [fault.point.shape.resource for fault in finding.plan] == ["a", "b"]
+
+
 def test_a_check_that_failed_once_under_a_fault_is_an_intermittent_finding(tmp_path):
     runs = itertools.count()
     exploration = explore(Program(sets(), check=lambda data: next(runs) != 2))
