@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 
-from tenfold.chaos.programs.explore.candidate import Candidate
+from tenfold.chaos.programs.explore.candidate import Candidate, Round
 from tenfold.chaos.programs.explore.runs import TRIED, UNCOUNTED, Result
 from tenfold.chaos.programs.gating.plan import Shape
 from tenfold.chaos.programs.runtime.selection import name_of
@@ -58,6 +58,12 @@ class Coverage:
     @property
     def classes_tried(self) -> int:
         return sum(count_tried(results) > 0 for results in self._classes.values())
+
+    @property
+    def has_ended_first_round(self) -> bool:
+        """Whether there were plans, and each class has had its first one."""
+        waiting = (candidate for candidate, result in self._results.items() if result is Result.WAITING)
+        return bool(self._results) and all(candidate.round is not Round.FIRST for candidate in waiting)
 
     @property
     def undisturbed(self) -> list[Shape]:

@@ -173,6 +173,11 @@ class Exploration:
         return self.cut_short is None and not self.unknown_reason
 
     @property
+    def ran_out_in_first_round(self) -> bool:
+        """Whether the budget ended before each fault was tried once, so that the terminal must not say `ok`."""
+        return self.cut_short is StopReason.BUDGET and not self.coverage.has_ended_first_round
+
+    @property
     def verdict(self) -> Verdict:
         if any(finding.evidence.result is Result.VIOLATION for finding in self.findings):
             return Verdict.VIOLATION

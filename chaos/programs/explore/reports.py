@@ -27,7 +27,7 @@ from pathlib import Path
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
-from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Excused, Exploration
+from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Excused, Exploration, Verdict
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.page import Replay, write_page
 from tenfold.chaos.programs.explore.runs import Result
@@ -165,9 +165,20 @@ class Report:
         if exploration.failed_clean_run and (failure := exploration.failed_clean_run.failure):
             output = failure.run.output.splitlines()[-TERMINAL_OUTPUT_LINES_MAX:] or ["(nothing)"]
             lines += [f"last output of {failure.run.name}:", *(f"  {printable(line)}" for line in output)]
-        lines += [f"verdict: {exploration.verdict}: {exploration.reason}", f"report:  {self.directory / HTML_REPORT}"]
+        lines += self._closing_lines()
         # The lines quote the data of the program, which must not move the cursor or forge a line of the report.
         return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
+
+    def _closing_lines(self) -> list[str]:
+        """Return the verdict and the path of the page. A search that has not tried each fault once never says `ok`."""
+        exploration = self.exploration
+        verdict = f"verdict: {exploration.verdict}: {exploration.reason}"
+        page = f"report:  {self.directory / HTML_REPORT}"
+        if not exploration.ran_out_in_first_round or exploration.is_of_test:  # A suite has one closing line for all.
+            return [verdict, page]
+        if exploration.verdict is Verdict.OK:
+            return [page, f"incomplete: {exploration.reason}"]
+        return [verdict, page, "incomplete: the budget ended before each fault was tried once"]
 
     def _race_lines(self) -> list[str]:
         """Return a line for each warning, a count of the notes, and the races that could not be judged."""

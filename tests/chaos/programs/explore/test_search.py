@@ -300,6 +300,27 @@ def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path, requires_
     assert "Incomplete" in (tmp_path / "report.html").read_text()
 
 
+@pytest.mark.parametrize(
+    ("budget_s", "closing_line"),
+    [
+        (5, "incomplete: the budget ended before each fault was tried once"),
+        (35, "incomplete: nothing was found in 1 of 4 plans for 4 requests; the budget ended first"),
+        (45, "report: "),
+    ],
+    ids=["clean runs", "round 1", "round 2"],
+)
+def test_the_last_line_says_incomplete_unless_round_1_has_ended(tmp_path, budget_s, closing_line):
+    async def command(client):
+        await client.pause(10)
+        await sets(4)(client)
+
+    exploration = explore(command, "lose-reply", budget_s=budget_s)
+    summary = report_of(exploration, tmp_path).summary()
+    assert not exploration.is_complete
+    assert summary.splitlines()[-1].startswith(closing_line)
+    assert ("verdict: ok" in summary) == (budget_s == 45)
+
+
 def timed_exploration(program, faults, **options):
     """Return an exploration, and the virtual time at which its last run had ended or was cancelled."""
     run, ends_s = program.run, []
