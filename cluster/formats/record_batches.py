@@ -27,6 +27,8 @@ LENGTH_END = 12
 """The position after the `length` field, which counts the bytes from there on."""
 CRC_START = 21
 """The position after the `crc` field, which covers the bytes from there on."""
+CODEC_POSITION = 22
+"""The position of the low byte of `attributes`. Reading only that is cheap enough for every fetched batch."""
 MAGIC = 2
 """The version of the message format."""
 
@@ -46,6 +48,9 @@ ZSTD = 4
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
 XERIAL = b"\x82SNAPPY\0"
 """The start of Snappy data from Java clients. Two 4-byte versions follow, and then length-prefixed blocks."""
+LZ4_FLAGS_POSITION = HEADER.size + 4
+"""The position in a batch of the LZ4 frame's FLG byte, which follows the frame's magic number."""
+LZ4_INDEPENDENT_BLOCKS = 0x20
 
 NO_PRODUCER = (-1, -1, -1)
 """The producer id, epoch and sequence number of a batch from a producer that is not idempotent."""
@@ -253,6 +258,23 @@ def compact_batch(batch: bytes, keep: Callable[[Record], bool]) -> bytes:
     # Searches by time rely on the highest timestamp, so it must be that of a remaining record.
     header = header._replace(max_time_ms=max(record.time_ms for record in records), record_count=len(records))
     return _encode_batch(header, _compress(bytes(body), header.codec))
+
+
+def with_independent_lz4_blocks(batch: bytes) -> bytes:
+    """Return a batch in a form that Kafka's Java client reads. Only one with linked LZ4 blocks changes.
+
+    The compaction of 0.4.0 stored such batches. A damaged one stays as it is, since a new checksum would hide that.
+    """
+    is_lz4 = len(batch) > LZ4_FLAGS_POSITION and batch[CODEC_POSITION] & CODEC_MASK == LZ4
+    if not is_lz4 or batch[LZ4_FLAGS_POSITION] & LZ4_INDEPENDENT_BLOCKS or not has_valid_checksum(batch):
+        return batch
+    import cramjam
+
+    try:
+        body = _decompress(batch[HEADER.size :], LZ4)
+    except (cramjam.DecompressionError, ValueError):
+        return batch
+    return _encode_batch(read_header(batch), _compress(body, LZ4))
 
 
 def _encode_batch(header: BatchHeader, body: bytes) -> bytes:

@@ -29,6 +29,7 @@ from tenfold.cluster.formats.record_batches import (
     parse_partition_name,
     read_header,
     unpack,
+    with_independent_lz4_blocks,
 )
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.stream.partition import NEVER, Partition
@@ -226,5 +227,5 @@ class Compaction:
                 self._schedule(expiry_ms)
             retained.add(record.offset)
         if len(retained) == len(records):
-            return batch.data
+            return with_independent_lz4_blocks(batch.data)  # Storing the repair saves every later read from making it.
         return compact_batch(batch.data, lambda record: record.offset in retained)

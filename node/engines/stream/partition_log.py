@@ -16,7 +16,13 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import NamedTuple
 
-from tenfold.cluster.formats.record_batches import CONTROL, TRANSACTIONAL, max_time_ms, read_header
+from tenfold.cluster.formats.record_batches import (
+    CONTROL,
+    TRANSACTIONAL,
+    max_time_ms,
+    read_header,
+    with_independent_lz4_blocks,
+)
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.stream import keys
 from tenfold.node.engines.stream.keys import INT64, trailing_int
@@ -134,11 +140,12 @@ class PartitionLog:
         batches: list[bytes] = []
         total_bytes = 0
         for batch in self.batches(view, offset):
-            total_bytes += len(batch.data)
-            (base_offset,) = INT64.unpack_from(batch.data)  # the first field of a record batch
+            data = with_independent_lz4_blocks(batch.data)  # Compaction may not have come to it, or may be turned off.
+            total_bytes += len(data)
+            (base_offset,) = INT64.unpack_from(data)  # the first field of a record batch
             if (total_bytes > bytes_max and batches) or base_offset >= end:
                 break
-            batches.append(batch.data)
+            batches.append(data)
         return batches
 
     def aborted_transactions(self, offset: int, last_batch: bytes, view: ReadView) -> list[AbortedTransaction]:

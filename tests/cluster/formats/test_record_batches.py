@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tenfold.cluster.formats import record_batches
 from tenfold.cluster.formats.record_batches import (
     HEADER,
     LZ4,
@@ -57,6 +58,16 @@ def test_compaction_writes_lz4_blocks_that_java_clients_can_read():
     batch = compact_batch(pack([(5, b"key", bytes(100_000), ())] * 3, codec=LZ4), lambda record: record.offset)
     frame_flags = batch[HEADER.size + 4]  # after the magic number
     assert frame_flags & 0x20, "the blocks are independent"
+
+
+@pytest.mark.parametrize("damage", ["checksum", "frame"])
+def test_a_damaged_batch_with_linked_lz4_blocks_is_not_repaired(damage, monkeypatch):
+    end = -20 if damage == "frame" else None
+    monkeypatch.setattr(record_batches, "_compress", lambda body, _: bytes(cramjam.lz4.compress(body))[:end])
+    batch = pack([(5, b"key", bytes(range(100)), ())], codec=LZ4)
+    if damage == "checksum":
+        batch = batch[:30] + b"\xff" + batch[31:]  # in the base timestamp
+    assert record_batches.with_independent_lz4_blocks(batch) == batch
 
 
 def test_snappy_in_the_block_framing_of_java_clients_is_decoded():

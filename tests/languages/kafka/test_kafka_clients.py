@@ -1,10 +1,14 @@
 """Kafka's Java client, Kafka Streams and franz-go have exact results, although a node dies while they produce."""
 
+import shutil
+
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.compatibility.across_kill import run_across_kill
-from tests.languages.programs import go, java
+from tests.languages.programs import go, java, run
+from tests.process.command import REPOSITORY
+from tests.process.of_8f1661e1.write_compacted import SURVIVORS, TOPIC
 
 WARNINGS_ONLY = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
 
@@ -29,3 +33,10 @@ async def test_kafka_streams(cluster, tmp_path):
 
 async def test_franz_go(cluster):
     await run_across_kill(cluster, go("kafka", "franz"))
+
+
+async def test_the_java_client_reads_lz4_batches_that_0_4_0_has_compacted(tmp_path):
+    shutil.unpack_archive(REPOSITORY / "tests/process/of_8f1661e1/compacted.tar.xz", tmp_path / "cluster")
+    async with LocalCluster(nodes=1, shards=1, dir=tmp_path / "cluster") as released:
+        output = await run(java("kafka", "PrintTopic", TOPIC, options=WARNINGS_ONLY), released.env())
+    assert "".join(f"{offset} {key} {value}\n" for offset, (key, value) in SURVIVORS.items()) in output

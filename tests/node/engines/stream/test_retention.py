@@ -2,10 +2,12 @@
 
 from typing import NamedTuple
 
+import cramjam
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from tenfold.cluster.formats import record_batches
 from tenfold.cluster.formats.record_batches import CONTROL, TRANSACTIONAL, offset_at, pack, read_header, split, unpack
 from tenfold.node.engines.stream import machine
 from tenfold.node.engines.stream.compaction import DEFAULT_TOMBSTONE_MS, Compaction
@@ -264,3 +266,23 @@ def test_a_few_new_records_are_compacted_only_if_a_config_asks_for_it(config, co
     assert offsets_after_compaction(world, 1) == [0, 1, 2]
     world.run(StreamOp.APPEND, data=pack([(1, b"a", b"new", ())]))
     assert offsets_after_compaction(world, 51) == ([0, 2, 3] if compacts else [0, 1, 2, 3])
+
+
+def test_linked_lz4_blocks_are_served_as_independent_ones_until_compaction_stores_those(monkeypatch):
+    world = compacted_world([])
+    records = [(1, b"a", b"large" * 30_000, ())]
+    with monkeypatch.context() as as_in_0_4_0:
+        as_in_0_4_0.setattr(record_batches, "_compress", lambda body, _: bytes(cramjam.lz4.compress(body)))
+        world.run(StreamOp.APPEND, data=pack(records, codec=record_batches.LZ4))
+    world.run(StreamOp.APPEND, data=pack([(1, b"b", b"", ())]))
+    partition = world.machine.partition(b"t-0", world.view)
+
+    def stored():
+        return next(partition.batches(world.view, 1)).data
+
+    served, _ = partition.read(1, 1 << 20, world.view)
+    checksummed = slice(record_batches.CRC_START, None)
+    assert served[checksummed] == pack(records, codec=record_batches.LZ4)[checksummed] != stored()[checksummed]
+    assert unpack(served) == unpack(stored())
+    world.compact()
+    assert stored() == served
