@@ -38,14 +38,16 @@ from tests.process.of_23879dc1 import write_directory as newer
 pytestmark = pytest.mark.long
 
 SOURCES = (
+    pytest.param("of_18d9bf43/directory.tar.xz", marks=pytest.mark.extended),
+    pytest.param("of_18d9bf43/cluster.backup", marks=pytest.mark.extended),
     "of_8f1661e1/directory.tar.xz",
     pytest.param("of_8f1661e1/cluster.backup", marks=pytest.mark.extended),
     "of_23879dc1/directory.tar.xz",
     "of_23879dc1/cluster.backup",
     "of_3f8aeb26/directory.tar.xz",
 )
-since_0_4_0 = pytest.mark.parametrize("clients", SOURCES[:2], indirect=True)
-since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:4], indirect=True)
+since_0_4_0 = pytest.mark.parametrize("clients", SOURCES[:4], indirect=True)
+since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:6], indirect=True)
 
 
 @pytest.fixture(scope="module", params=SOURCES)
@@ -589,3 +591,12 @@ def test_newer_types(clients, name):
     assert search_ids(clients, f"{name}-logs", {"term": {"client": "192.0.2.0/24"}}) == ["1"]
     shards = newer.aws(clients, "kinesis").list_shards(StreamName=f"{name}-split")["Shards"]
     assert shards == clients.written[name]["newer_types"]
+
+
+def test_the_log_entries_that_restore_a_snapshot_are_applied(tmp_path):
+    directory = tmp_path / "cluster"
+    shutil.unpack_archive(Path(__file__).parent / "of_18d9bf43/restored.tar.xz", directory)
+    with SyncLocalCluster(nodes=1, shards=1, dir=directory), SyncClient.from_directory(directory) as client:
+        assert {item.key: item.value for item in client.kv.scan()} == {b"saved": old.BINARY, b"later": b"stays"}
+        assert [message.body for message in client.queue.receive("jobs", count=10)] == [b"saved"]
+        assert [record.value for record in client.stream.read("log", 0, 0)] == [b"saved"]
