@@ -120,6 +120,8 @@ class LockClients(BaseWorkload):
         super().__init__(context.recorder)
         self.options = options
         self.number = number
+        self.turn_share = 1.0
+        """The share of the turns that run when they are due. `pacing.py` lowers it on a busy host."""
         self.process_ids = itertools.count(number * PROCESSES_PER_WORKER + 1)
         self.unique_numbers = itertools.count(1)
         """Makes attempt numbers and written values unique."""
@@ -164,8 +166,10 @@ class LockClients(BaseWorkload):
         rng = random.Random(f"{self._context.seed}/lock/{self.number}/{number}")
         next_turn_at = loop.time() + rng.uniform(0, interval_s)
         while not await self.wait_for_stop(next_turn_at - loop.time()):
-            turn = Turn(self, slot, self._calls_by_slot[slot_number], rng)
-            await slot.start(turn.run(lane.active), "turn")
+            # Skipping turns takes effect at once, whereas a longer interval would only do so seconds later.
+            if self.turn_share == 1 or rng.random() < self.turn_share:
+                turn = Turn(self, slot, self._calls_by_slot[slot_number], rng)
+                await slot.start(turn.run(lane.active), "turn")
             next_turn_at = max(next_turn_at + interval_s * rng.uniform(*TURN_JITTER_RANGE), loop.time())
 
     async def read_back(self) -> None:

@@ -27,6 +27,7 @@ from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, Workl
 from tenfold.chaos.selftest.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
 from tenfold.chaos.selftest.workloads.lock.clients import LockClients, Options
 from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS
+from tenfold.chaos.selftest.workloads.lock.pacing import keep_fitting_to_host
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, Unreachable
 from tenfold.cluster.faults.kinds import Kind
@@ -167,6 +168,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     lock_clients = LockClients(context, config.options, number=config.number, record_feeds=False)
     lock_clients.stopping = ended  # The clients stop when stdin is closed.
     lag_probe = start_task(record_loop_lag(workload.recorder, config.name), "lag")
+    pacing = start_task(keep_fitting_to_host(lock_clients), "pacing")
     try:
         await lock_clients.open()
         await lock_clients.run()
@@ -176,6 +178,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
                 await client.lock.wait_for_releases()
     finally:
         lag_probe.cancel()
+        pacing.cancel()
         await lock_clients.close()
         await client.close()
 
