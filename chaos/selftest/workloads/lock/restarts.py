@@ -44,12 +44,22 @@ def check_renewing_holders(evidence: Evidence, history: History) -> None:
         lags = [*lags_of(None), *lags_of(holder_process_of(hold.call))]
         was_stalled = tried_ms - covered_ms(clip_intervals(lags, start_ns, lapsed_ns)) < patience_ns / 1e6
         # The nodes' own lag is not recorded. If any test process lagged, a node may have missed these short deadlines.
-        was_refused = any(call.type == "fail" and call.error not in LATE_ERRORS for call in attempts)
+        was_refused = any(_was_refused(call, patience_ns) for call in attempts)
         was_busy = clip_intervals(all_lags, lapsed_ns - hold.request.ttl_ms * 1_000_000, lapsed_ns)
         if was_stalled or (was_busy and not was_refused):
             evidence.report_undecided(f"{hold.name}: {text}")
         else:
             evidence.report(Invariant.RESTART, hold.name, text, hold.call, *attempts)
+
+
+def _was_refused(renewal: Operation, deadline_ns: float) -> bool:
+    """Return whether a renewal failed for another reason than running out of its time, which is `deadline_ns`.
+
+    The client retries NOT_LEADER until the deadline, and then reports that error. This too only shows that a change of
+    leader was slow.
+    """
+    waited_for_leader = renewal.error == "NOT_LEADER" and renewal.done_ns - renewal.invoked_ns >= deadline_ns
+    return renewal.type == "fail" and renewal.error not in LATE_ERRORS and not waited_for_leader
 
 
 def _first_lapse_ns(hold: Hold, renewals: list[Renewal]) -> int:

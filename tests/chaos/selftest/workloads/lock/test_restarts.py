@@ -49,3 +49,24 @@ def test_a_timeout_is_undecided_if_any_process_lagged_meanwhile(before, during, 
     story = f"500 {before}; 1000 take A 5; 1300 {RENEWAL} 1500 {during};"
     findings = Script(faults=["rolling"]).play(f"holder 7; {story} 2100 free 7; done r info").check()
     assert (bool(findings.violations), bool(findings.evidence.undecided)) == (is_decided, not is_decided)
+
+
+SLOW_LEADER_CHANGE = f"400 {RENEWAL} 735 done r fail error=NOT_LEADER; {RENEWAL} 1070 done r info;"
+"""Each renewal lasts for its whole deadline, a third of the TTL."""
+
+
+def test_a_leader_change_that_outlasts_a_renewal_on_a_busy_machine_is_undecided():
+    findings = Script(faults=["rolling"]).play(f"{HELD} 300 lag 30 holder-8; {SLOW_LEADER_CHANGE} 1200 free 7").check()
+    assert (findings.violations, len(findings.evidence.undecided)) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        pytest.param(SLOW_LEADER_CHANGE, id="the machine is idle"),
+        pytest.param(f"300 lag 30 holder-8; {SLOW_LEADER_CHANGE.replace('735', '700')}", id="it fails early"),
+        pytest.param(f"300 lag 30 holder-8; {SLOW_LEADER_CHANGE.replace('NOT_LEADER', 'OVERLOADED')}", id="a refusal"),
+    ],
+)
+def test_any_other_failure_at_a_leader_change_costs_the_lock(story):
+    assert Script(faults=["rolling"]).play(f"{HELD} {story} 1200 free 7").violated_invariants() == "restart"
