@@ -11,6 +11,9 @@ A search usually begins with three: one without shortcuts and with a long wait a
 If the user has given a check, two are enough. More follow during the search, whenever a failure must be told from
 something that the program also does without a fault.
 
+If two clients overwrite each other in a clean run, its data may already be wrong. That run is set aside, the clients
+take turns from then on (`gating/turns.py`), and the first plan brings the race about again.
+
 If a clean run fails, no fault can be blamed for anything, and the search ends with the verdict `unknown`. The exception
 is a failure that looks like a race. The search then goes on with its holds, since one of them may show that race.
 """
@@ -18,20 +21,22 @@ is a failure that looks like a race. The search then goes on with its holds, sin
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
 from dataclasses import replace
 
-from tenfold.chaos.programs.explore.evidence import CleanTraces, find_interleaving
+from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.evidence import CleanTraces, Interleaving, find_interleaving, find_overwrites
 from tenfold.chaos.programs.explore.excuses.repeats import find_premature_check
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.judge import Criteria, Knowledge
 from tenfold.chaos.programs.explore.runs import Run, Runner
 from tenfold.chaos.programs.explore.samples import Samples
-from tenfold.chaos.programs.explore.sentences import describe_failure, describe_shape
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_request, describe_shape
 from tenfold.chaos.programs.explore.shortcuts import EXACT_SHORTCUTS, NO_SHORTCUTS, ShortcutTrial
+from tenfold.chaos.programs.explore.vocabulary import touches
 from tenfold.chaos.programs.gating.holds import HOLD_S_MAX
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
-from tenfold.chaos.programs.gating.plan import Action, GateFault, Plan, PlannedFault, Point, Shape
+from tenfold.chaos.programs.gating.plan import HOLDS, Action, GateFault, Plan, PlannedFault, Point, Shape
 from tenfold.chaos.programs.gating.trace import Operation, Trace
 from tenfold.cluster.ports import Clock
 
@@ -49,6 +54,8 @@ QUIET_MARGIN = 1.5
 """Multiplies the longest pause of a clean run. Less reports slow work as lost, and more lengthens every run."""
 RESOURCES_PER_OPERATION_MAX = 30
 """A program has fewer tables or kinds of key than this, so more names than this are values."""
+OWN_RACE_RANK = -10
+"""Puts a race that has already happened before every plan that may find nothing."""
 
 Perform = Callable[[Runner, Plan, Pacing], Awaitable[Run]]
 """Runs the program once, and counts that for the search."""
@@ -76,6 +83,7 @@ class CleanRuns:
         self._samples = Samples(ignored, clock)
         self._has_tried_variations = False
         self._failure_count = 0
+        self._own_races: list[tuple[Run, Interleaving]] = []  # the clean runs that were set aside
         self._knowledge: Knowledge | None = None  # None when it has to be computed again
 
     @property
@@ -93,7 +101,11 @@ class CleanRuns:
 
     async def run(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
         """Perform a run of any plan. If its check came while a process was at work, repeat it with a longer wait."""
+        pacing = replace(pacing, contested_reads=self.pacing.contested_reads)
         run = await self._perform(runner, plan, pacing)
+        if not plan and self._set_aside_if_racing(run):
+            self._samples.initial = run.initial_data or self._samples.initial
+            return await self.run(runner, plan, replace(pacing, pause_s=min(run.trace.longest_pause_s, HOLD_S_MAX)))
         if pacing.has_extra_wait:
             return run
         excuse = find_premature_check(run, self._exploration.clean)
@@ -103,6 +115,23 @@ class CleanRuns:
         repeat = await self._perform(runner, plan, replace(pacing, quiet_s=quiet_s, has_extra_wait=True))
         self._exploration.add_excuses([excuse], tuple(run.trace.hits))
         return repeat
+
+    def _set_aside_if_racing(self, run: Run) -> bool:
+        """Return whether a clean run has a race at a new read. A check that has passed vouches for the run."""
+        if run.setup_failure or (self._criteria.has_check and not run.failure) or len(self._own_races) >= RACES_MAX:
+            return False
+        known = self.pacing.contested_reads
+        races = [race for race in find_overwrites(run.trace) if race.read.point.shape not in known]
+        if races:
+            self._own_races.append((run, races[0]))
+            self.pacing = replace(self.pacing, contested_reads=known.union(race.read.point.shape for race in races))
+        return bool(races)
+
+    def plans_for_own_races(self) -> Iterator[Candidate]:
+        """Yield a hold for each race that a clean run had. It runs whichever faults are selected, as the race did."""
+        for _, race in self._own_races:
+            plan = (PlannedFault(race.rival.point, Action(GateFault.RACE.value)),)
+            yield Candidate(plan, digest(plan), Round.FIRST, OWN_RACE_RANK, race.rival)
 
     async def run_until_passed(self, runner: Runner, pacing: Pacing) -> Run | None:
         """Return a clean run that has passed, or None if the search must end. Only a race leads to a further try."""
@@ -237,8 +266,24 @@ class CleanRuns:
 
     def rule_out_ok_after_race(self) -> None:
         """Make the verdict `unknown` if clean runs have raced, and no check says which of their results is right."""
-        if not self._criteria.has_check and not self._exploration.unknown_reason:
-            self._exploration.unknown_reason = self._samples.describe_race()
+        exploration = self._exploration
+        has_race_finding = any(finding.plan[-1].action.kind in HOLDS for finding in exploration.findings)
+        if not exploration.unknown_reason and not has_race_finding and not exploration.accepted:
+            exploration.unknown_reason = self._describe_unexplained_race()
+        if not self._criteria.has_check and not exploration.unknown_reason:
+            exploration.unknown_reason = self._samples.describe_race()
+
+    def _describe_unexplained_race(self) -> str:
+        """Return the harm that a race did in a run which was set aside, or "". No plan has brought it about again."""
+        baseline = self.knowledge.baseline
+        for run, race in self._own_races:
+            differences = baseline.compare(run.data) if baseline and run.data is not None else []
+            raced = (
+                entry.text for entry in differences if touches(race.write, entry.record) and not entry.is_reordering
+            )
+            if harm := describe_failure(run.failure) if run.failure else next(raced, ""):
+                return f"without any fault, two clients both wrote after {describe_request(race.read)}, and {harm}"
+        return ""
 
     def drop_shortcuts(self, shortcuts: frozenset[Shortcut]) -> None:
         self.pacing = replace(self.pacing, shortcuts=self.pacing.shortcuts - shortcuts)

@@ -169,6 +169,7 @@ class Search:
         if not await self._clean.record(self._runners):
             return False
         self._settings.logs.observe(self.knowledge.clean.latest)
+        self._agenda.add(self._clean.plans_for_own_races())
         self._agenda.add(race_candidates(self.knowledge.clean, self._settings.selection))
         self._agenda.add(Planner(self.knowledge.clean, self._settings.selection).single_faults())
         self._executor.enable_follow_ups(self.knowledge.clean)

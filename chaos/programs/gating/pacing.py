@@ -44,6 +44,8 @@ class Pacing:
     """The writes that the program repeats for ever. Their repetition is no progress."""
     job_queues: Collection[JobQueue] = ()
     """The libraries that earlier runs have shown, so that their rules apply from the first request."""
+    contested_reads: frozenset[Shape] = frozenset()
+    """The reads at which clients have raced without any fault, and at which they now take turns (`turns.py`)."""
     recorded: Sequence[HttpRequest] = ()
     """The HTTP requests of a clean run. They give parallel callers their order, and `overlap` its second request."""
     chain: Plan = ()

@@ -47,6 +47,7 @@ from tenfold.chaos.programs.gating.pending import Pending
 from tenfold.chaos.programs.gating.plan import HOLDS, OVERLAPS, Action, GateFault, Plan, PlannedFault
 from tenfold.chaos.programs.gating.retries import FailedCall, FailedCalls
 from tenfold.chaos.programs.gating.trace import HTTP_REQUESTS_MAX, Incident, IncidentKind, Request, Status, Trace
+from tenfold.chaos.programs.gating.turns import Turns
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply
@@ -87,7 +88,8 @@ class Scheduler:
         self._pending: dict[tuple[int, int], Pending] = {}  # by gate and id
         self._hold: Hold | None = None
         self._order = Order([point for fault in plan for point in fault.order])
-        self._out_of_turn: list[Pending] = []  # waiting for their place in the order
+        self._turns = Turns(pacing.contested_reads)
+        self._out_of_turn: list[Pending] = []  # waiting for their place in the order, or for their turn
 
         self._running_http = RunningRequests()
         self._overlap: OverlapHold | None = None
@@ -235,7 +237,7 @@ class Scheduler:
     def _release(self, pending: Pending) -> None:
         """Let a request run once it is its turn. Its reply is held if a fault may be due there."""
         request = pending.request
-        if not request.message.may_block and self._order.blocks(request.point):
+        if not request.message.may_block and not self._is_in_turn(request):
             pending.waits_since_s = pending.waits_since_s or self._clock.monotonic()
             self._out_of_turn.append(pending)
             return
@@ -248,6 +250,11 @@ class Scheduler:
             fault.point.shape == request.point.shape and _acts_on_reply(fault, request) for fault in self._unused_faults
         )
         self._commands.append(Decide(pending.gate, GateDecision(id=pending.id, hold_reply=pending.holds_reply)))
+
+    def _is_in_turn(self, request: Request) -> bool:
+        if self._order.blocks(request.point):
+            return False
+        return self._hold is not None or self._turns.try_to_begin(request, self._clock.monotonic())
 
     def _release_those_in_turn(self) -> None:
         waiting, self._out_of_turn = self._out_of_turn, []
@@ -331,6 +338,7 @@ class Scheduler:
         self._record_finished(pending, is_idle_poll=is_idle_poll)
         if not is_idle_poll:
             self._order.note_reply(request.point)
+            self._turns.note_reply(request)
             self._release_those_in_turn()
 
     def _note_acquisition(self, pending: Pending) -> None:
@@ -452,6 +460,7 @@ class Scheduler:
         is_stall = fault.action.kind == GateFault.STALL
         text = f"{'stalls' if is_stall else 'is delayed'} before its {request.message.operation}"
         self.trace.add_event(Incident(pending.sender.name, IncidentKind.HOLD, text, request))
+        self._release_those_in_turn()
         if not is_stall:
             self._record_hit(pending, fault)
             return
@@ -482,6 +491,9 @@ class Scheduler:
         waits_s = (now_s - (pending.waits_since_s or now_s) for pending in self._out_of_turn)
         if max(waits_s, default=0.0) > ORDER_WAIT_S_MAX:
             self._order.abandon()
+            self._turns.abandon()
+            self._release_those_in_turn()
+        elif self._turns.end_overdue(now_s, self._pacing.pause_s):
             self._release_those_in_turn()
 
     # -- HTTP requests -------------------------------------------------------------------------------------------------
@@ -584,6 +596,7 @@ class Scheduler:
         self._has_ended = True
         self._unused_faults.clear()
         self._order.abandon()
+        self._turns.abandon()
         self._end_hold()
         self._end_overlap()
         self._release_those_in_turn()

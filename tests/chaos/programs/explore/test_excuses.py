@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from tenfold.chaos.programs.gating.pacing import Shortcut
+from tenfold.chaos.programs.gating.turns import Turns
 from tests.chaos.programs.explore import programs
 from tests.chaos.programs.explore.world import Program, explore, rules
 
@@ -110,8 +111,15 @@ def test_an_update_that_some_clean_runs_lose_is_no_harmless_variation(close_runs
     assert explore(two_tasks(close_runs.__contains__, naive=False), "race").verdict == "ok"
 
 
-def test_an_update_that_nearly_all_clean_runs_lose_rules_out_ok():
-    exploration = explore(two_tasks(lambda number: number != 2), "race")
+@pytest.mark.parametrize("faults", ["race", "throttle"])
+def test_an_update_that_every_clean_run_loses_is_the_finding_and_not_the_baseline(faults):
+    finding = assert_reported(two_tasks(lambda _: True), faults)
+    assert finding.cause.key == "lost-update" and "is 1 instead of 2" in finding.summary
+
+
+def test_a_race_that_turns_cannot_prevent_rules_out_ok(monkeypatch):
+    monkeypatch.setattr(Turns, "try_to_begin", lambda *_: True)
+    exploration = explore(two_tasks(lambda number: number != 3), "race")
     assert exploration.verdict == "unknown"
     assert "a race without any fault" in exploration.reason and "--ignore redis:db0/n" in exploration.reason
 

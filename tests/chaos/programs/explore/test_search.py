@@ -404,7 +404,7 @@ def test_a_check_that_fails_in_any_run_without_a_fault_gives_unknown(failing):
 
 
 @pytest.mark.parametrize(("naive", "verdict"), [(True, "violation"), (False, "unknown")])
-def test_after_a_race_in_a_clean_run_only_holds_are_tried_and_the_verdict_is_never_ok(naive, verdict):
+def test_a_race_that_fails_a_clean_run_becomes_a_finding_or_rules_out_ok(naive, verdict):
     async def add(client, delay_s, is_naive):
         await client.pause(delay_s)
         await (client.set("n", (await client.get("n") or 0) + 1) if is_naive else client.incr("n"))
@@ -417,8 +417,8 @@ def test_after_a_race_in_a_clean_run_only_holds_are_tried_and_the_verdict_is_nev
         return start
 
     program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.2)}, check=lambda data: data.keys["n"] == 2)
-    exploration = explore(program)
-    assert (exploration.verdict, "fails by itself" in exploration.reason) == (verdict, True)
+    exploration = explore(program, "race")
+    assert (exploration.verdict, "two clients both wrote after GET n" in exploration.reason) == (verdict, not naive)
     assert {fault.action.kind for fault in faults_of(program)} == {"race"}
 
 
