@@ -8,11 +8,12 @@ import asyncio
 import copy
 from dataclasses import dataclass, field
 
+from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.http_requests import HttpCall
 from tenfold.client.dump import Record
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
-from tests.chaos.programs.explore.world import LATENCY_S, Client, Program, World, explore
+from tests.chaos.programs.explore.world import LATENCY_S, Client, Program, World, explore, failure
 
 FAULTS = "double-submit,overlap,resend"
 
@@ -192,6 +193,8 @@ class WebWorld(World):
             return
 
     def _verify(self):
+        if find_open_failure(self.run.trace):
+            self.run.gave_up = failure("command")
         if not self.front.has_stopped_client:
             super()._verify()
 
