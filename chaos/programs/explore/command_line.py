@@ -22,13 +22,21 @@ Check = Annotated[
         "Default: compare the data with that of the clean runs.",
     ),
 ]
+Serve = Annotated[
+    str | None,
+    typer.Option(
+        metavar="CMD",
+        help="Start two replicas of this HTTP server, and race the requests that COMMAND sends to $APP_URL. The server "
+        "must listen on $PORT.",
+    ),
+]
 Faults = Annotated[
     str | None,
     typer.Option(
         metavar="NAMES",
-        help="Try only these comma-separated faults: any endpoint fault, lose-request, all-retries, crash, race, stall "
-        "or default. Add a protocol or a process as in lose-reply:sqs or crash:worker. Default: default, which is all "
-        "that do not depend on the deployment.",
+        help="Try only these comma-separated faults: any endpoint fault, lose-request, all-retries, crash, race, "
+        "stall, double-submit, overlap, resend or default. Add a protocol or a process as in lose-reply:sqs or "
+        "crash:worker. Default: default, which is all that do not depend on the deployment.",
     ),
 ]
 Ignore = Annotated[
@@ -88,6 +96,7 @@ async def chaos_explore(
     output: Output,
     words: Words = None,
     setup: Setup = None,
+    serve: Serve = None,
     check: Check = None,
     invariant: Invariant = None,
     faults: Faults = None,
@@ -96,7 +105,10 @@ async def chaos_explore(
     ] = False,
     strict: Annotated[
         bool,
-        typer.Option("--strict", help="Report a finding if the command exits with an error, or if work stays delayed."),
+        typer.Option(
+            "--strict",
+            help="Also fail if there is a warning, if the command exits with an error, or if work stays delayed.",
+        ),
     ] = False,
     ignore: Ignore = None,
     budget: Annotated[
@@ -133,7 +145,8 @@ async def chaos_explore(
     """Try every fault at every kind of request of your program, and explain what broke.
 
     This runs COMMAND without faults on a fresh cluster and records its requests. It then runs it again for each lost
-    reply, error, crash and race that could happen at one of them.
+    reply, error, crash and race that could happen at one of them. With --serve, it also sends each HTTP request that
+    writes twice at once, and at once with other requests to the same data.
 
     The exit code is 0 if nothing was found, 1 if there are findings, and 2 if the program fails without faults, sends
     no request, or no plan was judged.
@@ -147,6 +160,7 @@ async def chaos_explore(
         words or (),
         timeout=timeout,
         setup=setup,
+        serve=serve,
         check=check,
         invariant=invariant,
         env=env or (),

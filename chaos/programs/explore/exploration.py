@@ -106,6 +106,8 @@ class Exploration:
     """The latest run that failed although it had no fault."""
     cut_short: StopReason | None = None
     """None while the search goes on, and if it has come to its end."""
+    has_overtaken: bool = False
+    """Whether a request has overtaken a held one in any run."""
     was_interrupted: bool = False
     requires_complete: bool = False
     is_strict: bool = False

@@ -12,7 +12,10 @@ final data and any failure. Judging that is left to the search. One run has thes
 7. If those have failed, watch the workers a little longer. A write that still comes shows that we checked too early.
 
 If the command exits with an error, it *gave up*. Its work is then not expected to be complete, so only the invariant is
-checked.
+checked. The same holds if a server has answered a fault with an error status.
+
+The HTTP requests of the command pass through a `Front`. In a race between them, the run ends with the pair, unless
+there is a check or an invariant to judge the rest.
 """
 
 from __future__ import annotations
@@ -23,17 +26,21 @@ import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from tenfold.chaos.programs.against.ports import ServerPorts
 from tenfold.chaos.programs.against.servers import RealServer
 from tenfold.chaos.programs.dependencies.gated_server import GatedServer
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.program_actors import ProgramActors
+from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.sentences import describe_shape
 from tenfold.chaos.programs.explore.starting_data import StartingData, started_protocols
 from tenfold.chaos.programs.gating.driver import Driver, Observer
+from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.node_gate import open_gates
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan
@@ -42,7 +49,7 @@ from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
-from tenfold.chaos.programs.runtime.process_run import ProcessRun
+from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 from tenfold.chaos.programs.runtime.program import SCRATCH, Program, prepare_commands
 from tenfold.client.cli.output import note
 from tenfold.client.client import Client
@@ -50,6 +57,9 @@ from tenfold.client.clusters import create_client
 from tenfold.client.dump import dump
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.local_cluster import LocalCluster
+
+if TYPE_CHECKING:
+    from tenfold.chaos.programs.explore.served_processes import ServedProcesses
 
 POLL_S = 0.005
 """A preloaded command may take only 50 ms, so its end must be noticed quickly."""
@@ -94,6 +104,8 @@ class ProgramRunner:
         self._is_first_run = True
         self._ports = ExperimentPorts(experiment)
         self._always_awaited: set[str] = set()  # the keys that the program also waits for without a fault
+        self._has_background_work = False  # whether a clean run had store requests outside its HTTP requests
+        self._front: Front | None = None  # that of the current run
         self._proxies: Collection[GatedServer] = ()
         self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
         self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
@@ -155,17 +167,19 @@ class ProgramRunner:
             await self._starting_data.shift_sequences()
         protocols_before = started_protocols(self._cluster) if self._is_first_run else None
         async with self._gated(driver), driver.running():
-            if not await program.start(actors.mark_ready):
+            servers = self._create_source(program, driver) if experiment.servers else None
+            if not await program.start(partial(self._on_ready, run, actors, driver, servers, pacing)):
                 run.setup_failure = program.failures[0]
                 return
             driver.note_start()
             for replica in program.replicas:
                 replica.limit_crashes()
-            is_complete = (
-                await self._finish_command(run, program, driver)
-                and await self._finish_processes(program, driver)
-                and await program.run_step("drain", experiment.drain)
+            is_complete = await self._finish_command(run, program, driver) and await self._finish_processes(
+                program, driver
             )
+            if servers is not None:
+                is_complete = _finish_http(run, program, servers) and is_complete
+            is_complete = is_complete and await program.run_step("drain", experiment.drain)
             if is_complete or experiment.invariant is not None:
                 await self._settle(run, program, driver)
             driver.note_end()
@@ -176,7 +190,37 @@ class ProgramRunner:
             if has_failed_check and _has_workers(program) and not pacing.has_extra_wait:
                 with suppress(TimeoutError):  # A write that still comes shows that the check was too early.
                     await asyncio.wait_for(driver.wait_until_quiet(EXTRA_WAIT_S), EXTRA_WAIT_S)
+        if not run.plan:
+            requests = run.trace.requests
+            self._has_background_work |= any(request.http is None and not request.is_startup for request in requests)
         await self._find_waiting_work(run, program)
+
+    def _create_source(self, program: Program, driver: Driver) -> ServedProcesses:
+        # Most experiments have no server, and need not wait for aiohttp to load.
+        from tenfold.chaos.programs.explore.served_processes import ServedProcesses
+
+        async def settle() -> None:
+            has_worker = len(self._experiment.processes) > len(self._experiment.servers)
+            if has_worker or self._has_background_work:
+                with suppress(TimeoutError):  # The clean runs have noted that the program never becomes idle.
+                    await asyncio.wait_for(driver.wait_until_quiet(), self._quiet_timeout_s)
+
+        return ServedProcesses(program.front_proxies, settle, self._read_data)
+
+    async def _on_ready(
+        self, run: Run, actors: ProgramActors, driver: Driver, servers: ServedProcesses | None, pacing: Pacing
+    ) -> None:
+        await actors.mark_ready()
+        if servers is not None:
+            experiment = self._experiment
+            # A client among the processes cannot be stopped, since it would restart.
+            continues = bool(experiment.check or experiment.invariant) or experiment.command is None
+            self._front = Front(driver, servers, run.plan, pacing, continues=continues)
+            servers.connect(self._front)
+
+    @property
+    def _has_stopped_client(self) -> bool:
+        return self._front is not None and self._front.has_stopped_client
 
     async def _check(self, run: Run, program: Program, *, is_complete: bool) -> None:
         """Run the invariant. If the program has done all its work, also read the data and run the check."""
@@ -229,9 +273,11 @@ class ProgramRunner:
         """Wait for the command, with one rerun for each fault if that is its recovery. Return whether it succeeded."""
         reruns = 0
         while (command := program.command) is not None:
-            if not await self._wait(command.has_ended, program, driver):
+            if not await self._wait(lambda: command.has_ended() or self._has_stopped_client, program, driver):
                 await command.kill("timed out")
                 program.fail(command)
+                return False
+            if self._has_stopped_client:
                 return False
             await driver.finish_faults()
             if command.succeeded:
@@ -287,6 +333,17 @@ class ProgramRunner:
         except TenfoldError:
             if not self._experiment.check:
                 raise
+
+
+def _finish_http(run: Run, program: Program, servers: ServedProcesses) -> bool:
+    """Stop watching HTTP requests. Return False if a server has given up, as it says by an error status."""
+    servers.disconnect()
+    if servers.error is not None:
+        raise servers.error
+    failed = find_open_failure(run.trace)
+    if failed is not None and run.gave_up is None and program.command is not None:
+        run.gave_up = Failure(program.command.record(), f"{failed.route} was answered with {failed.status}")
+    return failed is None
 
 
 def _has_workers(program: Program) -> bool:

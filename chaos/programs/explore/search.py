@@ -263,6 +263,8 @@ class Search:
         exploration.runs += 1
         exploration.own_cost_s += run.own_cost_s
         exploration.elapsed_s = self._clock.monotonic() - self._start_s
+        hits = run.trace.hits.values()
+        exploration.has_overtaken = exploration.has_overtaken or any(map(run.trace.requests_overtaking, hits))
         for text in run.notes:
             exploration.add_note(text, text)
         self._on_progress(exploration)

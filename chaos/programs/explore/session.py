@@ -98,9 +98,30 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         exploration.add_note("shard", f"these are only the plans of shard {options.shard}")
     if experiment.command and "command" not in crashable and exploration.verdict == "ok":
         exploration.add_note("crashes", "the command was never killed, which needs --rerun or --invariant")
+    if advice := _advise_on_serving(experiment, exploration):
+        exploration.add_note("serving", advice)
     if exploration.failed_clean_run and (advice := advise_on_failure(exploration.failed_clean_run, experiment)):
         exploration.add_note("advice", advice)
     return write_report(experiment, exploration, directory)
+
+
+def _advise_on_serving(experiment: Experiment, exploration: Exploration) -> str:
+    """Return a note if the program seems to be a web application whose requests were not raced, or else ""."""
+    runs = [*exploration.clean, *filter(None, [exploration.failed_clean_run])]
+    traces = [run.trace for run in runs if run.setup_failure is None]
+    if experiment.servers:
+        variables = " or ".join(f"${process.serves}" for process in experiment.servers.values())
+        if not traces or any(trace.http for trace in traces):
+            return ""
+        return f"no request came through {variables}, so none was raced; quote the variable, or your shell expands it"
+    senders = {process for trace in traces for process in trace.actors.values()}
+    # A command that has no requests of its own must reach the process in another way.
+    if experiment.command is None or len(senders) != 1 or "command" in senders or exploration.has_overtaken:
+        return ""
+    return (
+        f"nothing ran concurrently, so no race was tested. If {min(senders)} is an HTTP server, start it with --serve, "
+        "or give it `serves: APP_URL`. Each of its requests is then also sent twice at once"
+    )
 
 
 def settings_for(experiment: Experiment) -> Settings:

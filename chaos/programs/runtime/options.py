@@ -22,6 +22,7 @@ from tenfold.chaos.programs.runtime.experiment import (
     KILL,
     Experiment,
     Fault,
+    Process,
     check_duration,
     check_fault,
     check_servers,
@@ -37,6 +38,10 @@ from tenfold.cluster.local.cluster_file import check_settings
 
 DEFAULT_FAULTS = (Fault(KILL), Fault(Kind.PARTITION.value), Fault(Kind.LOSE_REPLY.value))
 NO_FAULTS = "none"
+SERVER_NAME = "web"
+SERVER_VARIABLE = "APP_URL"
+SERVER_REPLICAS = 2
+"""With two, a server that has only one worker can overlap requests too."""
 SEEDS = 1_000_000
 """A seed that the user does not give is drawn from below this number, so that it is short enough to type."""
 POSITIONAL_PARAMETER = re.compile(r"\$\{?[@*1-9]")
@@ -66,6 +71,7 @@ class Options:
     standard_ports: bool = False
     aws_fallback: str = ""
     isolation: Isolation = field(default_factory=Isolation)
+    serve: str | None = None
 
     @property
     def file(self) -> Path | None:
@@ -79,6 +85,7 @@ class Options:
             ("--duration", self.duration),
             ("--timeout", self.timeout),
             ("--setup", self.setup),
+            ("--serve", self.serve),
             ("--check", self.check),
             ("--invariant", self.invariant),
             *(("--env", assignment) for assignment in self.env),
@@ -131,6 +138,8 @@ def build_experiment(options: Options, existing_nodes: list[str] | None) -> Expe
             duration_s=duration_s or DEFAULT_DURATION_S,
         )
     experiment = _with_options(experiment, options)
+    if options.serve is not None:
+        experiment = _with_server(experiment, options.serve)
     check_servers(experiment)
     if options.faults is not None:
         experiment = _with_faults(experiment, options.faults, existing_nodes or experiment.node_names)
@@ -195,6 +204,20 @@ def _with_options(experiment: Experiment, options: Options) -> Experiment:
         invariant=options.invariant or experiment.invariant,
         timeout_s=parse_duration_option("timeout", options.timeout) or experiment.timeout_s,
     )
+
+
+def _with_server(experiment: Experiment, command: str) -> Experiment:
+    """Return the experiment with the process of `--serve`."""
+    if not command.strip():
+        raise invalid("serve", "the command is empty")
+    if SERVER_NAME in experiment.processes or SERVER_NAME in experiment.dependencies:
+        raise invalid("serve", f"the file already has `{SERVER_NAME}`; give that process `serves: {SERVER_VARIABLE}`")
+    server = Process(command, replicas=SERVER_REPLICAS, serves=SERVER_VARIABLE)
+    client = experiment.command
+    if isinstance(client, tuple) and "-c" not in client and any(f"${SERVER_VARIABLE}" in word for word in client):
+        # The user's shell cannot know the URL, so `curl '$APP_URL/path'` gets a shell that expands just this variable.
+        client = shlex.join(client).replace(f"${SERVER_VARIABLE}", f"'\"${SERVER_VARIABLE}\"'")
+    return replace(experiment, command=client, processes={SERVER_NAME: server, **experiment.processes})
 
 
 def _with_faults(experiment: Experiment, text: str, nodes: list[str]) -> Experiment:
