@@ -1,4 +1,13 @@
-"""Forward AWS requests to a real endpoint. Tenfold's own services describe each one, and supply the injected errors."""
+"""Forward AWS requests to a real endpoint, such as MinIO, and describe them to the gate as a node does.
+
+A node takes each request through a `Pipeline`: it admits and describes the request, waits at the gate, runs it, and
+summarizes the reply. A *relay* is such a pipeline that borrows every step from one of Tenfold's own services, except
+that it runs a request by forwarding it. So a request has the same name in the trace as on Tenfold, and an injected
+error has the right format.
+
+For example, Tenfold's SQS service parses a SendMessage to learn its queue. The request is then forwarded unchanged,
+with its signature. A request for a service without a relay, such as STS, is forwarded without passing the gate.
+"""
 
 from __future__ import annotations
 
@@ -43,6 +52,8 @@ from tenfold.node.protocols.sqs.service import SqsService
 Call = TypeVar("Call", AwsCall, S3Call)
 Forward = Callable[[Request], Awaitable[Response]]
 REQUEST_ID = "injected"
+"""In the S3 errors that the proxy makes up."""
+SERVER_NAME_CHARACTERS_MAX = 60
 
 
 class AwsProxy(HttpServer):
@@ -62,23 +73,27 @@ class AwsProxy(HttpServer):
 
     async def _exchange(self, request: web.Request, transport: asyncio.Transport) -> web.StreamResponse:
         call = Request(request)
-        call.awaits_continue = False  # The application has answered that.
+        call.awaits_continue = False  # aiohttp has already answered `Expect: 100-continue`.
         try:
             await call.preload_body(BODY_BYTES_MAX)
         except ValueError as error:
             raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, request.content_length or 0, text=str(error)) from None
-        relay = self._relays.get(_service_of(call))
-        response = await (relay.handle(call) if relay else self._forward(call))
+        service = _service_of(call)
+        relay = None if service is None else self._relays.get(service)
+        handle = self._forward if relay is None else relay.handle
+        response = await handle(call)
         assert isinstance(response.body, bytes)
         reply = http_messages.Reply(response.status, list(response.headers.items()), response.body)
         return await send_reply(request, transport, reply, call.cut_mode)
 
 
-def _service_of(request: Request) -> str:
+def _service_of(request: Request) -> str | None:
+    """Return the name of the service that a request is for, or None if Tenfold does not know it."""
+    # The services that speak JSON name themselves in a header, as in `AmazonSQS.SendMessage`.
     if prefix := request.headers.get("x-amz-target", "").partition(".")[0]:
-        return next((name for name, prefixes in TARGETS.items() if prefix in prefixes), "")
-    signed_for = signed_scope(request).service or "s3"
-    return signed_for if signed_for in ("s3", "sns") else ""
+        return next((name for name, prefixes in TARGETS.items() if prefix in prefixes), None)
+    signed_for = signed_scope(request).service or "s3"  # Only S3 takes requests without a signature.
+    return signed_for if signed_for in ("s3", "sns") else None
 
 
 async def _forward(server: RealServer, request: Request) -> Response:
@@ -95,7 +110,9 @@ async def identify_aws(server: RealServer) -> str:
     name = next((value for header, value in reply.headers if header.lower() == "server"), "")
     if name == "Tenfold":
         raise invalid("against", f"the endpoint at {server.address} is a Tenfold cluster, and so confirms nothing")
-    return f"{name[:60]} at {server.address}" if name else f"the AWS endpoint at {server.address}"
+    return (
+        f"{name[:SERVER_NAME_CHARACTERS_MAX]} at {server.address}" if name else f"the AWS endpoint at {server.address}"
+    )
 
 
 class _Relay(Pipeline[Call, Response], Generic[Call]):
@@ -122,6 +139,8 @@ class _Relay(Pipeline[Call, Response], Generic[Call]):
             return Failure(error, "ConnectionError", str(error), is_server_failure=True)
         return self._service.failure_for(call, error)
 
+    # The remaining steps are the service's own.
+
     def operation_of(self, call: Call) -> str:
         return self._service.operation_of(call)
 
@@ -142,6 +161,8 @@ class _Relay(Pipeline[Call, Response], Generic[Call]):
 
 
 class _JsonRelay(_Relay[AwsCall]):
+    """For SQS, SNS, DynamoDB and Kinesis."""
+
     def __init__(self, service: JsonService, forward: Forward) -> None:
         super().__init__(service, forward)
         self._json_service = service
@@ -162,6 +183,8 @@ class _JsonRelay(_Relay[AwsCall]):
 
 
 class _S3Relay(_Relay[S3Call]):
+    """For S3, which names its operation by the method, the path and the query. Signatures are not checked here."""
+
     def __init__(self, service: S3Service, forward: Forward, client: Client) -> None:
         super().__init__(service, forward)
         self._client = client

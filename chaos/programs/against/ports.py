@@ -1,4 +1,8 @@
-"""The ports of the proxies. They outlast the runs, so every run gets the same environment."""
+"""Run a proxy for each real server, and ask the servers what they are.
+
+Each run gets new proxies, so that nothing of the previous run's connections or faults remains. Their ports outlast the
+runs, so every run gets the same environment, which preloaded commands need.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +20,13 @@ IDENTIFY_TIMEOUT_S = 10.0
 
 
 class ServerPorts:
+    """One port for each server. `variables` lead a program to these ports instead of the cluster's."""
+
     def __init__(self, servers: Sequence[RealServer]) -> None:
         self._ports = {server: ProxyPort() for server in servers}
-        self.variables = {
-            name: value
-            for server, port in self._ports.items()
-            for name, value in server.variables_for(port.address).items()
-        }
+        self.variables: dict[str, str] = {}
+        for server, port in self._ports.items():
+            self.variables |= server.variables_for(port.address)
 
     def close(self) -> None:
         for port in self._ports.values():
@@ -30,7 +34,7 @@ class ServerPorts:
 
     @asynccontextmanager
     async def serving(self, client: Client) -> AsyncIterator[Sequence[GatedServer]]:
-        """Run new proxies during the block."""
+        """Run new proxies during the block. `client` belongs to the run's own cluster."""
         async with AsyncExitStack() as stack:
             proxies = [_create_proxy(server, client) for server in self._ports]
             for proxy, port in zip(proxies, self._ports.values(), strict=True):
@@ -50,13 +54,17 @@ def _create_proxy(server: RealServer, client: Client) -> GatedServer:
 
 
 async def identify(server: RealServer) -> str:
-    """Return the name of a server. Raises Unavailable if it does not answer, and InvalidArgument if it is unfit."""
+    """Return the name of a server, such as "Redis 7.4.1".
+
+    Raises Unavailable if it does not answer, and InvalidArgument if it cannot confirm a finding.
+    """
     from tenfold.chaos.programs.against.aws_proxy import identify_aws
     from tenfold.chaos.programs.against.redis_proxy import identify_redis
 
+    ask_for_name = identify_redis if server.kind == REDIS else identify_aws
     try:
         async with asyncio.timeout(IDENTIFY_TIMEOUT_S):
-            return await (identify_redis if server.kind == REDIS else identify_aws)(server)
+            return await ask_for_name(server)
     except (OSError, EOFError):
         problem = f"no {server.kind} server answers at {server.address}; start it first"
         raise TenfoldError(Code.UNAVAILABLE, f"against: {problem}") from None

@@ -1,4 +1,14 @@
-"""Forward Redis commands to a real server one by one, and describe them to the gate as a node does."""
+"""Forward Redis commands to a real server one by one, and describe them to the gate as a node does.
+
+Each client gets its own *upstream*, a connection to the real server. A command goes through these steps:
+
+1. It gets a `Ticket`, and waits for the scheduler's decision. An injected error is answered without the server.
+2. It is sent upstream, and the proxy waits for the reply. Pipelines are taken apart, so a fault can hit any command.
+3. The reply waits for the second decision: it is delivered, cut short, or lost with the connection.
+
+For example, under "lose the reply to INCRBY", the real server adds the amount, and the client's connection then closes.
+Replies are passed on byte for byte, in RESP2 or RESP3: https://redis.io/docs/latest/develop/reference/protocol-spec/.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +37,19 @@ READ_BYTES = 65_536
 SUBSCRIPTIONS = (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE", b"MONITOR")
 """After one of these, replies no longer pair with commands, so the connection is only passed through."""
 TRANSACTION_ENDS = (b"EXEC", b"DISCARD", b"RESET")
+
+# The first byte of a RESP value gives its type. These types have a length after it.
 PUSH = b">"
+STRING_TYPES = b"$=!"
+LIST_TYPES = b"*~>"
+MAP_TYPES = b"%|"
+ATTRIBUTES = b"|"
+LINE_END = b"\r\n"
 
 
 class RedisProxy(GatedServer):
+    """Serves the clients of one run."""
+
     def __init__(self, server: RealServer) -> None:
         super().__init__(server.kind)
         self._server = server
@@ -47,13 +66,7 @@ class RedisProxy(GatedServer):
 
 async def identify_redis(server: RealServer) -> str:
     """Return the server's name and version, such as "Redis 7.4.1". Raises OSError, EOFError and InvalidArgument."""
-    user, password = server.login
-    async with _Upstream.open(server, lambda _: None) as upstream:
-        login = [b"AUTH", *([user.encode()] if user else []), password.encode()]
-        reply = await upstream.call(login) if password else b""
-        if not reply.startswith(b"-"):
-            reply = await upstream.call([b"INFO", b"server"])
-    text = reply.decode(errors="replace")
+    text = (await _read_info(server)).decode(errors="replace")
     fields = dict(line.partition(":")[::2] for line in text.splitlines())
     if "redis_version" not in fields:
         raise invalid("against", f"the server at {server.address} answers INFO with {text.strip()[:100]!r}")
@@ -64,6 +77,18 @@ async def identify_redis(server: RealServer) -> str:
     return f"Valkey {fields['valkey_version']}" if "valkey_version" in fields else f"Redis {fields['redis_version']}"
 
 
+async def _read_info(server: RealServer) -> bytes:
+    """Return the reply to INFO, or the error with which the server has refused the login."""
+    user, password = server.login
+    async with _Upstream.open(server, lambda _: None) as upstream:
+        if password:
+            login = [user.encode(), password.encode()] if user else [password.encode()]
+            reply = await upstream.call([b"AUTH", *login])
+            if reply.startswith(b"-"):
+                return reply
+        return await upstream.call([b"INFO", b"server"])
+
+
 class _Upstream:
     """A connection to the real server. What it sends unasked, such as a published message, goes to `on_push`."""
 
@@ -72,6 +97,7 @@ class _Upstream:
         self._on_push = on_push
         self._reply: asyncio.Future[bytes] | None = None
         self.ended: asyncio.Task[None]
+        """The task that reads the server's replies. It ends with the connection."""
 
     @classmethod
     @asynccontextmanager
@@ -103,25 +129,29 @@ class _Upstream:
         with suppress(OSError, EOFError, ValueError, asyncio.LimitOverrunError):
             while True:
                 value = await _read_value(reader)
-                if self._reply is None or self._reply.done() or value.startswith(PUSH):
-                    self._on_push(value)
+                awaited = None if self._reply is None or self._reply.done() else self._reply
+                if awaited is not None and not value.startswith(PUSH):
+                    awaited.set_result(value)
                 else:
-                    self._reply.set_result(value)
+                    self._on_push(value)
 
 
 async def _read_value(reader: asyncio.StreamReader) -> bytes:
     """Return one value of RESP2 or RESP3 as it was sent. A parser would lose the types that only RESP3 has."""
     pieces = []
-    missing = 1
-    while missing:
-        pieces.append(line := await reader.readuntil(b"\r\n"))
-        kind = line[:1]
-        size = int(line[1:]) if kind in b"$=!*~>%|" else -1
-        if kind in b"$=!" and size >= 0:
-            pieces.append(await reader.readexactly(size + 2))
-        elif size > 0:
-            missing += 2 * size if kind in b"%|" else size
-        missing -= kind != b"|"  # Attributes precede the value that they describe.
+    missing_values = 1  # A list or a map adds its elements, so nested values need no recursion.
+    while missing_values:
+        line = await reader.readuntil(LINE_END)
+        pieces.append(line)
+        kind, length = line[:1], line[1:]
+        if kind != ATTRIBUTES:  # Attributes precede the value that they describe, which is then still missing.
+            missing_values -= 1
+        if kind in STRING_TYPES and int(length) >= 0:  # A length of -1 is RESP2's null.
+            pieces.append(await reader.readexactly(int(length) + len(LINE_END)))
+        elif kind in LIST_TYPES:
+            missing_values += max(0, int(length))
+        elif kind in MAP_TYPES:
+            missing_values += 2 * int(length)
     return b"".join(pieces)
 
 
@@ -135,6 +165,7 @@ class _ScriptCache:
         self._digests: set[bytes] = set()
 
     def note(self, args: list[bytes]) -> None:
+        """Record the scripts that a command loads or mentions."""
         name, *arguments = args
         if name.upper() in (b"EVAL", b"EVAL_RO"):
             self._add(arguments[:1])
@@ -147,6 +178,7 @@ class _ScriptCache:
         self._digests.update(sha1(source, usedforsecurity=False).hexdigest().encode() for source in sources)
 
     def lacks(self, args: list[bytes]) -> bool:
+        """Return whether a command calls a script by a digest that this run has not loaded."""
         return args[0].upper().startswith(b"EVALSHA") and len(args) > 1 and args[1].lower() not in self._digests
 
 
@@ -162,15 +194,18 @@ class _Connection:
         self._to_client = to_client
         self._origin = Origin.of(to_client.transport)
         self._queued: list[list[bytes]] | None = None
+        """The commands since MULTI, or None outside a transaction."""
         self._is_subscribed = False
 
     async def serve(self, from_client: asyncio.StreamReader) -> None:
+        """Answer commands until the client or the server closes. A task reads ahead, to notice that at any time."""
         commands: asyncio.Queue[list[bytes] | None] = asyncio.Queue()
         reading = asyncio.create_task(_read_commands(from_client, commands))
         self._upstream.ended.add_done_callback(lambda _: commands.put_nowait(None))
         try:
             while (args := await commands.get()) is not None:
-                self._is_subscribed |= self._queued is None and args[0].upper() in SUBSCRIPTIONS
+                if self._queued is None and args[0].upper() in SUBSCRIPTIONS:
+                    self._is_subscribed = True
                 if self._is_subscribed:
                     self._upstream.send(args)
                 else:
@@ -181,18 +216,21 @@ class _Connection:
             reading.cancel()
 
     async def _answer(self, args: list[bytes], reading: asyncio.Task[None]) -> bytes:
-        """Return the reply to a command, after the gate has had its say. Raises Dropped."""
+        """Return the reply to a command, as the scheduler decides. Raises Dropped."""
         queued = self._queued or ()
         request = faults.describe(self._hook, args, queued)
         is_only_queued = self._queued is not None and args[0].upper() != b"EXEC"
-        if is_only_queued or request.operation not in self._hook.operations or not self._hook.concerns(request):
+        is_gated = request.operation in self._hook.operations and self._hook.concerns(request)
+        if is_only_queued or not is_gated:
             return await self._run(args)
         details = trace.detail(args, queued)
         with Ticket(self._hook, request, self._origin) as ticket:
             if rejection := await ticket.before(lambda: details):
                 reply = await self._reject(faults.injected_error(rejection))
-            else:  # A blocking pop must end with its client, or it would take a job that nobody gets.
-                reply = await self._run(args, *([reading] if details.may_block else []))
+            elif details.may_block:  # A blocking pop must end with its client, or it would take a job that nobody gets.
+                reply = await self._run(args, reading)
+            else:
+                reply = await self._run(args)
             await ticket.after(partial(trace.summarize, args, reply))
         if ticket.cut_mode:
             write_half(self._to_client.transport, ticket.cut_mode, reply)
@@ -206,6 +244,7 @@ class _Connection:
         return await self._upstream.call(args, *abandoned)
 
     async def _reject(self, error: RedisError) -> bytes:
+        """Return an injected error as a reply. The server must then forget the transaction that it has queued."""
         if self._queued is not None:
             await self._upstream.call([b"DISCARD"])
             error = faults.aborted_transaction(error)

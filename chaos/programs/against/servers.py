@@ -1,4 +1,8 @@
-"""The servers that `--against` names: their URLs, and the variables that lead a program to their proxies."""
+"""The servers that `--against` names: their URLs, and the variables that lead a program to their proxies.
+
+For example, `redis=redis://:secret@127.0.0.1:6379/5` gives the program `REDIS_URL=redis://:secret@PROXY/5`. The program
+writes to the server many times, so only loopback is accepted. Messages never repeat a password.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +19,13 @@ AWS = "aws"
 PROTOCOLS = MappingProxyType({REDIS: ("redis",), AWS: ("s3", "sqs", "sns", "dynamodb", "kinesis")})
 """What each kind of server answers, by the names of the trace."""
 EXAMPLES = MappingProxyType({REDIS: "redis://127.0.0.1:6379", AWS: "http://127.0.0.1:9000"})
-QUOTED_MAX = 40
+QUOTED_CHARACTERS_MAX = 40
 
 
 @dataclass(frozen=True)
 class RealServer:
     kind: str
+    """A key of `PROTOCOLS`."""
     url: SplitResult
 
     @property
@@ -30,12 +35,14 @@ class RealServer:
 
     @property
     def login(self) -> tuple[str, str]:
+        """The user and the password, or for AWS the access key and its secret. Either may be empty."""
         return unquote(self.url.username or ""), unquote(self.url.password or "")
 
     def variables_for(self, proxy_address: str) -> dict[str, str]:
         """Return what replaces the cluster's variables for a program that is to use the proxy."""
         if self.kind == REDIS:
-            origin = f"redis://{self.url.netloc.removesuffix(self.address)}{proxy_address}"
+            login_prefix = self.url.netloc.removesuffix(self.address)
+            origin = f"redis://{login_prefix}{proxy_address}"
             # The cache shares the named database, because the server's others may hold the user's real data.
             return dict.fromkeys(("REDIS_URL", "REDIS_CACHE_URL"), origin + self.url.path)
         key, secret = self.login
@@ -67,10 +74,11 @@ def _parse_url(kind: str, text: str) -> SplitResult:
     except ValueError:
         raise malformed from None
     database = url.path.removeprefix("/")
-    has_valid_path = not database or (kind == REDIS and database.isascii() and database.isdigit())
-    if url.scheme != example.scheme or not port or url.query or url.fragment or not has_valid_path:
+    is_redis_database = kind == REDIS and database.isascii() and database.isdigit()
+    has_extras = url.query or url.fragment or (database and not is_redis_database)
+    if url.scheme != example.scheme or not port or has_extras:
         raise malformed
     if not is_loopback(host):
-        problem = f"{host[:QUOTED_MAX]!r} is not on loopback"
+        problem = f"{host[:QUOTED_CHARACTERS_MAX]!r} is not on loopback"
         raise invalid("against", f"{problem}; the program writes to this server, so start a scratch one on this host")
     return url

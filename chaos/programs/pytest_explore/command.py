@@ -1,4 +1,8 @@
-"""`tenfold pytest`: run a project's own pytest with Tenfold's plugin, which is not installed there."""
+"""`tenfold pytest`: run a project's own pytest with Tenfold's plugin, which is not installed there.
+
+This module only declares the command line. `project` does the work, and is imported only when the command runs, so
+that other commands start fast. Each option becomes the plugin's option of the same name, such as `--tenfold-budget`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Validate the options of a suite's exploration."""
+"""Validate the options of a suite's exploration.
+
+pytest's process sends them as they were typed, in the message `Start`. They are parsed here, in the explorer's process,
+because the parsers of durations, faults and finding files need Tenfold, which pytest's interpreter may lack.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +27,19 @@ DEFAULT_TIMEOUT_S = 30.0
 @dataclass(frozen=True)
 class Options:
     budget_s: float
+    """No further plan starts once the reruns have taken this long."""
     timeout_s: float
+    """How much longer than its first run a test may take."""
     accepted: frozenset[str]
+    """The ids of the findings that do not count."""
     replay: ReplayFile | None
     standard_ports: bool
     aws_fallback: str | None
     pytest_command: Sequence[str]
+    """The words that start this session again, which begin with `tenfold pytest` or with `pytest`."""
     isolation: Isolation
     worker_count: int
+    """The number of xdist's workers, or 0."""
 
     @property
     def option_prefix(self) -> str:
@@ -38,12 +47,14 @@ class Options:
         return "--" if self.pytest_command[0] == "tenfold" else "--tenfold-"
 
     def replay_command(self, path: Path) -> list[str]:
+        """Return the command that replays the finding in the file at `path`."""
         return [*self.pytest_command, f"--tenfold-replay={path}"]
 
 
 def parse_options(start: Start) -> Options:
-    """Raises InvalidArgument."""
+    """Return the parsed options, with their defaults. Raises InvalidArgument."""
     replay = read_replay(Path(start.replay)) if start.replay else None
+    # A finding that was made on the standard ports needs them again.
     standard_ports = start.standard_ports or (replay is not None and replay.standard_ports)
     if start.aws_fallback is not None and start.worker_count > 1:
         raise invalid("--tenfold-aws-fallback", "the workers of xdist would empty each other's emulator; add -n 0")
@@ -62,5 +73,6 @@ def parse_options(start: Start) -> Options:
 
 
 def check_faults(text: str | None) -> None:
+    """Raise InvalidArgument unless `text` selects faults that a test can get. A crash would kill pytest itself."""
     if any(choice.name == CRASH for choice in parse_selection(text, (), [PROCESS]).choices):
         raise invalid("faults", "a test cannot be crashed; use `tenfold chaos explore` for that")

@@ -5,6 +5,12 @@ Usage: preload_server.py IMPORT_LOG MODULE...
 Standard input is a socket to the runner; see `preloading.py`. A request is one message with JSON and the keeper's three
 standard descriptors, and the reply is the keeper's pid. This runs in the user's interpreter, so it may use only the
 standard library.
+
+Each request leads to two forks. All three processes run `main`, and leave it at different places:
+
+    server    imports the libraries, and then stays in `_serve`
+      keeper  returns from `_serve`, and stays in `keep` until the command has ended
+        child leaves `keep` by raising `ScriptStart`, and runs the program with nothing of the others on its stack
 """
 
 from __future__ import annotations
@@ -24,9 +30,12 @@ from typing import Any
 
 REQUEST_BYTES_MAX = 1 << 20
 FOLDER = os.path.dirname(__file__)
+# Tenfold need not be installed in this interpreter, so its two parts are loaded by their paths.
 KEEPER = runpy.run_path(os.path.join(FOLDER, "keeper.py"))
 SHORTCUTS = runpy.run_path(os.path.join(FOLDER, "../in_process/startup/sitecustomize.py"))["import_shortcuts"]()
 ADDS_PROGRAM_TO_PATH = not (sys.flags.isolated or getattr(sys.flags, "safe_path", False))
+"""Whether Python would put a program's folder first on the import path. The flags -I and -P prevent that."""
+STANDARD_DESCRIPTORS = 3
 
 
 class ScriptStart(BaseException):
@@ -37,11 +46,12 @@ def _fork_script(_command: list[str]) -> int:
     """Replace the keeper's `_spawn`. The child gets the descriptors and signals of a new interpreter."""
     if pid := os.fork():
         return pid
-    os.setpgid(0, 0)
+    os.setpgid(0, 0)  # The command's `kill 0` must spare the keeper.
     signal.set_wakeup_fd(-1)
     for signal_number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGHUP):
         signal.signal(signal_number, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    # The keeper's standard input and output are pipes to the runner. Its standard error is the command's log.
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
     raise ScriptStart
@@ -52,28 +62,31 @@ def _serve() -> dict[str, Any]:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel then collects the keepers.
     with socket.socket(fileno=os.dup(0)) as runner:
         while True:
-            message, descriptors, _, _ = socket.recv_fds(runner, REQUEST_BYTES_MAX, 3)
+            message, descriptors, _, _ = socket.recv_fds(runner, REQUEST_BYTES_MAX, STANDARD_DESCRIPTORS)
             if not message:
                 os._exit(0)
-            pid = os.fork()
-            for number, descriptor in enumerate(descriptors):
-                if not pid:
+            keeper_pid = os.fork()
+            if keeper_pid == 0:
+                for number, descriptor in enumerate(descriptors):
                     os.dup2(descriptor, number)
-                os.close(descriptor)
-            if not pid:
+                    os.close(descriptor)
                 return dict(json.loads(message))
-            runner.send(b"%d" % pid)
+            for descriptor in descriptors:
+                os.close(descriptor)
+            runner.send(b"%d" % keeper_pid)
 
 
 def _preload(import_log: str, modules: list[str]) -> None:
     """Import the modules that the user has named, which may be the program's own, and then the logged libraries."""
     with open(import_log, errors="surrogateescape") as log:
         libraries = _import_helper("preload.libraries").Libraries(log)
+    # If the program has its own `select.py`, for example, it would get the standard module that is loaded here.
     if hidden := libraries.own & sys.modules.keys():
         sys.exit(f"the preload server's modules would hide the program's own {', '.join(sorted(hidden))}")
     if modules:
         _import_named(modules)
     libraries.preload()
+    # Every fork would otherwise import these two for itself.
     _import_helper("backoff")
     _import_helper("load_log")
 
@@ -129,11 +142,11 @@ def _run_program(argv: list[str], is_module: bool) -> None:
 
 def main() -> None:
     if ADDS_PROGRAM_TO_PATH:
-        del sys.path[0]
+        del sys.path[0]  # It is the folder of this script.
     _preload(sys.argv[1], sys.argv[2:])
     gc.freeze()  # A collection in a child would copy every page.
     request = _serve()
-    os.setsid()
+    os.setsid()  # as for an ordinary keeper, which Ctrl-C must not reach
     os.environ.update(request["variables"])  # those that differ from this server's
     try:
         KEEPER["keep"](request["words"], _fork_script)

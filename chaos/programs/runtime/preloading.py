@@ -1,7 +1,17 @@
 """Start Python commands by forking an interpreter that has already imported their libraries.
 
-Imports take most of the time of a short program, and `chaos explore` runs it hundreds of times. The first run of a
-command writes an import log, and a preload server imports the libraries in it for the later runs.
+Imports take most of the time of a short program, and `chaos explore` runs it hundreds of times. An *import log* lists
+what one command imports. A *preload server* is an interpreter that has imported the libraries in such a log, and forks
+on request. A *keeper* is the parent of one command, which kills its processes in the end; see `keeper.py`.
+
+For example, take `python app.py`, which imports boto3:
+
+1. The first run starts it in the ordinary way, and it writes its import log.
+2. The second run starts a preload server, which imports boto3. It leaves out the program's own modules, and whatever
+   forks cannot share; `in_process/preload` decides that.
+3. In that and every later run, the server forks a keeper, and the keeper forks the process that runs app.py.
+
+Preloading is only a shortcut. If a server fails, its command starts in the ordinary way.
 """
 
 from __future__ import annotations
@@ -61,6 +71,7 @@ def with_shortcuts(variables: Mapping[str, str], short_backoff: bool, import_log
     added = {SHORT_BACKOFF_VARIABLE: "1"} if short_backoff else {}
     if import_log is not None:
         added[IMPORT_LOG_VARIABLE] = str(import_log)
+    # Python imports that folder's `sitecustomize` before any program, and it acts on these variables.
     if added or LOAD_LOG_VARIABLE in variables:
         added["PYTHONPATH"] = os.pathsep.join(filter(None, (str(STARTUP_FOLDER), variables.get("PYTHONPATH"))))
     return {**variables, **added}
@@ -78,6 +89,7 @@ class ForkedKeeper:
             self._process = psutil.Process(pid)
 
     def poll(self) -> int | None:
+        """Return None while the keeper runs, and then 0. It is not this process's child, so its code is unknown."""
         return None if self._process is not None and is_alive(self._process) else 0
 
 
@@ -101,6 +113,7 @@ class PreloadServer:
 
     def fork(self, request: Mapping[str, object], output: IO[bytes], timeout_s: float) -> ForkedKeeper:
         """Start a keeper. Raises ChildProcessError with the server's last output if it has failed."""
+        # The keeper kills its command when the lifeline closes, and writes the exit code to the other pipe.
         keeper_stdin, lifeline = os.pipe()
         exit_report, keeper_stdout = os.pipe()
         try:
@@ -112,9 +125,8 @@ class PreloadServer:
             os.close(lifeline)
             os.close(exit_report)
             self.close()
-            raise ChildProcessError(
-                self._log.read_text(errors="replace").strip().rpartition("\n")[2] or error
-            ) from None
+            last_output_line = self._log.read_text(errors="replace").strip().rpartition("\n")[2]
+            raise ChildProcessError(last_output_line or error) from None
         finally:
             os.close(keeper_stdin)
             os.close(keeper_stdout)
@@ -130,7 +142,8 @@ class PreloadServer:
 class Preloader:
     """Learns the imports of the Python commands that run in `directory`, and runs a preload server for each.
 
-    Every server also imports `modules`, whatever they are and do.
+    Every server also imports `modules`, which the user has named. They are trusted, except that they must draw no
+    random value.
     """
 
     def __init__(self, modules: Sequence[str], directory: Path, timeout_s: float) -> None:
@@ -153,6 +166,7 @@ class Preloader:
         return None if log in self._complete_logs else log
 
     def _import_log(self, python: PythonCommand) -> Path:
+        """Return the path of a program's log. Arguments do not count: `app.py run` and `app.py check` share it."""
         program = (python.interpreter, python.target, python.is_module, python.variables)
         return self._folder / f"{hashlib.sha256(repr(program).encode()).hexdigest()}.imports"
 
@@ -163,21 +177,24 @@ class Preloader:
 
         Raises InvalidArgument if `python SCRIPT.py` cannot import the modules that the user has named.
         """
-        if python.target in self.failures or not (python.is_module or os.path.isfile(self._directory / python.target)):
+        is_missing_script = not python.is_module and not os.path.isfile(self._directory / python.target)
+        if python.target in self.failures or is_missing_script:  # Python itself prints the best error for the latter.
             return None
-        shared = {name: value for name, value in variables.items() if name != REPLICA_VARIABLE}
-        own = with_shortcuts(variables, short_backoff, self.log_to_write(python)).items() - shared.items()
+        # The replicas of a process share a server. What differs among them, or between runs, is set after the fork.
+        server_variables = {name: value for name, value in variables.items() if name != REPLICA_VARIABLE}
+        command_variables = with_shortcuts(variables, short_backoff, self.log_to_write(python))
         request = {
             "words": python.words,
             "argv": [python.target, *python.arguments],
             "is_module": python.is_module,
-            "variables": dict(own),
+            "variables": dict(command_variables.items() - server_variables.items()),
         }
         try:
-            return self._server_for(python, shared).fork(request, output, self._timeout_s)
+            return self._server_for(python, server_variables).fork(request, output, self._timeout_s)
         except ChildProcessError as error:
             # A script with a shebang may belong to another environment, for which the modules were not meant.
-            if str(error).startswith("cannot import ") and python.words[0] == python.interpreter[0]:
+            names_interpreter = python.words[0] == python.interpreter[0]
+            if str(error).startswith("cannot import ") and names_interpreter:
                 raise invalid("preload", f"{python.words[0]} {error}") from None
             self.failures[python.target] = str(error)
             if self._modules:  # The user has asked for this, and would wonder why the search is slow.

@@ -1,6 +1,12 @@
 """Record a running program's imports. Each line is written at once, because the program may be killed.
 
-A line is a kind, a space and a name. The kinds are the constants below.
+A line is a kind, a space and a name. The kinds are the constants below. The order matters, as in:
+
+    own settings
+    variable AWS_REGION
+    library boto3
+
+Here boto3 must not be preloaded if its import reads AWS_REGION, which the program had set by then.
 """
 
 from __future__ import annotations
@@ -28,13 +34,15 @@ TENFOLD_LIBRARIES = ("client", "cluster", "proto", "moved", "")
 
 
 def is_installed(path: str) -> bool:
+    """Return whether a file belongs to the standard library or to an installed package."""
     return path.startswith(STANDARD_LIBRARY) or any(folder in path for folder in PACKAGE_FOLDERS)
 
 
 def classify(name: str, path: Sequence[str] | None) -> str | None:
     """Return LIBRARY or OWN for the module that an import would find, or None if that has no file on the path."""
     package, _, rest = name.partition(".")
-    if name in sys.builtin_module_names or (package == "tenfold" and rest.partition(".")[0] in TENFOLD_LIBRARIES):
+    is_tenfold_library = package == "tenfold" and rest.partition(".")[0] in TENFOLD_LIBRARIES
+    if name in sys.builtin_module_names or is_tenfold_library:
         return LIBRARY
     spec = PathFinder.find_spec(name, path)
     if spec is None or spec.origin is None:
@@ -53,7 +61,7 @@ def is_importing() -> bool:
 
 
 class ImportLog:
-    """A finder for `sys.meta_path` that finds nothing."""
+    """Writes the log at `path`. It sees imports as a finder of `sys.meta_path` that finds nothing."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -72,6 +80,7 @@ class ImportLog:
             self._write(VARIABLE, os.fsdecode(arguments[0]))
 
     def _watch_botocore(self, module: str) -> None:
+        """Log botocore's service models too. They are JSON, and parsing them is a large part of creating a client."""
         loader_class = getattr(sys.modules.get(module), "JSONFileLoader", None)
         if loader_class is None or not hasattr(loader_class, "load_file"):
             return

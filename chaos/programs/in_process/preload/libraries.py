@@ -1,6 +1,16 @@
 """Import the libraries of an import log, except those that a forked process could not share.
 
-An import cannot be undone, so a child process tries the imports first. This process repeats those that did no harm.
+A library is *harmless* if its import has the same effect before the fork as it would have in the program. It is left
+out if its import:
+
+- starts a thread, which a fork loses, or keeps a descriptor open, which all forks would share;
+- connects or starts a process, which would then happen once instead of in every run;
+- takes a random value or the time, which would then be the same in every run; see `random_state`;
+- reads a variable that the program sets first, or imports one of the program's own modules.
+
+An import cannot be undone, so a child process, the *trial*, tries the imports first, and exits at the first that is not
+harmless. For the log `json, numpy.random, redis`, it passes one import. So this process imports `json`, leaves out
+`numpy.random`, and starts a new trial with `redis`. The program imports what was left out as usual.
 """
 
 from __future__ import annotations
@@ -29,14 +39,17 @@ class Libraries:
 
     def __init__(self, log: Iterable[str]) -> None:
         self.own: set[str] = set()
+        """The program's own modules."""
         self.models: list[str] = []
+        """The paths of the service models that botocore has loaded."""
         self.variables_by_module: dict[str, frozenset[str]] = {}
         """The libraries in the order of their imports, each with the variables that had changed by then."""
         changed = frozenset({REPLICA_VARIABLE})
         is_monkey_patched = False
         for line in log:
             kind, _, name = line.rstrip("\n").partition(" ")
-            is_monkey_patched |= name in MONKEY_PATCHERS
+            if name in MONKEY_PATCHERS:
+                is_monkey_patched = True
             if kind == OWN:
                 self.own.add(name)
             elif kind == VARIABLE:
@@ -53,10 +66,11 @@ class Libraries:
         remaining = list(self.variables_by_module)
         while remaining:
             count = _Trial(self.variables_by_module, own, left_out).count_harmless(remaining)
-            for name in remaining[:count]:
+            harmless, remaining = remaining[:count], remaining[count:]
+            for name in harmless:
                 _import_unless_left_out(name, left_out)
-            left_out.update(remaining[count : count + 1])
-            del remaining[: count + 1]
+            if remaining:  # The trial has ended at this one.
+                left_out.add(remaining.pop(0))
         _load_models(self.models)
 
 
@@ -70,8 +84,10 @@ class _Trial:
         self._changed_variables: frozenset[str] = frozenset()
 
     def count_harmless(self, names: Sequence[str]) -> int:
+        """Return how many of `names`, from the start, are harmless. The child writes one byte for each."""
         reader, writer = os.pipe()
-        if not (pid := os.fork()):
+        pid = os.fork()
+        if pid == 0:
             self._try_imports(names, writer)
         os.close(writer)
         with open(reader, "rb") as progress:
@@ -95,8 +111,8 @@ class _Trial:
             os._exit(0)
 
     def _watch(self) -> None:
-        """Exit at once instead of raising, because a library may catch any exception."""
-        for descriptor in (1, 2):
+        """Make this process exit at a forbidden action. It does not raise, because a library may catch anything."""
+        for descriptor in (1, 2):  # The server's last output is to explain its own failure.
             os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         sys.meta_path.insert(0, self)
         sys.addaudithook(lambda event, _: os._exit(0) if event in FORBIDDEN_EVENTS else None)
@@ -112,6 +128,7 @@ class _Trial:
         environment_class.__getitem__ = read_unless_changed
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> None:
+        """See each nested import, as a finder of `sys.meta_path` that finds nothing."""
         if is_importing():
             if name in self._own or classify(name, path) == OWN:
                 os._exit(0)
@@ -119,9 +136,10 @@ class _Trial:
 
 
 def _import_unless_left_out(name: str, left_out: set[str]) -> bool:
-    """Return whether the module was imported by this call."""
+    """Import a module unless it or a package around it is left out. Return whether this call has imported it."""
     parts = name.split(".")
-    if name in sys.modules or any(".".join(parts[:length]) in left_out for length in range(1, len(parts) + 1)):
+    module_and_packages = {".".join(parts[:length]) for length in range(1, len(parts) + 1)}
+    if name in sys.modules or module_and_packages & left_out:
         return False
     importlib.import_module(name)
     return True
@@ -139,8 +157,14 @@ def _installed_from_folders() -> set[str]:
             with suppress(OSError, ValueError, KeyError), open(origin) as description:
                 if json.load(description)["url"].startswith("file:"):
                     with open(os.path.join(os.path.dirname(origin), "RECORD")) as record:
-                        names |= {line.split(",")[0].split("/")[0].removesuffix(".py") for line in record}
+                        names.update(map(_top_level_module, record))
     return names - {"tenfold"}
+
+
+def _top_level_module(record_line: str) -> str:
+    """Return `shop` for a line of a RECORD file such as `shop/orders.py,sha256=...,120` or `shop.py,...`."""
+    path = record_line.partition(",")[0]
+    return path.partition("/")[0].removesuffix(".py")
 
 
 def _load_models(paths: Iterable[str]) -> None:

@@ -1,4 +1,7 @@
-"""The arguments of the marker `tenfold_explore`."""
+"""The arguments of the marker `tenfold_explore`, as in `@pytest.mark.tenfold_explore(faults="lose-reply")`.
+
+pytest accepts any arguments for a marker. They are checked here, so that a misspelt one is not silently ignored.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ MARKER = "tenfold_explore"
 
 
 class Marker(NamedTuple):
-    """None leaves a choice to the command line."""
+    """The arguments of one marker. None leaves a choice to the command line."""
 
     enabled: bool = True
     faults: str | None = None
@@ -18,7 +21,7 @@ class Marker(NamedTuple):
 
 
 def read_marker(item: pytest.Item) -> Marker | None:
-    """Raises UsageError."""
+    """Return the marker of a test, or of its class or module, or None. Raises UsageError for wrong arguments."""
     mark = item.get_closest_marker(MARKER)
     if mark is None:
         return None
@@ -28,7 +31,8 @@ def read_marker(item: pytest.Item) -> Marker | None:
         expected = str if name == "faults" else bool
         if name not in Marker._fields:
             raise marker_error(item, f"`{name}` is not an argument; choose from {', '.join(Marker._fields)}")
-        if not isinstance(value, expected) and (value is not None or name == "enabled"):
+        is_left_open = value is None and name != "enabled"
+        if not isinstance(value, expected) and not is_left_open:
             raise marker_error(item, f"`{name}` must be a {expected.__name__}, not {value!r}")
     return Marker(**mark.kwargs)
 

@@ -1,4 +1,8 @@
-"""Point this process's environment at the explorer's cluster."""
+"""Point this process's environment at the explorer's cluster.
+
+The explorer computes the changes: it sets variables such as REDIS_URL, and removes those that could lead a client to a
+real service, such as AWS_PROFILE. They apply to the whole session, or with the marker alone to each marked test.
+"""
 
 from __future__ import annotations
 
@@ -27,6 +31,6 @@ def variables_applied(variables: Mapping[str, str | None]) -> Iterator[None]:
 
 
 def _forget_boto3_session() -> None:
-    """The session behind `boto3.client` keeps the credentials and the configuration that it has read first."""
+    """Drop the session behind `boto3.client`, which keeps the credentials and the configuration that it read first."""
     if boto3 := sys.modules.get("boto3"):
         vars(boto3)["DEFAULT_SESSION"] = None

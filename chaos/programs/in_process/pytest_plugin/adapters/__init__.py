@@ -1,4 +1,12 @@
-"""Lead suites that were written for other servers or for mocks to the cluster. Each library has a module here."""
+"""Lead suites that were written for other servers or for mocks to the cluster. Each library has a module here.
+
+An *adapter* is a module with `PATCHES`, which maps the name of a library's module to a function that changes it. That
+function runs right after the suite has imported the module, so a library that the suite does not use is never loaded.
+For example, `libpq.PATCHES["psycopg"]` wraps `connect`, so that `host=localhost port=5432` means the cluster.
+
+Adapters are a convenience, and see only Python code in pytest's own process. What keeps a suite away from the host's
+own servers is the package `isolation`.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +23,10 @@ ADAPTERS = (botocore, fixed_addresses, libpq, moto, testcontainers)
 
 
 class Adapters:
-    """Patches each library as soon as it has been imported, for the rest of the process's life."""
+    """Patches each library as soon as it has been imported, for the rest of the process's life.
+
+    `refused_ports` exists only if the suite is isolated.
+    """
 
     def __init__(self, cluster: Cluster, refused_ports: RefusedPorts | None = None) -> None:
         self._refused_ports = refused_ports
@@ -43,5 +54,5 @@ class Adapters:
         return sorted(self._context.tried_ports.difference(self._context.cluster.own_ports))
 
     def advice(self) -> list[str]:
-        """Say which parts of the imported suite cannot reach the cluster, and what to change."""
+        """Return sentences that say which parts of the imported suite cannot reach the cluster, and what to change."""
         return [*self._fixed_advice, *advice.about_imports(self._context.cluster)]

@@ -1,4 +1,8 @@
-"""Recognise the parts of a suite that no adapter can lead to the cluster."""
+"""Recognise the parts of a suite that no adapter can lead to the cluster, and say what to change.
+
+A suite that uses fakeredis, for example, passes without sending a request, and its author would not learn why nothing
+was explored. The advice rests on which modules are imported. It is only text, and affects no verdict.
+"""
 
 from __future__ import annotations
 
@@ -42,14 +46,16 @@ def about_imports(cluster: Cluster) -> Iterator[str]:
                 f"{library} connects in C, so a fixed address such as localhost:{port} reaches the cluster only with "
                 "--tenfold-isolate or --tenfold-standard-ports"
             )
-    if "postgres" not in cluster.ports and any(driver in modules for driver in DRIVERS["postgres"]):
+    has_postgres_driver = any(driver in modules for driver in DRIVERS["postgres"])
+    if has_postgres_driver and "postgres" not in cluster.ports:
         yield "the cluster has no Postgres; install its server programs, and check them with `tenfold doctor`"
     for library, variable in FAKES.items():
         if library in modules:
             yield f"what the tests send to {library} gets no faults; connect to {variable} instead"
     if "moto.server" in modules or os.environ.get("TEST_SERVER_MODE", "").lower() == "true":
         yield "what the tests send to moto's server gets no faults; use its decorators, or pass --aws-fallback"
-    if "moto.core.models" in modules and "moto.core.botocore_stubber" not in modules:
+    has_old_moto = "moto.core.models" in modules and "moto.core.botocore_stubber" not in modules
+    if has_old_moto:
         yield "moto before version 4 cannot answer the services that Tenfold lacks; upgrade it"
     if "testcontainers" in modules:
         yield from _about_containers()
@@ -58,8 +64,11 @@ def about_imports(cluster: Cluster) -> Iterator[str]:
 
 
 def _about_containers() -> Iterator[str]:
-    names = (name.replace(".community.", ".").split(".") for name in list(sys.modules))
-    services = {parts[1] for parts in names if parts[0] == "testcontainers" and len(parts) > 1}
+    services = set()
+    for module in list(sys.modules):  # such as `testcontainers.mysql` or `testcontainers.community.mysql`
+        package, *parts = module.replace(".community.", ".").split(".")
+        if package == "testcontainers" and parts:
+            services.add(parts[0])
     for service in sorted(services.difference(SERVED_CONTAINERS)):
         yield f"testcontainers.{service} still needs Docker, and its requests get no faults"
 
@@ -69,5 +78,5 @@ def _about_django(databases: dict[str, dict[str, object]]) -> Iterator[str]:
         engine, host = str(database.get("ENGINE")), str(database.get("HOST") or "")
         if engine.endswith(("sqlite3", "mysql", "oracle")):
             yield f"Django's database `{alias}` gets no faults; give it the ENGINE django.db.backends.postgresql"
-        elif host not in LOOPBACK_NAMES and not host.startswith("/"):
+        elif host not in LOOPBACK_NAMES and not host.startswith("/"):  # A path is that of a Unix socket.
             yield f"Django's database `{alias}` is on the host {host}, not in the cluster; leave its HOST empty"

@@ -25,12 +25,14 @@ def _configured_endpoint(service_id: str) -> str | None:
 
 
 def _patch_endpoints(module: Any, context: Context) -> None:
+    """Supply an endpoint to each new client that has none. A test's own `endpoint_url` stays."""
     creator = module.ClientCreator
     get_client_args = creator._get_client_args
 
     @wraps(get_client_args)
     def with_endpoint(self: Any, model: Any, region: Any, is_secure: Any, url: Any, *rest: Any, **named: Any) -> Any:
         service_id = str(model.metadata.get("serviceId", ""))
+        # The adapter for moto needs the service's real host name, which only its model has.
         context.aws_hosts[service_id.lower().replace(" ", "-")] = model.endpoint_prefix
         if url is None:
             url = _configured_endpoint(service_id) or context.cluster.variables[ENDPOINT_VARIABLE]
@@ -50,6 +52,7 @@ def _share_models(module: Any, _: Context) -> None:
         sources = (type(loader), type(loader.file_loader), *loader.search_paths, *loader.extras_types)
         return caches.setdefault(sources, {})
 
+    # Each loader assigns an empty cache to itself, which the setter ignores.
     module.Loader._cache = property(cache_of, lambda _loader, _empty: None)
 
 

@@ -10,12 +10,16 @@ from ..messages import Cluster
 
 HOST = "127.0.0.1"
 LOOPBACK_NAMES = ("", "localhost", HOST, "0.0.0.0", "::1")
+"""The hosts with which a client means this host."""
 
 
 @dataclass
 class Context:
+    """The cluster, and what the adapters have noticed so far."""
+
     cluster: Cluster
     in_use: set[str] = field(default_factory=set)
+    """The names, for the summary, of the adapters that have changed something."""
     tried_ports: set[int] = field(default_factory=set)
     """The loopback ports that clients have asked for, and that no adapter has replaced."""
     aws_hosts: dict[str, str] = field(default_factory=dict)

@@ -1,4 +1,9 @@
-"""A container of a service that the cluster serves starts nothing, and returns the cluster's address."""
+"""A container of a service that the cluster serves starts nothing, and returns the cluster's address.
+
+A suite creates an object such as `RedisContainer("redis:7")`, starts it, and asks for its host and port. The adapter
+recognises the image, and mixes `_StandIn` into that one object's class. The library's own methods, which build URLs
+and clients, then get the cluster's address. A container of any other image is left to Docker.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +34,8 @@ INIT_SCRIPTS = "/docker-entrypoint-initdb.d"
 
 
 class _NoDocker:
+    """Replaces Docker's client and container objects, so that any use of them fails with an explanation."""
+
     def __init__(self, *_: object, **__: object) -> None:
         pass
 
@@ -43,6 +50,7 @@ class _StandIn:
     tenfold_port: int
 
     def start(self, *_: object, **__: object) -> Any:
+        # Docker would run these scripts. Skipping them silently would leave the tests without their tables.
         if INIT_SCRIPTS in str(vars(self).get("volumes")):
             raise RuntimeError(f"Tenfold stands in for this container; run the scripts of {INIT_SCRIPTS} with --setup")
         if self.tenfold_protocol == "postgres":
@@ -62,19 +70,27 @@ class _StandIn:
         return self.tenfold_port
 
 
+def _bare_name(image: str) -> str:
+    """Return `redis` for an image such as `docker.io/library/redis:7@sha256:0a1b`."""
+    without_digest = image.partition("@")[0]
+    without_registry = without_digest.rpartition("/")[2]
+    return without_registry.partition(":")[0]
+
+
 def _patch_containers(module: Any, context: Context) -> None:
+    """Wrap the constructor of the base class of all containers."""
     initialize = module.DockerContainer.__init__
 
     @wraps(initialize)
     def initialize_stand_in(container: Any, image: Any, *arguments: Any, **keywords: Any) -> None:
-        protocol = PROTOCOLS.get(str(image).partition("@")[0].rpartition("/")[2].partition(":")[0], "")
-        if protocol not in context.cluster.ports:
+        protocol = PROTOCOLS.get(_bare_name(str(image)))
+        if protocol is None or protocol not in context.cluster.ports:
             initialize(container, image, *arguments, **keywords)
             return
         context.in_use.add("testcontainers")
         container.__class__ = type(type(container).__name__, (_StandIn, type(container)), {})
         container.tenfold_protocol, container.tenfold_port = protocol, context.cluster.ports[protocol]
-        with pytest.MonkeyPatch.context() as patch:
+        with pytest.MonkeyPatch.context() as patch:  # The constructor would connect to Docker.
             patch.setattr(module, "DockerClient", _NoDocker)
             initialize(container, image, *arguments, **keywords)
 
@@ -82,6 +98,7 @@ def _patch_containers(module: Any, context: Context) -> None:
 
 
 def _patch_waiting(module: Any, _context: Context) -> None:
+    """Skip the wait for a line in a container's log. A stand-in has no log, and is ready at once."""
     wait_for_logs = module.wait_for_logs
 
     @wraps(wait_for_logs)
