@@ -1,9 +1,11 @@
 """`tenfold chaos`: test your program, or Tenfold itself, under faults.
 
+`chaos explore`, `chaos test` and `chaos replay` test the user's own program. They are defined in `programs/`, and only
+registered here. The rest of this module is about testing Tenfold itself.
+
 `chaos run` runs an experiment: built-in workloads use a cluster while faults are injected, the cluster is healed (all
 faults are undone), and checkers give a verdict on the history, which is the record of all operations and faults.
-`chaos check` checks a stored history again, `chaos nemesis` only injects faults, and `chaos test` runs the user's own
-program under faults.
+`chaos check` checks a stored history again, and `chaos nemesis` only injects faults.
 
 Each subcommand of `chaos run` is a preset: the function `run` with its own defaults and a subset of its options.
 Most faults follow a random schedule. The others run in rounds, which are fixed sequences of steps, such as a restart of
@@ -21,7 +23,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import typer
 
 from tenfold.chaos.base.run_directory import create_run_directory
-from tenfold.chaos.programs import chaos_test_command
+from tenfold.chaos.programs import chaos_test_command, replay_command
 from tenfold.chaos.programs.explore import command_line as explore
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
@@ -97,6 +99,9 @@ RUN_HELP = (
 command(app, "explore", rich_help_panel=YOUR_PROGRAM, interrupted=explore.INTERRUPTED_MESSAGE)(explore.chaos_explore)
 command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=chaos_test_command.INTERRUPTED_MESSAGE)(
     chaos_test_command.chaos_test
+)
+command(app, "replay", rich_help_panel=YOUR_PROGRAM, interrupted=replay_command.INTERRUPTED_MESSAGE)(
+    replay_command.chaos_replay
 )
 app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
 app.add_typer(

@@ -116,7 +116,15 @@ def __dir__() -> list[str]:
 
 
 def main() -> None:
-    """Run the `tenfold` command.
+    """Run the `tenfold` command."""
+    try:
+        _run_command_line()
+    except KeyboardInterrupt:  # It has come during the imports, before the command could handle it.
+        sys.exit("error: interrupted")
+
+
+def _run_command_line() -> None:
+    """Import the command that the arguments name, run it, and exit.
 
     Garbage collection is off during imports, where it would take a fifth of the run time of a short command.
     `tenfold up` first starts the process that its nodes are forked from, so that both import their code at once.

@@ -11,7 +11,16 @@ from typing import Annotated
 import typer
 
 from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Ports, parse_isolation
-from tenfold.chaos.programs.runtime.shared_options import AwsFallback, Env, Invariant, Out, Setup, StandardPorts, Words
+from tenfold.chaos.programs.runtime.shared_options import (
+    Against,
+    AwsFallback,
+    Env,
+    Invariant,
+    Out,
+    Setup,
+    StandardPorts,
+    Words,
+)
 from tenfold.client.cli.output import Output
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.kinds import Kind
@@ -80,19 +89,13 @@ async def chaos_test(
     isolate: Isolate = False,
     port: Ports = None,
     allow_host_servers: AllowHostServers = False,
-    against: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="KIND=URL",
-            help="Replay a finding on your own scratch server on loopback: redis=URL or aws=URL. Repeatable.",
-        ),
-    ] = None,
+    against: Against = None,
 ) -> int:
     """Run your own program under faults, and check its data afterwards.
 
     This starts a fresh cluster and gives your commands the variables of `tenfold env`. It runs --setup, runs COMMAND
     while it injects faults, heals the cluster, and runs --check. An experiment file can also describe long-running
-    processes and a timeline of faults.
+    processes and a timeline of faults. A finding file is replayed, as by `tenfold chaos replay`.
 
     The exit code is 0 if every command succeeded, 1 if one failed, 2 if a requested fault was never injected or never
     hit a request, and 3 if the cluster did not recover.
@@ -119,7 +122,11 @@ async def chaos_test(
         isolation=parse_isolation(isolate, port, allow_host_servers),
     )
     if is_replay(options):
-        return await replay(options, out, minimize, against or (), output)
+        options_for_random_faults = {"faults": faults, "duration": duration, "dir": directory, "minimize": minimize}
+        for name, value in options_for_random_faults.items():
+            if value:
+                raise invalid(name, "cannot be combined with a `plan`, which names exact faults for a fresh cluster")
+        return await replay(options, out, against or (), output)
     if against:
         raise invalid("against", "needs a finding file of `tenfold chaos explore`, or another file with a `plan`")
     return await run_session(options, out, minimize, output)

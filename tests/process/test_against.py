@@ -1,4 +1,4 @@
-"""`tenfold chaos test --against` with a real Redis server."""
+"""`tenfold chaos replay --against` with a real Redis server."""
 
 import asyncio
 import hashlib
@@ -80,7 +80,7 @@ async def confirm(directory, url, command, fault, *, resp=2, variables=None, fix
     document = {step: f"{sys.executable} app.py {name}" for step, name in steps.items()}
     document |= {"env": {"RESP": str(resp)}, "plan": [{"process": "command", "protocol": "redis", **fault}]}
     (directory / "finding.yaml").write_text(yaml.safe_dump(document))
-    words = ["-m", "tenfold", "chaos", "test", "finding.yaml", "--against", f"redis={url}", "--json"]
+    words = ["-m", "tenfold", "chaos", "replay", "finding.yaml", "--against", f"redis={url}", "--json"]
     process = await asyncio.create_subprocess_exec(
         sys.executable, *words, cwd=directory, env=os.environ | (variables or {}), stdout=asyncio.subprocess.PIPE
     )

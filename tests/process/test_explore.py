@@ -64,7 +64,7 @@ def test_a_crash_between_two_requests_is_one_finding_that_replays_from_another_d
     assert "just after the first LPOP of worker" in finding["summary"]
     assert finding["also"] == ["crash-before at RPUSH done #1 of worker"]
     (tmp_path / "elsewhere").mkdir()
-    assert chaos(tmp_path / "elsewhere", "test", finding["replay"])["findings"][0]["summary"] == finding["summary"]
+    assert chaos(tmp_path / "elsewhere", "replay", finding["replay"])["findings"][0]["summary"] == finding["summary"]
 
 
 @pytest.mark.extended

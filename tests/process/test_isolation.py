@@ -148,4 +148,4 @@ def test_an_isolated_command_ends_on_a_signal_and_leaves_nothing(tmp_path):
     start = "tenfold chaos test --isolate --nodes 1 --faults none -- sh -c 'touch started; sleep 300'"
     script = f"TMPDIR=$PWD {start} & until [ -e started ]; do sleep 0.1; done; kill $!; wait $!"
     run = run_on_host(tmp_path, f"sh -c {shlex.quote(script)}")
-    assert run.exit_code == 130 and not list(tmp_path.glob("tenfold-*")), run.output
+    assert run.exit_code == 1 and "interrupted" in run.output and not list(tmp_path.glob("tenfold-*")), run.output

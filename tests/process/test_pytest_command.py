@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.pytest_explore.project import attach_values, find_python, run_pytest
+from tenfold.chaos.programs.pytest_explore.project import Installation, attach_values, find_python, run_pytest
 from tenfold.cluster.errors import InvalidArgument
 from tests.process.command import LIMIT_S, cluster_pids
 
@@ -178,14 +178,25 @@ def test_the_interpreter_is_the_named_one_then_the_active_one_then_the_local_one
 @pytest.mark.parametrize(
     ("facts", "problem"),
     [
-        ('{"python": [3, 8], "pytest": "8.0"}', "is Python 3.8, and 3.9 or later is needed"),
-        ('{"python": [3, 9], "pytest": "6.2.5"}', "has pytest 6.2.5; install pytest 7 or later"),
-        ('{"python": [3, 9], "pytest": null}', "has no pytest"),
-        ("", "does not run as a Python interpreter"),
+        (([3, 8], "8.0"), "is Python 3.8, and 3.9 or later is needed"),
+        (([3, 9], "6.2.5"), "has pytest 6.2.5; install pytest 7 or later"),
+        (([3, 9], None), "has no pytest"),
+        (None, "does not run as a Python interpreter"),
     ],
 )
 def test_an_interpreter_that_cannot_run_the_plugin_is_refused(tmp_path, facts, problem):
-    (tmp_path / "python").write_text(f"#!/bin/sh\necho '{facts}'\n")
+    output = json.dumps(Installation(*facts, has_old_plugin=False)._asdict()) if facts else ""
+    (tmp_path / "python").write_text(f"#!/bin/sh\necho '{output}'\n")
     (tmp_path / "python").chmod(0o755)
     with pytest.raises(InvalidArgument, match=problem):
         run_pytest(tmp_path / "python", [], [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("module", ["sitecustomize", pytest.param("conftest", marks=pytest.mark.extended)])
+def test_ctrl_c_before_the_session_begins_prints_no_traceback(project, module):
+    (site,) = project.glob(".venv/lib/*/site-packages")
+    source = "import os, signal\nif 'TENFOLD_LAUNCH' in os.environ: os.kill(os.getpid(), signal.SIGINT)\n"
+    ((project if module == "conftest" else site) / f"{module}.py").write_text(source)
+    process = start(project, "pytest")
+    assert (finish(project, process), process.returncode) == ("interrupted\n", 130)

@@ -217,7 +217,7 @@ def write_report(experiment: Experiment, exploration: Exploration, directory: Pa
         for number, entry in enumerate(entries, 1):
             path = directory / f"{entry.level}-{number}.yaml"
             path.write_text(format_experiment(replace(experiment, plan=entry.plan), directory), encoding="utf-8")
-            replays.append(Replay(path, shlex.join(["tenfold", "chaos", "test", str(path)])))
+            replays.append(Replay(path, shlex.join(["tenfold", "chaos", "replay", str(path)])))
         return replays
 
     report = Report(

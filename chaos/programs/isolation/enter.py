@@ -28,7 +28,7 @@ from typing import Any
 
 NAMESPACE_VARIABLE = "TENFOLD_NAMESPACE"
 RELAY_SCRIPT = Path(__file__).with_name("relay.py")
-EXIT_REFUSED = 2
+EXIT_REFUSED = 64  # Tenfold's exit code for a usage error
 
 # From <sched.h>, <sys/mount.h>, <linux/sockios.h>, <net/if.h> and <asm/socket.h>.
 CLONE_NEWNS = 0x0002_0000

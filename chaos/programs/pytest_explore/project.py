@@ -1,4 +1,14 @@
-"""Find a project's interpreter, and run its pytest with only Tenfold's in-process part on the import path."""
+"""Run the pytest of the user's project with Tenfold's plugin, without installing anything in the project.
+
+The *project's interpreter* is that of its virtual environment. It may be as old as Python 3.9, and its packages may
+conflict with Tenfold's. So only the package `in_process`, which needs nothing but the standard library, goes on its
+import path, through a link in a temporary folder. For example, `tenfold pytest --budget 1m -- tests` becomes:
+
+    PYTHONPATH=FOLDER .venv/bin/python -m pytest -p tenfold_in_process.pytest_plugin.plugin \\
+        --tenfold-explore --tenfold-budget=1m tests
+
+The plugin then starts the explorer in Tenfold's own interpreter, which it learns from `LAUNCH_VARIABLE`.
+"""
 
 from __future__ import annotations
 
@@ -11,64 +21,88 @@ import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from tenfold.chaos.programs import in_process
+from tenfold.chaos.programs.in_process.pytest_plugin.interrupts import hold_interrupts, release_interrupts
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import LAUNCH_VARIABLE, Launch
 from tenfold.chaos.programs.isolation.options import Option
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.wire.core_settings import without_core_settings
 
 PACKAGE = "tenfold_in_process"
+"""The name under which the project's interpreter imports `in_process`."""
 PYTHON_MIN = (3, 9)
 PYTEST_MAJOR_MIN = 7
 PATH_OPTIONS = ("--tenfold-accepted", "--tenfold-out", "--tenfold-replay", "--tenfold-setup")
+SIGNAL_EXIT_BASE = 128
+"""A shell reports a process that a signal has ended as this plus the signal's number."""
 INSPECT_TIMEOUT_S = 60.0
 INSPECT = """
 import json, sys
-facts = {"python": list(sys.version_info[:2]), "pytest": None, "has_old_plugin": False}
+facts = {"python_version": list(sys.version_info[:2]), "pytest_version": None, "has_old_plugin": False}
 if sys.version_info >= (3, 8):
     from importlib import metadata, util
     import os
-    facts["pytest"] = next((d.version for d in metadata.distributions(name="pytest")), None)
+    facts["pytest_version"] = next((d.version for d in metadata.distributions(name="pytest")), None)
     spec = util.find_spec("tenfold")
     if spec and spec.origin:
-        facts["has_old_plugin"] = not os.path.isdir(os.path.dirname(spec.origin) + "/chaos/programs/in_process")
+        plugin = os.path.dirname(spec.origin) + "/chaos/programs/in_process/pytest_plugin"
+        facts["has_old_plugin"] = not os.path.isdir(plugin)
 print(json.dumps(facts))
 """
-"""Runs in the project's interpreter, which may be of any version. An old release's plugin has the same options."""
+"""Prints the fields of `Installation`. It runs in the project's interpreter, which may be of any version."""
+
+
+class Installation(NamedTuple):
+    """What the project's interpreter has."""
+
+    python_version: Sequence[int]
+    pytest_version: str | None
+    has_old_plugin: bool
+    """Whether an earlier release of Tenfold is installed. Its plugin would define the same options a second time."""
 
 
 def run_pytest(python: Path | None, options: Sequence[Option], arguments: Sequence[str]) -> int:
-    """Return pytest's exit code. `options` lack the prefix `--tenfold-`. Raises InvalidArgument."""
+    """Return pytest's exit code. Raises InvalidArgument.
+
+    `options` are those of `tenfold pytest`. Each is passed on as the plugin's option of the same name.
+    """
     interpreter = find_python(python)
     environment = without_core_settings(os.environ)
-    blocked = ["-p", "no:tenfold"] if _check_python(interpreter, environment) else []
+    installation = _inspect(interpreter, environment)
+    _require_supported(interpreter, installation)
     arguments = attach_values(arguments)
-    own_options = [Option("python", str(python)), *options] if python else options
-    own_words = [word for option in own_options for word in option.as_words()]
-    command = ["tenfold", "pytest", *own_words, "--", *arguments]
-    launch = Launch(sys.executable, environment.get("PYTHONPATH", ""), command)
+    launch = Launch(sys.executable, environment.get("PYTHONPATH", ""), _own_command(python, options, arguments))
+    plugins = ["-p", f"{PACKAGE}.pytest_plugin.plugin"]
+    if installation.has_old_plugin:
+        plugins += ["-p", "no:tenfold"]
+    plugin_options = ["--tenfold-explore", *map(_as_plugin_option, options)]
     with tempfile.TemporaryDirectory(prefix="tenfold-plugin-") as folder:
         Path(folder, PACKAGE).symlink_to(Path(in_process.__file__).parent)
         environment[LAUNCH_VARIABLE] = json.dumps(launch)
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, (launch.python_path, folder)))
         # The setup and the tests find the project's own commands, as in an active environment.
         environment["PATH"] = os.pathsep.join((str(interpreter.parent), environment.get("PATH", os.defpath)))
-        words = [
-            str(interpreter),
-            "-m",
-            "pytest",
-            "-p",
-            f"{PACKAGE}.pytest_plugin.plugin",
-            *blocked,
-            "--tenfold-explore",
-        ]
-        words += [f"--tenfold-{name}" if value is None else f"--tenfold-{name}={value}" for name, value in options]
-        return _wait_for(subprocess.Popen([*words, *arguments], env=environment))
+        return _run([str(interpreter), "-m", "pytest", *plugins, *plugin_options, *arguments], environment)
+
+
+def _own_command(python: Path | None, options: Sequence[Option], arguments: Sequence[str]) -> list[str]:
+    """Return the words that repeat this `tenfold pytest`. The command that replays a finding starts with them."""
+    words = ["tenfold", "pytest"]
+    if python is not None:
+        words += ["--python", str(python)]
+    for option in options:
+        words += option.as_words()
+    return [*words, "--", *arguments]
+
+
+def _as_plugin_option(option: Option) -> str:
+    return f"--tenfold-{option.name}" if option.value is None else f"--tenfold-{option.name}={option.value}"
 
 
 def attach_values(arguments: Sequence[str]) -> list[str]:
-    """Write each option that may name a path as one word with its value.
+    """Return the arguments with each option that may name a path written as one word with its value.
 
     pytest looks for its configuration before it knows a plugin's options. It would take a value that is an existing
     path for a folder of tests, and so miss the project's own configuration.
@@ -83,51 +117,66 @@ def attach_values(arguments: Sequence[str]) -> list[str]:
 
 
 def find_python(python: Path | None) -> Path:
-    """Return an absolute path, whose links are not resolved, because that would leave a virtual environment."""
+    """Return the project's interpreter: the one of `--python`, or that of a virtual environment.
+
+    The path is absolute, but its links are not resolved, because that would leave the virtual environment.
+    """
     if python is not None:
-        found = shutil.which(python / "bin/python" if python.is_dir() else python)
-        if found is None:
+        executable = shutil.which(python / "bin/python" if python.is_dir() else python)
+        if executable is None:
             raise invalid("python", f"{python} is neither an interpreter nor a virtual environment")
-        return Path(found).absolute()
+        return Path(executable).absolute()
+    # Conda comes last, because its base environment is often active although the project has its own.
     for folder in filter(None, (os.environ.get("VIRTUAL_ENV"), ".venv", os.environ.get("CONDA_PREFIX"))):
         if Path(folder, "bin/python").exists():
             return Path(folder, "bin/python").absolute()
     raise invalid("python", "no virtual environment is active and there is no ./.venv; name your project's interpreter")
 
 
-def _check_python(interpreter: Path, environment: Mapping[str, str]) -> bool:
-    """Raise InvalidArgument unless the plugin can run there. Return whether an older Tenfold is installed there."""
+def _inspect(interpreter: Path, environment: Mapping[str, str]) -> Installation:
     try:
         process = subprocess.run(
             [interpreter, "-c", INSPECT], env=environment, capture_output=True, check=True, timeout=INSPECT_TIMEOUT_S
         )
-        facts = json.loads(process.stdout.splitlines()[-1])
-    except (OSError, subprocess.SubprocessError, ValueError, IndexError):
+        last_line = process.stdout.splitlines()[-1]  # A `sitecustomize` may have printed something first.
+        return Installation(**json.loads(last_line))
+    except (OSError, subprocess.SubprocessError, ValueError, IndexError, TypeError):
         raise invalid("python", f"{interpreter} does not run as a Python interpreter") from None
-    if tuple(facts["python"]) < PYTHON_MIN:
-        versions = (".".join(map(str, version)) for version in (facts["python"], PYTHON_MIN))
-        raise invalid("python", "{} is Python {}, and {} or later is needed".format(interpreter, *versions))
-    if facts["pytest"] is None or int(facts["pytest"].partition(".")[0]) < PYTEST_MAJOR_MIN:
-        present = f"pytest {facts['pytest']}" if facts["pytest"] else "no pytest"
+
+
+def _require_supported(interpreter: Path, installation: Installation) -> None:
+    """Raise InvalidArgument unless the plugin can run there."""
+    if tuple(installation.python_version) < PYTHON_MIN:
+        present, needed = (".".join(map(str, version)) for version in (installation.python_version, PYTHON_MIN))
+        raise invalid("python", f"{interpreter} is Python {present}, and {needed} or later is needed")
+    version = installation.pytest_version
+    if version is None or int(version.partition(".")[0]) < PYTEST_MAJOR_MIN:
+        present = f"pytest {version}" if version else "no pytest"
         raise invalid("python", f"{interpreter} has {present}; install pytest {PYTEST_MAJOR_MIN} or later there")
-    return bool(facts["has_old_plugin"])
 
 
-def _wait_for(process: subprocess.Popen[bytes]) -> int:
-    """Pass on the signals that ask this process to end. Ctrl-C reaches pytest from the terminal too."""
+def _run(words: Sequence[str], environment: Mapping[str, str]) -> int:
+    """Run pytest, pass on the signals that ask this process to end, and return its exit code as a shell would."""
 
     def pass_on(number: int, _frame: object) -> None:
-        if number != signal.SIGINT or not _is_in_foreground():
+        # A terminal sends Ctrl-C to pytest too. A second SIGINT would interrupt pytest's clean-up.
+        has_reached_pytest = number == signal.SIGINT and _is_in_foreground()
+        if not has_reached_pytest:
             process.send_signal(number)
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, pass_on)
+    hold_interrupts()  # pytest inherits this; `interrupts` says why.
+    try:
+        process = subprocess.Popen(words, env=environment)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            signal.signal(number, pass_on)
+    finally:
+        release_interrupts()
     exit_code = process.wait()
-    return exit_code if exit_code >= 0 else 128 - exit_code
+    return exit_code if exit_code >= 0 else SIGNAL_EXIT_BASE - exit_code
 
 
 def _is_in_foreground() -> bool:
     try:
         return os.tcgetpgrp(sys.stderr.fileno()) == os.getpgrp()
-    except OSError:
+    except OSError:  # There is no terminal.
         return False

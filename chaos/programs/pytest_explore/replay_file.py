@@ -32,7 +32,7 @@ def read_replay(path: Path) -> ReplayFile:
     """Raises InvalidArgument."""
     document = read_yaml(path)
     if not {"test", "plan"} <= document.entries().keys():
-        raise document.error("needs the keys `test` and `plan`; replay an experiment with `tenfold chaos test`")
+        raise document.error("needs the keys `test` and `plan`; replay a program's finding with `tenfold chaos replay`")
     fields = document.fields("a test's finding", ("test", "plan", "standard_ports"))
     plan = tuple(read_planned_fault(entry, [PROCESS]) for entry in fields["plan"].items())
     if not plan or any(fault.action.kind in CRASHES for fault in plan):

@@ -266,7 +266,7 @@ class Experiment:
     timeout_s: float = DEFAULT_TIMEOUT_S
     explore: ExploreRules = field(default_factory=ExploreRules)
     plan: Plan = ()
-    """The faults of a finding, which `chaos test` replays."""
+    """The faults of a finding, which `chaos replay` injects."""
     standard_ports: bool = False
     aws_fallback: str = ""
     isolation: Isolation = field(default_factory=Isolation)

@@ -1,4 +1,4 @@
-"""The options that `tenfold chaos test` and `tenfold chaos explore` have in common."""
+"""The options that `tenfold chaos test`, `chaos explore` and `chaos replay` have in common."""
 
 from __future__ import annotations
 
@@ -41,5 +41,12 @@ AwsFallback = Annotated[
         metavar="URL",
         show_default=False,
         help="Forward the AWS services that Tenfold lacks to this emulator on loopback. Moto is emptied first.",
+    ),
+]
+Against = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="KIND=URL",
+        help="Replay a finding on your own scratch server on loopback: redis=URL or aws=URL. Repeatable.",
     ),
 ]

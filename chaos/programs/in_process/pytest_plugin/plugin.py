@@ -1,7 +1,15 @@
-"""The options of docs/explore-tests.md, and the verdict of the session.
+"""The entry point of the plugin: the options of docs/explore-tests.md, the start, and the verdict of the session.
 
 `tenfold pytest` loads this module with `-p`, and so does Tenfold's installed plugin in every run of pytest. It
-therefore imports the rest only when something is to be explored.
+therefore imports the rest only when something is to be explored. `hooks.py` then takes over the running of tests.
+
+An exploration starts at the first of these moments that shows a wish for it:
+
+| hook | cause |
+|---|---|
+| `pytest_load_initial_conftests` | An option such as `--tenfold-explore`. No `conftest.py` is imported yet. |
+| `pytest_configure` | The same option, if only a `conftest.py` has loaded this plugin. |
+| `pytest_collection_modifyitems` | A test with the marker `tenfold_explore`. Only the marked tests are explored. |
 """
 
 from __future__ import annotations
@@ -15,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ..refused_ports import NAMESPACE_VARIABLE
+from .interrupts import hide_traceback_of_interrupt, release_interrupts
 
 if TYPE_CHECKING:
     from .hooks import ExploreHooks
@@ -22,6 +31,8 @@ if TYPE_CHECKING:
 HOOKS_NAME = "tenfold-explore"
 RESULTS_NAME = "tenfold-results"
 PYTEST_MAJOR_MIN = 7
+STARTED_BY_TENFOLD_VARIABLES = ("TENFOLD_LAUNCH", NAMESPACE_VARIABLE)
+"""With one of these, Tenfold has started this process, and has blocked SIGINT for it."""
 
 FLAGS = {
     "explore": "Run each test that uses the cluster again for each fault that could happen at one of its requests.",
@@ -95,6 +106,9 @@ class ExplorationResults:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    if any(name in os.environ for name in STARTED_BY_TENFOLD_VARIABLES):  # This is the first hook that pytest calls.
+        hide_traceback_of_interrupt()
+        release_interrupts()
     group = parser.getgroup("tenfold", "exploring tests with Tenfold")
     for name, help_text in FLAGS.items():
         group.addoption(f"--tenfold-{name}", action="store_true", help=help_text)
@@ -105,15 +119,17 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def explore_hooks(config: pytest.Config) -> ExploreHooks | None:
+    """Return the hooks of the session's exploration, or None if none has started."""
     return config.pluginmanager.get_plugin(HOOKS_NAME)
 
 
 def _start(config: pytest.Config, arguments: Namespace) -> None:
+    """Start the explorer with its cluster, and register the hooks that use it. Raises UsageError."""
     if int(pytest.__version__.partition(".")[0]) < PYTEST_MAJOR_MIN:
         raise pytest.UsageError(f"exploring tests needs pytest {PYTEST_MAJOR_MIN} or later, not {pytest.__version__}")
     from .hooks import ExploreHooks
 
-    def directory() -> Path:
+    def directory() -> Path:  # It is known only after `pytest_configure`, which may be still to come.
         results: Any = config.pluginmanager.get_plugin(RESULTS_NAME)
         return Path(results.directory)
 
@@ -125,6 +141,7 @@ def _start(config: pytest.Config, arguments: Namespace) -> None:
 
 
 def _start_if_asked(config: pytest.Config, arguments: Namespace) -> None:
+    """Start the exploration if an option asks for it, and it has not started yet. Raises UsageError."""
     is_asked = arguments.tenfold_explore or arguments.tenfold_replay
     if arguments.tenfold_standard_ports and not is_asked:  # The tests would reach whatever is on those ports.
         raise pytest.UsageError("--tenfold-standard-ports needs --tenfold-explore")
@@ -148,8 +165,27 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    if explore_hooks(config) is None and any(map(_has_enabled_marker, items)):
+    """Start the exploration for the marker alone. This comes last, so that deselected tests do not count."""
+    if explore_hooks(config) is not None or not any(map(_has_enabled_marker, items)):
+        return
+    try:
         _start(config, config.option)
+    except pytest.UsageError as error:
+        if not hasattr(config, "workerinput"):
+            raise
+        config.pluginmanager.register(_FailMarkedTests(str(error)))
+
+
+class _FailMarkedTests:
+    """Stands in for a usage error in a worker of xdist, which would report that as its own crash."""
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_setup(self, item: pytest.Item) -> None:
+        if _has_enabled_marker(item):
+            pytest.fail(self._reason, pytrace=False)
 
 
 def _has_enabled_marker(item: pytest.Item) -> bool:

@@ -13,6 +13,8 @@ from typing import NoReturn
 
 import pytest
 
+from .interrupts import hold_interrupts
+
 
 def find_restart_obstacle(config: pytest.Config) -> str | None:
     """Return why this process cannot be started again, or None."""
@@ -39,6 +41,7 @@ def restart(config: pytest.Config, prefix: Sequence[str]) -> NoReturn:
     os.chdir(config.invocation_params.dir)
     environment = dict(entry.partition(b"=")[::2] for entry in _read_own("environ") if entry.find(b"=") > 0)
     _interpreter, *words = _read_own("cmdline")
+    hold_interrupts()
     os.execve(prefix[0], [*prefix, sys.executable, *words], environment)
 
 
