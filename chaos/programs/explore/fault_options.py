@@ -20,6 +20,8 @@ from tenfold.chaos.programs.gating.plan import Action, GateFault
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.cluster.faults.kinds import Kind
 
+SUSPECTED = -1
+"""The runs without faults already show the pattern of a bug, which this fault would prove."""
 LIKELY = 0
 """The fault splits or repeats a change of data, or is a behaviour of the service that programs often overlook."""
 PLAUSIBLE = 1

@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.early_messages import announced_writes
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.fault_options import (
     CRASH_AFTER,
@@ -34,6 +35,7 @@ from tenfold.chaos.programs.explore.fault_options import (
     PLAUSIBLE,
     RACE,
     STALL,
+    SUSPECTED,
     UNLIKELY,
     UNSTABLE,
     Option,
@@ -62,6 +64,7 @@ class Planner:
         self._selection = selection
         self._rivals = Rivals(clean)
         self._writes_after_reads = {write for trace in clean.traces for write in _writes_after_reads(trace)}
+        self._announced_writes = {write for trace in clean.traces for write in announced_writes(trace)}
 
     def single_faults(self) -> Iterator[Candidate]:
         """Yield the plans with one fault, in the order of the program's requests."""
@@ -139,7 +142,10 @@ class Planner:
             is_alone = len(self._clean.latest.actors) == 1
             yield Option(LIKELY if changes_application_data else PLAUSIBLE, STALL, is_speculative and is_alone)
             race_cost += PLAUSIBLE  # While the lease holds, it probably keeps the rivals out.
-        yield Option(race_cost, RACE, is_speculative)
+        if request in self._announced_writes and len(self._clean.latest.actors) > 1:
+            yield Option(SUSPECTED, RACE)
+        else:
+            yield Option(race_cost, RACE, is_speculative)
 
 
 def _writes_after_reads(trace: Trace) -> Iterator[Request]:
@@ -157,11 +163,12 @@ def _class_id(request: Request, option: Option) -> str:
     """Return the id of the class of a fault at a call.
 
     The context separates, for example, a granted `SET NX` from a refused one, and the write after a flush from those of
-    the usual rounds of a loop.
+    the usual rounds of a loop. All commits have one shape, so a suspected one must not hide behind the others.
     """
     reply = (request.status.name, request.is_miss)
     context = (request.previous, reply, request.message.in_transaction, str(request.call_site or ""))
-    return digest((request.point.shape, context, str(option.action), option.is_speculative))
+    fault = (str(option.action), option.is_speculative, option.cost == SUSPECTED)
+    return digest((request.point.shape, context, *fault))
 
 
 def _equals_earlier_crash(request: Request, option: Option) -> bool:

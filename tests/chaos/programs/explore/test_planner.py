@@ -3,7 +3,7 @@
 import pytest
 
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.fault_options import THROTTLE
+from tenfold.chaos.programs.explore.fault_options import LIKELY, THROTTLE
 from tenfold.chaos.programs.explore.planner import Planner
 from tenfold.chaos.programs.explore.rivals import RIVALS_MAX
 from tenfold.chaos.programs.gating import trace as trace_module
@@ -38,6 +38,43 @@ def test_a_conflict_late_in_a_long_run_gets_a_race():
 @pytest.mark.parametrize(("keys", "races"), [([], 4), (["x"], 4), (["y"], 0)])
 def test_unknown_keys_conflict_with_all_others(keys, races):
     assert sum(not race.is_speculative for race in candidates("race", [("a", ["x"]), ("b", keys)] * 2)) == races
+
+
+STEPS = {
+    "insert in transaction": ("web", "postgres", "INSERT", ["invites"], {"is_write": True, "in_transaction": True}),
+    "insert": ("web", "postgres", "INSERT", ["invites"], {"is_write": True}),
+    "commit": ("web", "postgres", "COMMIT", [], {"is_write": True}),
+    "send": ("web", "redis", "LPUSH", ["jobs"], {"is_write": True}),
+    "count": ("web", "redis", "INCR", ["hits"], {"is_write": True}),
+    "receive": ("worker", "redis", "BRPOP", ["jobs"], {"is_write": True, "may_block": True}),
+    "select": ("worker", "postgres", "SELECT", ["invites"], {}),
+}
+
+
+def suspected_races(*steps):
+    """Return the operation and the number of each call whose race comes before all likely faults."""
+    trace = Trace()
+    for actor, protocol, operation, resources, flags in map(STEPS.get, (*steps, "receive", "select")):
+        message = TracedRequest(protocol=protocol, operation=operation, resources=resources, client=protocol, **flags)
+        request = Request(actor, message, Point(trace.shape_of(actor, message)), outcome="ok")
+        trace.actors[actor] = actor
+        trace.add_call(request)
+        trace.add_event(request)
+    plans = Planner(CleanTraces([trace]), parse_selection("race", (), ())).single_faults()
+    points = [plan.plan[0].point for plan in plans if plan.rank < LIKELY and plan.round == 1]
+    return [(point.shape.operation, point.occurrence) for point in points]
+
+
+def test_the_race_at_a_commit_comes_first_if_work_was_queued_before_it():
+    correct, wrong = ("insert in transaction", "commit", "send"), ("insert in transaction", "send", "commit")
+    assert suspected_races(*correct, *wrong) == [("COMMIT", 2)]
+    assert suspected_races(*correct, *correct) == []
+
+
+def test_the_race_at_a_write_comes_first_if_it_follows_the_message_to_its_reader():
+    assert suspected_races("send", "insert") == [("INSERT", 1)]
+    assert suspected_races("insert", "send", "insert", "send") == []
+    assert suspected_races("insert", "send", "count") == []
 
 
 def test_all_retries_are_throttled_if_no_error_is_legal():
