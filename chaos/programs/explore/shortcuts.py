@@ -7,10 +7,15 @@ restores, for example, and every run from the snapshot would then fail and be bl
 Before the first fault is injected, we therefore compare *plain* runs, which take no shortcut, with runs that take all.
 If they differ, we try without the snapshot, without the preloading, without both, and finally without any. A difference
 may also be chance, so it counts only if a further plain run confirms it.
+
+Forks can also be too much alike: an id that is random in every plain run may be the same in all of them. The preload
+server leaves out the libraries that it sees drawing such values, but it cannot see into C code. So a value that only
+the forks send, and all of them, counts as a difference too.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Protocol
@@ -28,6 +33,8 @@ EXACT_SHORTCUTS = frozenset({Shortcut.PRELOAD})
 """The run that confirms a finding takes only these. It has the real setup and the real back-off."""
 SUSPECTS = ({Shortcut.SNAPSHOT}, {Shortcut.PRELOAD}, {Shortcut.SNAPSHOT, Shortcut.PRELOAD})
 """What is dropped, in this order. The back-off comes last, because a run without faults seldom retries anything."""
+POSSIBLE_ID = re.compile(r"[A-Za-z0-9]{6,}")
+"""A shorter word, such as a small count, is too often equal by chance."""
 
 
 class CleanRunner(Protocol):
@@ -66,6 +73,7 @@ class ShortcutTrial:
                 change = await self._confirm_failure(runner, runs, pacing)
             else:
                 change = await self._confirm_difference(runner, runs, pacing)
+                change = change or await self._confirm_shared_value(runner, runs, pacing)
             if self._exploration.cut_short:
                 return None
             if change is None:
@@ -108,6 +116,29 @@ class ShortcutTrial:
             return self._find_difference(plain, runs)
         return difference
 
+    async def _confirm_shared_value(self, runner: Runner, runs: Sequence[Run], pacing: Pacing) -> str | None:
+        """Return a clause about a value that every forked run sends and no plain run does, or None if there is none."""
+        if Shortcut.PRELOAD not in pacing.shortcuts:
+            return None
+        forked = list(runs)
+        only_forking = replace(pacing, shortcuts=frozenset({Shortcut.PRELOAD}))  # A snapshot repeats the setup's ids.
+        if len(forked) == 1 and _find_shared_value(forked, self._plain):  # One run shares every id with itself.
+            forked.append(await self._run_forked(runner, pacing))
+        if not _find_shared_value(forked, self._plain):
+            return None
+        # Runs that follow each other closely also share the time of day. So a plain run comes before the last fork.
+        if await self._add_plain_run(runner, pacing) is None:
+            return None
+        forked.append(await self._run_forked(runner, only_forking))
+        shape = _find_shared_value(forked, self._plain)
+        return f"{describe_shape(shape)} has the same value in every run, instead of a new one" if shape else None
+
+    async def _run_forked(self, runner: Runner, pacing: Pacing) -> Run:
+        run = await self._clean.run(runner, (), pacing)
+        if run.failure:  # Such runs have passed before, so the program is flaky.
+            self._clean.note_failure(run)
+        return run
+
     async def _add_plain_run(self, runner: Runner, pacing: Pacing) -> Run | None:
         run = await self._clean.run_until_passed(runner, replace(pacing, shortcuts=NO_SHORTCUTS))
         if run is not None:
@@ -134,6 +165,24 @@ class ShortcutTrial:
 def _fallbacks(wanted: frozenset[Shortcut]) -> list[frozenset[Shortcut]]:
     """Return the sets of shortcuts to try, from all that are wanted to none."""
     return [wanted, *(wanted - suspects for suspects in SUSPECTS if suspects & wanted), NO_SHORTCUTS]
+
+
+def _find_shared_value(forked: Sequence[Run], plain: Sequence[Run]) -> Shape | None:
+    """Return the shape of a write with a value that all `forked` runs have sent and no `plain` one has, or None."""
+    shape_by_value = _written_values(forked[0])
+    shared = set(shape_by_value).intersection(*map(_written_values, forked[1:]))
+    shared.difference_update(*map(_written_values, plain))
+    return shape_by_value[min(shared)] if shared else None
+
+
+def _written_values(run: Run) -> dict[str, Shape]:
+    """Return the words in a run's writes that could be ids, and the digests, since a long write is not shown whole."""
+    shape_by_value = {}
+    for request in run.trace.requests:
+        if request.message.is_write:
+            for value in (*POSSIBLE_ID.findall(request.message.summary), request.message.digest.hex()):
+                shape_by_value[value] = request.point.shape
+    return shape_by_value
 
 
 def _find_new_request(run: Run, others: Sequence[Run]) -> Shape | None:

@@ -453,6 +453,20 @@ def test_a_shortcut_that_changes_a_clean_run_is_dropped(culprit, check):
     assert program.runs[-1][1].shortcuts == set(Shortcut) - {culprit}
 
 
+@pytest.mark.parametrize("forks_share_generator", [True, False])
+@pytest.mark.parametrize("check", [None, lambda data: True])
+def test_preloading_is_dropped_if_a_random_id_is_the_same_in_every_fork(forks_share_generator, check):
+    fresh_ids = itertools.count(700_000_000)
+
+    async def command(client):
+        is_shared = forks_share_generator and Shortcut.PRELOAD in client.world.pacing.shortcuts
+        await client.set("payment", 123_456_789 if is_shared else next(fresh_ids))
+
+    program = Program(command, check=check)
+    explore(program, "lose-reply")
+    assert (Shortcut.PRELOAD in program.runs[-1][1].shortcuts) != forks_share_generator
+
+
 # -- resuming, shards and history --------------------------------------------------------------------------------------
 
 
@@ -500,7 +514,7 @@ def test_short_searches_begin_with_earlier_findings_and_rotate_through_the_other
     [("app.py", False), ("lib/new.py", False), ("orders.csv", False), ("result.json", True), ("out/x.py", True)],
 )
 def test_results_are_reused_unless_the_program_or_its_input_has_changed(tmp_path, path, holds):
-    for name in ("app.py", "orders.csv", "out/report.html"):
+    for name in ("app.py", "orders.csv", "out/report.html", "out/report.json"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("1")
     (tmp_path / "result.json").touch()
