@@ -22,10 +22,10 @@ from typing import IO, Literal
 
 import psutil
 
-from tenfold.chaos.programs.runtime.experiment import Command
+from tenfold.chaos.programs.runtime.experiment import PORT_VARIABLE, Command
 from tenfold.chaos.programs.runtime.preloading import ForkedKeeper, Preloader, Shortcuts, with_shortcuts
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
-from tenfold.chaos.programs.runtime.python_command import parse_python_command
+from tenfold.chaos.programs.runtime.python_command import parse_python_command, with_port
 from tenfold.chaos.programs.runtime.threads import Thread, threads_below
 from tenfold.cluster.local.process import descendants, send
 
@@ -222,7 +222,8 @@ class Commands:
     def _start_keeper(self, name: str, command: Command, variables: Mapping[str, str], output: IO[bytes]) -> Keeper:
         preloader = self._preloader
         short_backoff = self._shortcuts.short_backoff
-        python = parse_python_command(command, self._arguments, self._directory, variables.get("PATH", os.defpath))
+        expanded = with_port(command, variables.get(PORT_VARIABLE, ""))
+        python = parse_python_command(expanded, self._arguments, self._directory, variables.get("PATH", os.defpath))
         if python is None or (preloader is None and not short_backoff):
             return self._spawn_keeper(
                 self._words(name, command), with_shortcuts(variables, short_backoff, None), output

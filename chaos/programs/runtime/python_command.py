@@ -19,6 +19,8 @@ PLAIN_WORDS = re.compile(rf" *(?:(?:{SHELL_WORD.pattern})(?: +|\Z))+")
 ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
 FLAGS = re.compile(r"-[bBEIOPqsu]+|-[WX].+")
 FLAGS_WITH_VALUE = ("-W", "-X")
+PORT_REFERENCE = re.compile(r"\$PORT\b|\$\{PORT\}")
+QUOTED_OR_BARE = re.compile(r"""'[^']*'|"[^"]*"|[^'"]+""")
 SHEBANG_BYTES_MAX = 256
 
 
@@ -61,6 +63,17 @@ def parse_python_command(
         if not rest:
             return PythonCommand(tuple(words), variables, interpreter, script, False, tuple(words[1:]))
     return None
+
+
+def with_port(command: Command, port: str) -> Command:
+    """Return a server's command with `$PORT` expanded as a shell would, so that it may no longer need one."""
+    if not isinstance(command, str) or not port.isdecimal():
+        return command
+
+    def expand(part: re.Match[str]) -> str:
+        return part[0] if part[0].startswith("'") else PORT_REFERENCE.sub(port, part[0])
+
+    return QUOTED_OR_BARE.sub(expand, command)
 
 
 def find_interpreter(words: Sequence[str], directory: Path, search_path: str) -> tuple[str, ...] | None:

@@ -11,7 +11,7 @@ import pytest
 from tenfold import InvalidArgument
 from tenfold.chaos.programs.runtime.commands import Commands
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
-from tenfold.chaos.programs.runtime.python_command import parse_python_command
+from tenfold.chaos.programs.runtime.python_command import parse_python_command, with_port
 
 TIMEOUT_S = 60
 PYTHON = Path(os.environ.get("TENFOLD_TEST_PYTHON", sys.executable))
@@ -30,6 +30,12 @@ def parse(directory, command):
         directory, {"app.py": "", "bin/rq": "#!/opt/python3.9 -s\n", "run": "#!/usr/bin/env python3\n", "sh": "#!/sh"}
     )
     return parse_python_command(command, ["a b"], directory, "bin")
+
+
+def test_the_port_of_a_server_is_expanded_as_a_shell_would(tmp_path):
+    command = with_port("""python app.py -p $PORT "it's :${PORT}" '$PORT'""", "8000")
+    assert parse(tmp_path, command).arguments == ("-p", "8000", "it's :8000", "$PORT")
+    assert parse(tmp_path, with_port("python app.py $PORTS", "8000")) is None
 
 
 @pytest.mark.parametrize(
