@@ -38,7 +38,7 @@ from tenfold.chaos.programs.explore.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.sentences import describe_shape
-from tenfold.chaos.programs.explore.starting_data import StartingData, started_protocols
+from tenfold.chaos.programs.explore.starting_data import StartingData, shift_sequences, started_protocols
 from tenfold.chaos.programs.gating.driver import Driver, Observer
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.node_gate import open_gates
@@ -163,8 +163,8 @@ class ProgramRunner:
     async def _perform(self, run: Run, program: Program, actors: ProgramActors, driver: Driver, pacing: Pacing) -> None:
         """Run the program behind the gates, from the start of its processes to its check."""
         experiment = self._experiment
-        if pacing.shifts_sequences:
-            await self._starting_data.shift_sequences()
+        if pacing.shifts_sequences and not run.plan:  # A serial order of HTTP requests shifts them when it begins.
+            await shift_sequences(self._cluster)
         protocols_before = started_protocols(self._cluster) if self._is_first_run else None
         async with self._gated(driver), driver.running():
             servers = self._create_source(program, driver) if experiment.servers else None
@@ -205,7 +205,7 @@ class ProgramRunner:
                 with suppress(TimeoutError):  # The clean runs have noted that the program never becomes idle.
                     await asyncio.wait_for(driver.wait_until_quiet(), self._quiet_timeout_s)
 
-        return ServedProcesses(program.front_proxies, settle, self._read_data)
+        return ServedProcesses(program.front_proxies, self._cluster, settle, self._read_data)
 
     async def _on_ready(
         self, run: Run, actors: ProgramActors, driver: Driver, servers: ServedProcesses | None, pacing: Pacing

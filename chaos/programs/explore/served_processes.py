@@ -16,11 +16,13 @@ from multidict import CIMultiDict
 
 from tenfold.chaos.programs.dependencies.http_messages import Call
 from tenfold.chaos.programs.explore.comparison import Dump
+from tenfold.chaos.programs.explore.starting_data import shift_sequences
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.http_requests import HttpCall, HttpRequest
 from tenfold.chaos.programs.serving.exchange import Exchange
 from tenfold.chaos.programs.serving.front_proxy import FrontProxy
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.local_cluster import LocalCluster
 
 RESTART_POLL_S = 0.01
 
@@ -37,12 +39,14 @@ class ServedProcesses:
     def __init__(
         self,
         proxies: Mapping[str, FrontProxy],
+        cluster: LocalCluster,
         settle: Callable[[], Awaitable[None]],
         read_data: Callable[[], Awaitable[Dump]],
     ) -> None:
         self.error: TenfoldError | None = None
         """Why the data could not be read. The proxy's handler has no caller to raise it to."""
         self._proxies = proxies
+        self._cluster = cluster
         self._settle = settle
         self._read_data = read_data
         self._servers = {  # by the name of the actor, which has no number if it is the only replica
@@ -90,6 +94,9 @@ class ServedProcesses:
 
     async def settle(self) -> None:
         await self._settle()
+
+    async def shift_sequences(self) -> None:
+        await shift_sequences(self._cluster)
 
     async def read_data(self) -> Dump:
         return await self._read_data()

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from tenfold.chaos.programs.runtime.experiment import Experiment
@@ -28,6 +29,7 @@ WARM_UP_POLL_S = 0.02
 SEQUENCE_SHIFT = 1000
 """Far more than a test draws, so that no shifted id equals one of an ordinary run."""
 SHIFT_SEQUENCES = f"select nextval(oid) from pg_class, generate_series(1, {SEQUENCE_SHIFT}) where relkind = 'S'"
+LIST_DATABASES = "select datname from pg_database where not datistemplate"
 
 
 class StartingData:
@@ -61,16 +63,20 @@ class StartingData:
             with suppress(SnapshotRefused):
                 self._snapshot = await self._cluster.snapshot(self._scratch)
 
-    async def shift_sequences(self) -> None:
-        """Make the sequences of Postgres skip numbers, as transactions that roll back do.
 
-        A run without faults then shows which values are generated ids, so that other ids after a fault are no finding.
-        """
-        import psycopg  # Only a few searches get here, and it takes long to import.
+async def shift_sequences(cluster: LocalCluster) -> None:
+    """Make the sequences of all Postgres databases skip numbers, as transactions that roll back do.
 
-        with suppress(psycopg.Error):  # The run is then an ordinary one.
-            url = self._cluster.env()["DATABASE_URL"]
-            async with await psycopg.AsyncConnection.connect(url, autocommit=True) as connection:
+    A run without faults then shows which values are generated ids, so that other ids after a fault are no finding.
+    """
+    import psycopg  # Only a few searches get here, and it takes long to import.
+
+    connect = partial(psycopg.AsyncConnection.connect, cluster.env()["DATABASE_URL"], autocommit=True)
+    with suppress(psycopg.Error):  # The run is then an ordinary one.
+        async with await connect() as connection:
+            databases = [name async for (name,) in await connection.execute(LIST_DATABASES)]
+        for database in databases:
+            async with await connect(dbname=database) as connection:
                 await connection.execute(SHIFT_SEQUENCES)
 
 

@@ -46,6 +46,9 @@ class HttpSource(Protocol):
     async def settle(self) -> None:
         """Wait for the background work that requests have queued."""
 
+    async def shift_sequences(self) -> None:
+        """Make the sequences of Postgres skip numbers."""
+
     async def read_data(self) -> Sequence[Record]: ...
 
 
@@ -60,6 +63,7 @@ class Front:
         self._source = source
         self._fault = next((fault for fault in plan if fault.pairing), None)
         self._continues = continues
+        self._shifts_sequences = pacing.shifts_sequences
         self._recorded = {http.point: http.call for http in pacing.recorded}
         self._expected = list(self._recorded.values())  # those that the client has not sent yet, in their order
         self._submitted: dict[HttpPoint, HttpCall] = {}
@@ -125,6 +129,8 @@ class Front:
             return None
         if trace.http:
             await source.settle()
+        if self._shifts_sequences:  # Only now, since the client may assume the ids of its earlier requests.
+            await source.shift_sequences()
         pair = trace.pair = Pair(await source.read_data())
         pair.requests = {lane: self._create_request(lane, pairing, live) for lane in pairing.order}
         if fault.action.kind in OVERLAPS:

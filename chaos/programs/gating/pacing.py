@@ -52,4 +52,4 @@ class Pacing:
     """Further faults, each of which is injected only if retries have absorbed all faults before it (`chain.py`)."""
     shortcuts: frozenset[Shortcut] = frozenset()
     shifts_sequences: bool = False
-    """Whether the sequences of Postgres skip numbers after the setup, which shows the values that come from them."""
+    """Whether the sequences of Postgres skip numbers, which shows the values that come from them."""

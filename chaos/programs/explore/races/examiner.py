@@ -1,7 +1,10 @@
 """Carry out the plan of a race between HTTP requests: run it, run the serial orders that its verdict needs, and report.
 
 A serial order is run only while the outcome has not passed, and its runs serve all plans of the same pair. A new cause
-is reported only if it shows again, and still does after one more run of each serial order.
+is reported only if it remains after one more run of each serial order, and then shows again.
+
+That further run has shifted sequences. A loser that rolls back uses up an id, so the winner may get another one than
+in any serial order. The dump hides that in keys and foreign keys, but not where the application has copied the id.
 """
 
 from __future__ import annotations
@@ -96,18 +99,18 @@ class RaceExaminer:
     async def _conclude(self, runner: Runner, fault: PlannedFault, run: Run) -> Assessment:
         if not _has_reached(fault, run):
             return Assessment(run, Result.NOT_REACHED, is_judged=False)
-        race = await self._judge(runner, fault, run, SAMPLES)
-        if race is not None and race.level is not Level.NOTE and not self._is_known(race):
-            first = race
+        race = first = await self._judge(runner, fault, run, SAMPLES)
+        if first is not None and self._needs_confirmation(first):
             try:
-                race = await self._confirm(runner, fault)
+                race = await self._judge(runner, fault, run, SAMPLES + 1)
+                if race is not None and self._needs_confirmation(race):
+                    text = f"this happened once, and not when it was repeated: {race.headline}"
+                    if (race := await self._repeat(runner, fault)) is None:
+                        self._exploration.add_note(text, text)
+                        return Assessment(run, Result.UNCONFIRMED)
             except OutOfTime:
                 self._exploration.note_unconfirmed(first.headline.removesuffix("."))
                 raise
-            if race is None:
-                text = f"this happened once, and not when it was repeated: {first.headline}"
-                self._exploration.add_note(text, text)
-                return Assessment(run, Result.UNCONFIRMED)
         if race is None:
             return Assessment(run, Result.PASSED)
         if race.id in self._accepted:
@@ -120,11 +123,11 @@ class RaceExaminer:
         entries = (entry for entry in self._exploration.entries if isinstance(entry, RaceFinding))
         return [entry for entry in entries if entry.shares_cause_with(race)]
 
-    def _is_known(self, race: RaceFinding) -> bool:
-        return race.id in self._accepted or any(entry.harm_kind <= race.harm_kind for entry in self._same_cause(race))
+    def _needs_confirmation(self, race: RaceFinding) -> bool:
+        is_known = any(entry.harm_kind <= race.harm_kind for entry in self._same_cause(race))
+        return race.level is not Level.NOTE and not is_known and race.id not in self._accepted
 
-    async def _confirm(self, runner: Runner, fault: PlannedFault) -> RaceFinding | None:
-        """Repeat a plan. The further serial runs come last, so that they also show what has changed with the time."""
+    async def _repeat(self, runner: Runner, fault: PlannedFault) -> RaceFinding | None:
         for repeats in range(1, REPEATS_MAX + 1):
             run = await self._run(runner, fault)
             if _has_reached(fault, run) and (race := await self._judge(runner, fault, run, SAMPLES + 1)):
@@ -172,10 +175,21 @@ class RaceExaminer:
     async def _sample(self, runner: Runner, pairing: Pairing, count: int) -> Outcome | None:
         """Run a serial order until it has `count` samples, and return the latest."""
         samples = self._samples[pairing]
+        fault = PlannedFault(Point(Shape("")), Action(GateFault.SERIAL_ORDER.value), pairing=pairing)
         while len(samples) < count:
-            fault = PlannedFault(Point(Shape("")), Action(GateFault.SERIAL_ORDER.value), pairing=pairing)
-            samples.append(Outcome.of(await self._run(runner, fault), self._now_s))
+            outcome = await self._run_shifted(runner, fault, samples[-1]) if len(samples) == SAMPLES else None
+            samples.append(outcome or Outcome.of(await self._run(runner, fault), self._now_s))
         return samples[-1]
+
+    async def _run_shifted(self, runner: Runner, fault: PlannedFault, usual: Outcome | None) -> Outcome | None:
+        """Return the outcome with shifted sequences, or None if they do not apply or change the requests' course."""
+        if usual is None or not any(shape.protocol == "postgres" for shape in usual.run.trace.shapes):
+            return None
+        run = await self._clean.run(runner, (fault,), replace(self._clean.pacing, shifts_sequences=True))
+        shifted = Outcome.of(run, self._now_s)
+        if shifted is None or bool(run.failure) != bool(usual.run.failure):
+            return None
+        return None if SerialOrder([usual, shifted], self._ignored, self._now_s).disagreement else shifted
 
     def _orders(self, pairings: Sequence[Pairing]) -> list[SerialOrder]:
         """Return the serial orders that have run. Raises _NotJudged if one of them cannot serve as a baseline."""

@@ -1,8 +1,8 @@
 """Derive the races between HTTP requests from a clean trace. Nothing here does I/O or reads a clock.
 
 Each HTTP request that writes is held before each of its writes and locks, while a copy of it runs (`double-submit`), or
-a later request that touches the same data (`overlap`). Of twenty public races in web applications, nineteen need only
-one such hold, and none needs a third request.
+a later request that touches the same data (`overlap`). The races that web applications have had seldom need a second
+hold or a third request.
 
 Requests with the same route, status and kinds of write form a class, of which only the first runs by default.
 """

@@ -15,6 +15,7 @@ UNKNOWN = "The result depends on how the two requests interleave. Let one lock c
 HALF_DONE = (
     "Let the request that loses undo all its writes: put them into one transaction, or do the refused one first."
 )
+SERIALIZATION_FAILURE = "40001"
 ATOMIC_FORMS = MappingProxyType(
     {
         "redis": "one command such as SET NX or INCRBY, a Lua script, or WATCH with MULTI",
@@ -33,10 +34,12 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
     """`between` has the requests that the reader sent after `read` and before `write`."""
     if cause is stale_cache_fill:
         return cause.remedy
+    if write.outcome == SERIALIZATION_FAILURE:
+        return "Postgres already detects this race, and expects the application to run the whole transaction again."
     if write.status is Status.ERROR:
         return (
-            "The store already rejects the second write. Handle that error, and answer as if the check had found the "
-            "other request's record."
+            "The store already rejects the second write. Handle that error, and answer as if the check had seen the "
+            "other request's change."
         )
     if any(request.is_refused and request.conflicts_with(rival) for request in between):
         return "An earlier write of this request already changed nothing. Check its result, and stop there."

@@ -285,6 +285,22 @@ def test_a_loser_whose_earlier_write_stays_is_a_finding():
     assert "fails with 500, and postgres:wallets gains 2 records" in only(exploration.findings).headline
 
 
+@pytest.mark.parametrize("is_from_sequence", [True, False])
+def test_an_id_that_the_loser_has_used_up_is_no_difference(is_from_sequence):
+    async def register(db):
+        if await db.read("users", "ann"):
+            return 409
+        db.world.count = getattr(db.world, "count", 0) + 1
+        number = db.next_serial() if is_from_sequence else db.world.count
+        try:
+            await db.add("users", {"reference": f"user-{number}"}, key="ann")
+        except SqlError:
+            return 409
+        return 201
+
+    assert explore_web([register], ["POST /register"]).verdict == ("ok" if is_from_sequence else "differs")
+
+
 async def other(db):
     await db.add("audit", {"status": 200})
     return 200

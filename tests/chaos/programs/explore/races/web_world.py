@@ -80,6 +80,11 @@ class Session(Client):
 
         await self._statement("INSERT", table, effect, key)
 
+    def next_serial(self):
+        """Draw from a sequence, which no rollback resets."""
+        self.world.last_serial += 1
+        return self.world.last_serial
+
     async def change(self, table, key, where=None, **fields):
         """Update a row, and return whether it matched. A function as a value is applied to the old value."""
 
@@ -172,6 +177,7 @@ class WebWorld(World):
     def __init__(self, program, plan, pacing):
         super().__init__(program, plan, pacing)
         self.locks = {}
+        self.last_serial = 0
         self.front = Front(self.driver, self, plan, pacing, continues=program.check is not None)
 
     async def _execute(self, client):
@@ -211,6 +217,9 @@ class WebWorld(World):
     async def settle(self):
         if self.program.workers:
             await self.driver.wait_until_quiet()
+
+    async def shift_sequences(self):
+        self.last_serial += 1000
 
     async def read_data(self):
         return self.data.records()
