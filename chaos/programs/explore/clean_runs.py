@@ -35,6 +35,7 @@ from tenfold.chaos.programs.explore.sentences import describe_failure, describe_
 from tenfold.chaos.programs.explore.shortcuts import EXACT_SHORTCUTS, NO_SHORTCUTS, ShortcutTrial
 from tenfold.chaos.programs.explore.vocabulary import touches
 from tenfold.chaos.programs.gating.holds import HOLD_S_MAX
+from tenfold.chaos.programs.gating.loops import count_usual_rounds
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Action, GateFault, Plan, PlannedFault, Point, Shape
 from tenfold.chaos.programs.gating.trace import Operation, Trace
@@ -221,9 +222,12 @@ class CleanRuns:
         self._learn_data(run)
 
     def _learn_background_requests(self, trace: Trace) -> None:
-        """Let later runs know the program's heartbeats and job queues from their first request on."""
+        """Let later runs know the program's heartbeats, loops and job queues from their first request on."""
         heartbeats = {*self.pacing.heartbeats, *trace.heartbeats}
-        self.pacing = replace(self.pacing, heartbeats=heartbeats, job_queues=tuple(trace.job_queues))
+        usual_rounds = count_usual_rounds(trace.loops, self.pacing.usual_rounds)
+        self.pacing = replace(
+            self.pacing, heartbeats=heartbeats, usual_rounds=usual_rounds, job_queues=tuple(trace.job_queues)
+        )
         for shape in trace.heartbeats:
             text = f"{shape.process} repeats {describe_shape(shape)} for ever, so that does not count as work"
             self._exploration.add_note(text, text)

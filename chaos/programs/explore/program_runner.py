@@ -37,7 +37,7 @@ from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.explore.runs import Run
-from tenfold.chaos.programs.explore.sentences import describe_shape
+from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.explore.starting_data import StartingData, shift_sequences, started_protocols
 from tenfold.chaos.programs.gating.driver import Driver, Observer
 from tenfold.chaos.programs.gating.front import Front
@@ -318,6 +318,9 @@ class ProgramRunner:
                 self._quiet_timeout_s = NEVER_IDLE_WAIT_S
                 wait = f"so each run waits only {NEVER_IDLE_WAIT_S:g} s for it; add a `drain` that waits for its work"
                 run.notes.append(f"the program never becomes idle ({_describe_work(driver)}), {wait}")
+            elif self._quiet_timeout_s > NEVER_IDLE_WAIT_S:  # It does become idle without a fault.
+                work = f"still at work after {self._quiet_timeout_s:g} s ({_describe_work(driver)})"
+                run.notes.append(f"after {describe_plan(run.plan)}, the program was {work}; it may be stuck in a loop")
         finally:
             announcement.cancel()
         _fail_broken_replica(program)

@@ -31,7 +31,7 @@ class Run:
     setup_failure: Failure | None = None
     """The setup or the readiness probe that failed, so that the program did not run."""
     violation: Failure | None = None
-    """The check or the invariant that failed, or the process that hung or kept crashing."""
+    """The check or the invariant that failed, or the process that hung, kept crashing or was stuck in a loop."""
     gave_up: Failure | None = None
     """The command, if it exited with an error."""
 

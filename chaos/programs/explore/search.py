@@ -39,6 +39,7 @@ from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
+from tenfold.chaos.programs.explore.stuck_workers import judge_loops
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, CALLS_MAX, Operation
@@ -260,6 +261,7 @@ class Search:
         async with self._budget.limiting() if self._budget else nullcontext():
             run = await runner.run(plan, pacing)
         exploration = self.exploration
+        judge_loops(run, exploration)
         exploration.runs += 1
         exploration.own_cost_s += run.own_cost_s
         exploration.elapsed_s = self._clock.monotonic() - self._start_s

@@ -15,7 +15,8 @@ For example:
     INCR done             progress, however often it comes, unless it has turned out to be a heartbeat
 
 This is a heuristic. A worker that sleeps for long with work left looks idle, so the runner keeps watching after a
-failed check, and repeats the run with a longer wait if a write still comes.
+failed check, and repeats the run with a longer wait if a write still comes. A worker that fails
+at one job again and again looks idle too, which `loops.py` notices.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from collections.abc import Collection, Hashable
 
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_times
 from tenfold.chaos.programs.gating.plan import Shape
-from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.gating.trace import Request, Status
 from tenfold.cluster.ports import Clock
 
 REMEMBERED_MAX = 2000
@@ -36,6 +37,22 @@ BUSY_S_MAX = 10.0
 """Computing counts as progress for this long after the last useful request, which bounds the wait for a busy loop."""
 BUSY_SAMPLES_MIN = 2
 """A process that polls is often running in one sample, but seldom in consecutive ones."""
+
+
+class RecentRequests:
+    """Recognises a request that was sent before, and got the same answer."""
+
+    def __init__(self) -> None:
+        self._fingerprints: OrderedDict[Hashable, None] = OrderedDict()  # oldest first
+
+    def remember(self, request: Request) -> bool:
+        """Remember a finished request, and return whether it was known already."""
+        fingerprint = _fingerprint(request)
+        was_seen = fingerprint in self._fingerprints
+        self._fingerprints[fingerprint] = None
+        if len(self._fingerprints) > REMEMBERED_MAX:
+            self._fingerprints.popitem(last=False)
+        return was_seen
 
 
 class Activity:
@@ -52,7 +69,7 @@ class Activity:
         self._last_request_s = now_s  # of any request but an empty poll or a heartbeat
         self._last_busy_s = now_s
         self._busy_samples = 0  # in a row
-        self._seen: OrderedDict[Hashable, None] = OrderedDict()  # the fingerprints of requests, oldest first
+        self._recent = RecentRequests()
         self._polls = Counter[str]()  # by resource, since the last progress
         self._repeated_writes = Counter[Shape]()  # since the last request that was new
 
@@ -70,6 +87,11 @@ class Activity:
     def silent_s(self) -> float:
         """Like `idle_s`, but a repeated request also ends the silence, such as a further try for a lock."""
         return min(self.idle_s, self._clock.monotonic() - self._last_request_s)
+
+    @property
+    def repetitive_s(self) -> float:
+        """The time in which the program has sent nothing new. Unlike `idle_s`, it includes repeated writes."""
+        return self._clock.monotonic() - self._last_new_s
 
     def note_progress(self) -> None:
         """Measure idleness from now on, because something has happened to which the program may react."""
@@ -89,7 +111,7 @@ class Activity:
         shape = request.point.shape
         if request.is_empty and request.message.may_block:
             return False
-        was_seen = self._remember(_fingerprint(request))
+        was_seen = self._recent.remember(request)
         is_new = not was_seen or request.fault is not None
         if shape in self.heartbeats and not is_new:
             return False
@@ -109,20 +131,12 @@ class Activity:
 
     def learn_heartbeats(self, after_s: float) -> None:
         """Take writes for heartbeats if the program has done nothing for `after_s` but repeat them."""
-        if self._clock.monotonic() - self._last_new_s > after_s:
+        if self.repetitive_s > after_s:
             self.heartbeats |= {shape for shape, count in self._repeated_writes.items() if count >= REPETITIONS_MIN}
 
     def _note_poll(self, request: Request) -> None:
         if len(self._polls) < REMEMBERED_MAX:
             self._polls.update(request.message.resources)
-
-    def _remember(self, fingerprint: Hashable) -> bool:
-        """Remember the fingerprint of a request, and return whether it was known already."""
-        was_seen = fingerprint in self._seen
-        self._seen[fingerprint] = None
-        if len(self._seen) > REMEMBERED_MAX:
-            self._seen.popitem(last=False)
-        return was_seen
 
 
 def _fingerprint(request: Request) -> Hashable:
@@ -130,4 +144,5 @@ def _fingerprint(request: Request) -> Hashable:
     question = "" if request.is_empty else mask_times(request.message.summary)
     if not request.has_changed_data:  # Each try for a lock may have a new token.
         question = LONG_ID.sub("*", question)
-    return request.actor, request.point.shape, question, request.outcome, request.result
+    answer = "" if request.status is Status.ERROR else request.result  # The text of an error may have a new id.
+    return request.actor, request.point.shape, question, request.outcome, answer

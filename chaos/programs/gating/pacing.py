@@ -7,12 +7,13 @@ worker was 0.2 s, for example, later runs end after 0.6 s of idleness instead of
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
+from tenfold.chaos.programs.gating.loops import LoopKind
 from tenfold.chaos.programs.gating.plan import Plan, Shape
 from tenfold.chaos.programs.gating.trace import Operation
 
@@ -42,6 +43,8 @@ class Pacing:
     """Whether `quiet_s` already includes `EXTRA_WAIT_S`, so that a failed check needs no further wait."""
     heartbeats: Collection[Shape] = ()
     """The writes that the program repeats for ever. Their repetition is no progress."""
+    usual_rounds: Mapping[LoopKind, float] = field(default_factory=dict)
+    """How often the program repeats each request without a fault. More rounds suggest that it is stuck."""
     job_queues: Collection[JobQueue] = ()
     """The libraries that earlier runs have shown, so that their rules apply from the first request."""
     contested_reads: frozenset[Shape] = frozenset()

@@ -41,6 +41,7 @@ from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, R
 from tenfold.chaos.programs.gating.holdings import Acquisitions, AfterExpiry, Expiries, Expiry
 from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order
 from tenfold.chaos.programs.gating.http_requests import HttpRequest, RunningRequests
+from tenfold.chaos.programs.gating.loops import ENDLESS_S, Loops
 from tenfold.chaos.programs.gating.overlap_hold import OverlapHold
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.pending import Pending
@@ -100,6 +101,7 @@ class Scheduler:
         self._expiries = Expiries()
 
         self._activity = Activity(clock, pacing.heartbeats)
+        self._loops = Loops(pacing.usual_rounds)
         self._settling: events.Settling | None = None  # set once the runner waits for the background processes
         self._has_ended = False
 
@@ -141,6 +143,9 @@ class Scheduler:
     @property
     def is_quiet(self) -> bool:
         """Whether the background processes seem to have nothing left to do. This needs the event `Settling`."""
+        is_watching_loops = bool(self.trace.hits) and not self._has_ended
+        if is_watching_loops and self._loops.needs_more_time(self._clock.monotonic()):
+            return False
         # The expiry of an abandoned message gives a worker new work, so the run cannot end before it.
         return self._is_idle_for_long() and not self._acquisitions.abandoned and not self.has_fault_under_way
 
@@ -402,6 +407,7 @@ class Scheduler:
             if is_progress and request.has_changed_data:
                 trace.late_writes[request.point.shape] += 1
             return
+        self._loops.note_reply(pending.sender, request, self._clock.monotonic())
         # The time before the first event is the program's start, and that before a long poll is spent without work.
         ends_pause = is_progress and bool(trace.events) and not request.message.may_block
         if ends_pause:
@@ -445,6 +451,7 @@ class Scheduler:
 
     def _note_death(self, sender: Sender) -> None:
         self._senders[sender] = _SenderState.DEAD
+        self._loops.note_death(sender)
         self._acquisitions.abandoned.pop(sender, None)  # All that it held is about to expire.
         self._activity.note_progress()  # A restart takes time, which is no idleness.
 
@@ -584,6 +591,10 @@ class Scheduler:
         """Return whether the program has been idle for longer than it ever is while it has work left."""
         if self._settling is None or self._is_serving():
             return False
+        # A loop that puts its job back writes in each round, and so would never be idle.
+        only_repeats_itself = bool(self.trace.hits) and self._activity.repetitive_s >= ENDLESS_S
+        if only_repeats_itself and self._loops.has_endless_loop(self._clock.monotonic()):
+            return True
         required_s = self._pacing.quiet_s + self._settling.extra_s
         if not self.trace.shapes:
             required_s += FIRST_REQUEST_S
@@ -600,6 +611,7 @@ class Scheduler:
         self._end_hold()
         self._end_overlap()
         self._release_those_in_turn()
+        self.trace.loops = self._loops.at(self._clock.monotonic())
         self.trace.polled_keys = self._activity.polled_keys
         self.trace.heartbeats = set(self._activity.heartbeats)
 

@@ -27,6 +27,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.http_requests import HttpRequest, Pair
@@ -37,6 +38,9 @@ from tenfold.chaos.programs.gating.plan import Action, PlannedFault, Point, Shap
 from tenfold.cluster.faults.rule import Rule
 from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
+
+if TYPE_CHECKING:
+    from tenfold.chaos.programs.gating.loops import Loop
 
 CALLS_MAX = 5000
 """After this many calls, only the first two and the last of each shape are kept. A usual search plans no others."""
@@ -246,6 +250,8 @@ class Trace:
         """The writes that the program was found to repeat for ever."""
         self.polled_keys: set[str] = set()
         """What the program kept asking for at the end."""
+        self.loops: list[Loop] = []
+        """The requests that failed or were repeated at the end, more often than in the runs without faults."""
         self.late_writes: Counter[Shape] = Counter()
         """The writes that came after the runner had begun to check the data. They are neither calls nor events."""
         self.longest_pause_s = 0.0

@@ -34,6 +34,10 @@ class Rejected(ConnectionError):
     """The service has answered with the injected error or throttle, which is the exception's argument."""
 
 
+class ServiceError(Exception):
+    """An effect raises this if the service itself refuses the request. The arguments are a code and a message."""
+
+
 def failure(name):
     return Failure(ProcessRun(name, "", 0, 0, "exited", 1), f"the {name} exited with code 1")
 
@@ -273,7 +277,11 @@ class World:
         if decision.drop or fault in ("error", "throttle"):
             self.driver.on_reply(self, TracedReply(id=message.id, outcome=fault or "dropped", fault=fault))
             raise Rejected(fault) if fault else ConnectionError
-        result = copy.deepcopy(effect(self.data))
+        try:
+            result = copy.deepcopy(effect(self.data))
+        except ServiceError as error:
+            self.driver.on_reply(self, TracedReply(id=message.id, outcome=error.args[0], summary=error.args[-1]))
+            raise
         reply = TracedReply(id=message.id, outcome="ok", summary=str(result), fault=fault, is_miss=result is None)
         reply.is_empty = result is None and message.may_block
         if expire and result is not None:
@@ -320,7 +328,8 @@ class World:
                 await asyncio.wait([self._clients["command"].task])
                 await driver.finish_faults()
             if program.workers:
-                await asyncio.wait_for(driver.wait_until_quiet(), 60)
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(driver.wait_until_quiet(), 60)
             driver.note_end()
             self._verify()
             if run.violation and self._has_workers() and not self.pacing.has_extra_wait:
