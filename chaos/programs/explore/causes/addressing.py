@@ -38,7 +38,12 @@ def overlaps(first: Request, second: Request) -> bool:
     ours, theirs = first.message, second.message
     if ours.protocol == "cassandra" and ours.resources[:1] != theirs.resources[:1]:
         return False  # The table comes first. Its keyspace is listed too, and is shared with other tables.
-    our_row, their_row = _row_filter(ours.summary), _row_filter(theirs.summary)
+    return may_share_rows(first, second)
+
+
+def may_share_rows(first: Request, second: Request) -> bool:
+    """Return False if two statements demand different values of one column."""
+    our_row, their_row = _row_filter(first.message.summary), _row_filter(second.message.summary)
     return all(our_row[column] == their_row[column] for column in our_row.keys() & their_row.keys())
 
 

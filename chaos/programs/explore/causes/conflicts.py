@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tenfold.chaos.programs.explore.causes.addressing import overlaps
+from tenfold.chaos.programs.explore.causes import operations
+from tenfold.chaos.programs.explore.causes.addressing import may_share_rows, overlaps
 from tenfold.chaos.programs.explore.causes.definition import Explanation, cause_rule
 from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
 from tenfold.chaos.programs.explore.causes.steps import Step, sends
+from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
 from tenfold.chaos.programs.explore.sentences import describe_request, describe_result
 from tenfold.chaos.programs.gating.trace import Request
@@ -28,10 +30,23 @@ def deadlock(record: WrongRecord) -> Explanation | None:
     if abandoned is None:
         return None
     victim, lost = abandoned
-    transaction = record.run.timeline.transaction_of(victim)
-    steps = [Step(first, f"begins with {first.message.summary}") for first in transaction[:-1][:1]]
+    timeline = record.run.timeline
+    steps = [Step(first, f"begins with {first.message.summary}") for first in timeline.transaction_of(victim)[:-1][:1]]
+    if blocker := next(
+        (other for other in reversed(timeline.before(victim)) if _blocks(other, victim, timeline)), None
+    ):
+        steps.append(Step(blocker, f"takes a lock with {blocker.message.summary}"))
+        steps.sort(key=lambda step: timeline.position(step.request))
     steps.append(Step(victim, f"sends {victim.message.summary}, and gets {describe_result(victim)}"))
     return Explanation(victim, [*steps, _gives_up(victim, lost)])
+
+
+def _blocks(request: Request, victim: Request, timeline: Timeline) -> bool:
+    """Return whether a request has locked what the victim asks for, in another transaction that is still open."""
+    is_open = timeline.position(timeline.commit_of(request)) > timeline.position(victim)
+    takes_lock = request.message.is_write or operations.locks_rows(request)
+    is_same_table = not set(request.message.resources).isdisjoint(victim.message.resources)
+    return is_open and takes_lock and is_same_table and may_share_rows(request, victim)
 
 
 @cause_rule(

@@ -5,18 +5,18 @@ and looks for each step of its bug among the requests that concern that record. 
 is absent:
 
     @cause_rule(
-        "missing-expiry",
-        evidence="A key was written, and the request that makes it expire never followed.",
-        remedy="Set the value and its expiry in one command, transaction or script.",
+        "skipped-delete",
+        evidence="A record was written, and the delete that follows in a clean run never did.",
+        remedy="Delete the record in a `finally` block, or let it expire.",
     )
-    def missing_expiry(record: WrongRecord) -> Explanation | None:
-        expiry = next(filter(operations.sets_expiry, record.missing_writes), None)
-        if expiry is None or not record.writes:
+    def skipped_delete(record: WrongRecord) -> Explanation | None:
+        lacks_delete = any(map(operations.is_deletion, record.missing_writes))
+        if not record.is_only_extra or not record.writes or not lacks_delete:
             return None
-        write = record.writes[0]
-        return Explanation(write, [sends(write, f", and {describe_request(expiry)} never follows")])
+        write = record.writes[-1]
+        return Explanation(write, [sends(write), record.run.fault_step(", so the record is never deleted")])
 
-To add a cause, write such a function in a module of this package, and list it in that module's `CAUSES`.
+To add a cause like this invented one, write it in a module of this package, and list it in that module's `CAUSES`.
 
 A wrong cause is worse than none, because it sends the reader to the wrong code. Without a cause, the report shows the
 plain facts. So a rule returns None when in doubt, and a step says only what the trace shows.

@@ -16,7 +16,7 @@ from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.plan import HOLDS, Shape
-from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request
+from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request, Status
 
 EARLIER_REQUESTS_MAX = 50
 """A write seldom rests on a request that lies further back, and the bound keeps a long trace cheap."""
@@ -53,6 +53,12 @@ class FailedRun:
     def after_hit(self) -> list[Request]:
         """The requests of the hit actor after the fault, including those after a restart."""
         return [request for request in self.timeline.after(self.hit) if request.actor == self.hit.actor]
+
+    @cached_property
+    def late_writes(self) -> list[Request]:
+        """The lasting writes of all senders that became visible from the start of the fault onwards."""
+        start = self.timeline.position(self.overtaking[0] if self.overtaking else self.hit)
+        return [write for write in self.timeline.writes if self.timeline.visible_at(write) >= start]
 
     def overtakes(self, request: Request) -> bool:
         return request in self._overtaking
@@ -132,7 +138,7 @@ class FailedRun:
             is_previous_round = earlier.point.shape == write.point.shape and earlier.point != write.point
             if self.is_receipt(earlier) or (is_previous_round and self.timeline.has_lasted(earlier)):
                 break
-            has_answer = earlier.outcome == "ok" and not earlier.message.is_write
+            has_answer = earlier.status is Status.OK and not earlier.message.is_write
             if has_answer or earlier.is_refused:
                 reads.setdefault(earlier.message.operation.encode() + earlier.message.digest, earlier)
         return list(reads.values())

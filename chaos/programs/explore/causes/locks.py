@@ -13,7 +13,6 @@ from tenfold.chaos.programs.explore.causes.definition import Explanation, cause_
 from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
 from tenfold.chaos.programs.explore.causes.steps import Step, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
-from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import IncidentKind, Request
 
 INEFFECTIVE_FENCE_REMEDY = (
@@ -65,9 +64,11 @@ def lock_outlived(record: WrongRecord) -> Explanation | None:
             continue
         meanwhile = run.timeline.between(claim, run.timeline.commit_of(write))
         others = [other for other in meanwhile if run.is_rival(other, claim)]
-        # A short lease also runs out without a stall. Then only its successor shows that.
         successor = next((other for other in others if set(other.holdings) & set(claim.holdings)), None)
-        if successor is None and not _was_expired(run, claim):
+        # A short lease also runs out without a stall. Its holder then tries to release what a successor has taken.
+        later = (own for own in run.timeline.after(write) if own.actor == claim.actor)
+        has_run_out = successor is not None and any(_ends_claim(own, claim) for own in later)
+        if not has_run_out and not _was_expired(run, claim):
             continue
         rival = next((other for other in others if run.timeline.has_lasted(other) and record.depends_on(other)), None)
         if rival is None and successor is None:
@@ -77,7 +78,7 @@ def lock_outlived(record: WrongRecord) -> Explanation | None:
             steps.append(Step(successor, "acquires it"))
         if rival is not None:
             steps.append(sends(rival))
-        steps.append(Step(write, f"sends {describe_request(write)} as if it still had the lock"))
+        steps.append(sends(write, " as if it still had the lock"))
         return Explanation(write, steps, remedy=INEFFECTIVE_FENCE_REMEDY if operations.has_condition(write) else None)
     return None
 
@@ -85,16 +86,16 @@ def lock_outlived(record: WrongRecord) -> Explanation | None:
 def _writes_under_lock(record: WrongRecord) -> Iterator[tuple[Request, Request]]:
     """Yield each write that the record depends on and whose sender had not released a lock, with that lock's claim."""
     run = record.run
-    start = run.timeline.position(run.overtaking[0] if run.overtaking else run.hit)
-    late_writes = [write for write in run.timeline.writes if run.timeline.visible_at(write) >= start]
-    for write in list(filter(record.depends_on, late_writes))[:WRITES_MAX]:
-        earlier = run.earlier_requests(write)
+    for write in list(filter(record.depends_on, run.late_writes))[:WRITES_MAX]:
+        earlier = run.earlier_requests(run.timeline.commit_of(write))
         for position, claim in enumerate(earlier):
-            # Any later write to the lock's key has released, renewed or acquired it again.
-            if _is_claim(run, claim) and not any(
-                later.message.is_write and overlaps(later, claim) for later in earlier[:position]
-            ):
+            if _is_claim(run, claim) and not any(_ends_claim(later, claim) for later in earlier[:position]):
                 yield claim, write
+
+
+def _ends_claim(request: Request, claim: Request) -> bool:
+    """Return whether a holder's request may have released its lock or acquired it anew, as opposed to renewing it."""
+    return request.message.is_write and overlaps(request, claim) and not operations.sets_expiry(request)
 
 
 def _is_claim(run: FailedRun, request: Request) -> bool:

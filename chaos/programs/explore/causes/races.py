@@ -31,6 +31,7 @@ INEFFECTIVE_CONDITION_REMEDY = (
     "The write has a condition, but it still held after the other client's change. Let it compare a version that every "
     "change increases, and that comes from the same read as the data. A value can change and change back."
 )
+IGNORED_REFUSAL_REMEDY = "The store has already refused one write. Check the result of that write, and stop there."
 INEFFECTIVE_LOCK_REMEDY = (
     "The sender took a lock, but that did not keep the other client out. Let every writer take the same lock before "
     "its read, and keep it until its write is committed. A lock on rows does not cover rows that do not exist yet."
@@ -48,9 +49,12 @@ def stale_cache_fill(record: WrongRecord) -> Explanation | None:
     for source, update, fill in _interleavings(record):
         earlier_reads = [read for read in run.reads_behind(fill) if read in run.timeline.before(source)]
         miss = next((read for read in earlier_reads if read.is_miss and overlaps(read, fill)), None)
-        is_copy = not source.is_miss and not overlaps(source, fill) and operations.replaces_value(fill)
-        if miss is None or not is_copy:
+        if miss is None or overlaps(source, fill) or not operations.replaces_value(fill):
             continue
+        earlier = run.earlier_requests(fill)
+        since_miss = earlier[: earlier.index(miss)]
+        if any(run.timeline.has_lasted(own) and run.is_application_write(own) for own in since_miss):
+            continue  # The key records work that was done, and is no copy.
         invalidations = [other for other in run.overtaking if other.message.is_write and overlaps(other, fill)]
         steps = [reads(miss), reads(source, " instead"), sends(update)]
         steps += [sends(invalidation, " to update the cache") for invalidation in invalidations[:1]]
@@ -155,14 +159,21 @@ def check_then_act(record: WrongRecord) -> Explanation | None:
     run = record.run
     extra_shapes = {write.point.shape for write in record.extra_writes}
     for read, rival, write in _interleavings(record):
-        # A stale read alone is common and mostly harmless. The rival must have made a decision too.
-        rival_reads = [other for other in run.reads_behind(rival) if overlaps(other, write) or _is_same(other, read)]
-        has_same_answer = any(_is_same(other, read) for other in rival_reads)
-        one_is_extra = bool(extra_shapes & {write.point.shape, rival.point.shape})
-        acts_in_vain = write.point.shape in extra_shapes
-        if has_same_answer or acts_in_vain or (one_is_extra and (rival_reads or operations.is_deletion(rival))):
-            steps = [reads(read), sends(rival), sends(write, ", although what it read is no longer true")]
-            return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
+        # A stale read alone is common and mostly harmless. It must have led to an act that a clean run does not have.
+        rival_reads = run.reads_behind(rival)
+        did_the_same = write.point.shape == rival.point.shape and any(_is_same(other, read) for other in rival_reads)
+        was_checked_too = any(overlaps(other, write) for other in rival_reads)
+        is_rival_extra = rival.point.shape in extra_shapes and was_checked_too
+        if not (did_the_same or is_rival_extra or write.point.shape in extra_shapes):
+            continue
+        answers = (
+            own for own in run.reads_behind(write) if run.timeline.position(own) > run.timeline.visible_at(rival)
+        )
+        if refusal := next((own for own in answers if own.is_refused and overlaps(own, rival)), None):
+            steps = [sends(rival), sends(refusal, ", which changes nothing"), sends(write, " all the same")]
+            return Explanation(write, [reads(read), *steps], remedy=IGNORED_REFUSAL_REMEDY)
+        steps = [reads(read), sends(rival), sends(write, ", although what it read is no longer true")]
+        return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
     return None
 
 
@@ -200,12 +211,45 @@ def stale_overwrite(record: WrongRecord) -> Explanation | None:
     return None
 
 
+@cause_rule(
+    "inconsistent-read",
+    evidence="Two reads saw only one of two writes that belong together, and the wrong record rests on both reads.",
+    remedy="Read both in one statement, script or snapshot, and write both in one transaction. Across services, write "
+    "the data before whatever announces it.",
+)
+def inconsistent_read(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    timeline = run.timeline
+    for write in [write for write in run.late_writes if record.is_written_by(write)][:WRITES_MAX]:
+        for seen, unseen in _neighbouring_writes(run, other_than=write.actor):
+            new_read, old_read = None, None
+            for read in run.reads_behind(write):
+                position = timeline.position(read)
+                if overlaps(read, seen) and not overlaps(read, unseen) and position > timeline.visible_at(seen):
+                    new_read = read
+                if overlaps(read, unseen) and not overlaps(read, seen) and position < timeline.visible_at(unseen):
+                    old_read = read
+            if new_read is not None and old_read is not None:
+                steps = [sends(seen), reads(new_read, ", after that change"), reads(old_read, ", before its change")]
+                steps += [sends(unseen), sends(write, ", which combines the two states")]
+                return Explanation(write, sorted(steps, key=lambda step: timeline.position(step.request)))
+    return None
+
+
+def _neighbouring_writes(run: FailedRun, *, other_than: str) -> Iterator[tuple[Request, Request]]:
+    """Yield each write of another actor near the fault with that sender's previous write, in both orders."""
+    for write in [write for write in run.late_writes if write.actor != other_than][:WRITES_MAX]:
+        previous = next(filter(run.timeline.has_lasted, run.earlier_requests(write)), None)
+        if previous is not None and run.is_application_write(previous) and run.is_application_write(write):
+            yield previous, write
+            yield write, previous
+
+
 def _interleavings(record: WrongRecord) -> Iterator[Interleaving]:
     """Yield the interleavings whose last write the record depends on. The record's own writes come first."""
     run = record.run
     timeline = run.timeline
-    late_writes = [write for write in timeline.writes if timeline.visible_at(write) >= _start_of_fault(run)]
-    candidates = list(filter(record.depends_on, late_writes))[:WRITES_MAX]
+    candidates = list(filter(record.depends_on, run.late_writes))[:WRITES_MAX]
     for write in sorted(candidates, key=lambda write: not record.is_written_by(write)):
         for read in run.reads_behind(write):
             if rival := _rival_between(read, timeline.commit_of(write), run):
@@ -213,10 +257,6 @@ def _interleavings(record: WrongRecord) -> Iterator[Interleaving]:
     # Tasks of one process can also interleave away from the hold. Their equal reads tell them apart.
     if run.is_race and run.trace.concurrent_actors:
         yield from (found for found in evidence.find_overwrites(run.trace) if record.is_written_by(found.write))
-
-
-def _start_of_fault(run: FailedRun) -> int:
-    return run.timeline.position(run.overtaking[0] if run.overtaking else run.hit)
 
 
 def _rival_between(first: Request, last: Request, run: FailedRun) -> Request | None:
@@ -238,4 +278,12 @@ def _remedy_beyond_precautions(read: Request, write: Request, run: FailedRun) ->
     return INEFFECTIVE_LOCK_REMEDY if operations.locks_rows(read) or has_taken_lock else None
 
 
-CAUSES = (stale_cache_fill, paging_by_offset, erased_write, lost_update, stale_overwrite, check_then_act)
+CAUSES = (
+    stale_cache_fill,
+    paging_by_offset,
+    erased_write,
+    lost_update,
+    stale_overwrite,
+    check_then_act,
+    inconsistent_read,
+)

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.gating.trace import Request, Status
 
 
 class Timeline:
@@ -32,7 +32,7 @@ class Timeline:
                 continue
             transaction = self._transactions[request] = open_transactions[request.connection]
             transaction.append(request)
-            if vocabulary.is_commit(request) or request.outcome != "ok":
+            if vocabulary.is_commit(request) or request.status is not Status.OK:
                 del open_transactions[request.connection]
 
     def position(self, request: Request) -> int:

@@ -15,12 +15,15 @@ from tenfold.chaos.programs.explore.causes.steps import Step, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
 from tenfold.chaos.programs.explore.comparison import Change
 from tenfold.chaos.programs.explore.sentences import describe_request
-from tenfold.chaos.programs.gating.trace import Request
-from tenfold.client.dump import Contract
+from tenfold.chaos.programs.gating.trace import Request, Status
 
 EARLY_MARKER_REMEDY = (
     "The first write makes the next attempt skip the rest. Make the writes one transaction, or record the work as done "
     "only after its last step. Across services, store the second write as an outbox row with the first."
+)
+EARLY_REMOVAL_REMEDY = (
+    "The first write takes the work off the list that the program polls. Send it only after the work has succeeded, "
+    "and make that work safe to repeat."
 )
 IGNORED_READ_REMEDY = "A read that failed is not an empty result. Repeat it, or stop without writing."
 
@@ -33,20 +36,24 @@ IGNORED_READ_REMEDY = "A read that failed is not an empty result. Repeat it, or 
 )
 def missing_expiry(record: WrongRecord) -> Explanation | None:
     run = record.run
-    expiry = next(filter(operations.sets_expiry, filter(record.is_written_by, record.missing_writes)), None)
-    has_expiry = any(difference.record.contract is Contract.EPHEMERAL for difference in record.differences)
-    if expiry is None or has_expiry:
+    write = next(filter(run.timeline.has_lasted, (run.hit, *run.earlier_requests(run.hit))), None)
+    expiry = run.clean.next_write(write) if write else None
+    if write is None or expiry is None or not operations.sets_expiry(expiry):
         return None
-    writes = [write for write in record.writes if write.point.shape.resource == expiry.point.shape.resource]
-    up_to_fault = [write for write in writes if run.timeline.position(write) <= run.timeline.position(run.hit)]
-    if not up_to_fault:
+    later = [request for request in run.timeline.after(write) if overlaps(request, write)]
+    is_cleared = any(
+        run.timeline.has_lasted(other) and (operations.sets_expiry(other) or operations.is_deletion(other))
+        for other in later
+    )
+    if is_cleared or expiry.point.shape.resource != write.point.shape.resource:
         return None
-    write = up_to_fault[-1]
-    if any(operations.sets_expiry(later) and overlaps(later, write) for later in writes):
+    # The key may itself be the wrong record, or be a lock that now keeps the record's writers out.
+    blocks_writers = bool(record.missing_writes) and any(other.is_refused for other in later)
+    if not record.is_addressed_by(write) and not blocks_writers:
         return None
     steps = [] if write is run.hit else [sends(write)]
     steps.append(run.fault_step())
-    steps.append(Step(write, f"never completes {describe_request(expiry)}, so the key stays for ever"))
+    steps.append(Step(write, f"never completes its {expiry.message.operation}, so the key stays for ever"))
     return Explanation(write, steps)
 
 
@@ -132,13 +139,22 @@ def dual_write(record: WrongRecord) -> Explanation | None:
         steps.append(run.fault_step(", and that write is never made up for"))
     else:
         steps.append(run.fault_step(f", so {describe_request(missing)} never follows"))
-    lookup = _lookup_that_finds(first, run)
-    if lookup is None:
-        return Explanation(first, steps)
-    steps.append(
-        Step(lookup, f"tries again, finds the first write with {describe_request(lookup)}, and skips the rest")
-    )
-    return Explanation(first, steps, remedy=EARLY_MARKER_REMEDY)
+    if lookup := _lookup_that_finds(first, run):
+        steps.append(
+            Step(lookup, f"tries again, finds the first write with {describe_request(lookup)}, and skips the rest")
+        )
+        return Explanation(first, steps, remedy=EARLY_MARKER_REMEDY)
+    return Explanation(first, steps, remedy=EARLY_REMOVAL_REMEDY if _ends_polled_work(first, run) else None)
+
+
+def _ends_polled_work(write: Request, run: FailedRun) -> bool:
+    """Return whether a write changes what its sender had found by polling, as the relay of an outbox does."""
+    for read in run.reads_behind(write):
+        if overlaps(read, write) and not read.is_miss and not vocabulary.is_insertion(write):
+            answers = {other.result for other in run.usual.requests if other.message.digest == read.message.digest}
+            is_poll = "SKIP LOCKED" in read.message.shape.upper() or len(answers) > 1
+            return is_poll and not operations.accumulates(write)
+    return False
 
 
 def _write_prevented_by_fault(record: WrongRecord) -> Request | None:
@@ -161,7 +177,7 @@ def _lookup_that_finds(marker: Request, run: FailedRun) -> Request | None:
     for later in run.timeline.after(run.hit):
         if later.point.shape.process != marker.point.shape.process or later.point == marker.point:
             continue
-        is_found = later.message.digest in guards and later.outcome == "ok" and not later.is_miss
+        is_found = later.message.digest in guards and later.status is Status.OK and not later.is_miss
         is_claimed = later.point.shape == marker.point.shape and later.is_refused and overlaps(later, marker)
         if is_found or is_claimed:
             return later

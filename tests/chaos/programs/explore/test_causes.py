@@ -112,7 +112,8 @@ BALANCES = [row("accounts", "ann", cents=750)], [row("accounts", "ann", cents=70
 def test_a_deadlock_that_is_not_retried():
     finding = finding_of(TRANSFERS, DEADLOCK, *BALANCES)
     assert (finding.cause.key, finding.store_errors) == ("deadlock", [])
-    assert "WHERE id = 'ann' FOR UPDATE, and gets 40P01 deadlock detected" in finding.story[1]
+    assert "WHERE id = 'ann' FOR UPDATE, and gets 40P01 deadlock detected" in finding.story[2]
+    assert finding.story[0] == "Api takes a lock with SELECT * FROM accounts WHERE id = 'ann' FOR UPDATE."
 
 
 def test_a_deadlock_that_was_retried_is_shown_but_is_not_the_cause():
@@ -238,8 +239,49 @@ def test_a_waiter_releases_the_lock_of_another(release, cause):
     work = claim + "worker.{} GET n -> 0\n"
     clean = "".join(f"{work.format(n, n)}worker.{n} SET n {n}\nworker.{n} DEL lock\n" for n in (1, 2))
     overtaking = f"worker.2 SET lock 1 NX EX 5 -> nothing\n{release}{work.format(2, 2)}worker.2 SET n 1\n"
-    failed = f"{work.format(1, 1)}worker.1 delayed\n{overtaking}worker.1 SET n 1 ! race"
+    failed = f"{work.format(1, 1)}worker.1 delayed\n{overtaking}worker.1 SET n 1 ! race\nworker.1 DEL lock"
     assert finding_of(clean, failed, [key("n", 2)], [key("n", 1)]).cause.key == cause
+
+
+def test_a_lock_that_is_released_before_the_commit_has_not_expired():
+    work = """worker.{0} SET lock 1 NX EX 5 -> OK holding the lease lock
+        worker.{0} T SELECT n FROM stock -> {1}
+        worker.{0} T UPDATE stock SET n = {2}
+        worker.{0} DEL lock
+    """
+    clean = f"{work.format(1, 5, 4)}worker.1 COMMIT\n{work.format(2, 4, 3)}worker.2 COMMIT"
+    failed = f"{work.format(1, 5, 4)}worker.1 delayed\n{work.format(2, 5, 4)}worker.1 COMMIT ! race\nworker.2 COMMIT"
+    finding = finding_of(clean, failed, [row("stock", "nut", n=3)], [row("stock", "nut", n=4)])
+    assert (finding.cause.key, "until its write is committed" in finding.remedy) == ("lost-update", True)
+
+
+def test_an_idempotency_key_is_no_cache_entry():
+    start = "web GET done:1 -> nothing\nweb SELECT n FROM stock -> 5\n"
+    rival, write, marker = "admin UPDATE stock SET n = 9\n", "web UPDATE stock SET n = 4", "\nweb SET done:1 yes\n"
+    failed = f"{start}web delayed\n{rival}{write} ! race{marker}"
+    finding = finding_of(start + write + marker + rival, failed, [row("stock", "a", n=9)], [row("stock", "a", n=4)])
+    assert finding.cause.key == "lost-update"
+
+
+def test_a_client_that_ignores_a_refusal_is_not_advised_to_use_a_condition():
+    check, claim = "web.{} GET seat -> {}\n", "web.{0} SET seat {0} NX -> {1}\nweb.{0} POST /send ticket\n"
+    clean = check.format(1, "nothing") + claim.format(1, "OK") + check.format(2, "1")
+    overtaking = "web.1 delayed\n" + check.format(2, "nothing") + claim.format(2, "OK")
+    failed = check.format(1, "nothing") + overtaking + claim.format(1, "nothing ! race")
+    finding = finding_of(clean, failed, [mail("ticket")], [mail("ticket")] * 2)
+    assert (finding.cause.key, "already refused" in finding.remedy) == ("check-then-act", True)
+
+
+@pytest.mark.parametrize(("sees_second", "cause"), [(True, "inconsistent-read"), (False, "unknown")])
+def test_a_sum_of_two_reads_sees_half_of_a_transfer(sees_second, cause):
+    first, second, total = "audit GET ann -> 9\n", "audit GET bob -> 9", "\naudit SET total 18"
+    transfer = "bank INCRBY ann -5\nbank INCRBY bob 5\n"
+    late = f"{first}audit delayed\n{transfer}{second} ! race{total}"
+    early = f"{first}{second}\naudit delayed\n{transfer}{total.strip()} ! race"
+    finding = finding_of(
+        transfer + first + second + total, late if sees_second else early, [key("total", 18)], [key("total", 23)]
+    )
+    assert finding.cause.key == cause
 
 
 # -- unfinished work ---------------------------------------------------------------------------------------------------
@@ -261,6 +303,20 @@ def test_a_counter_without_its_expiry_is_one_finding_for_all_keys(failure):
     first, second = counter_without_expiry("ann", failure), counter_without_expiry("bob", failure)
     assert first.cause.key == "missing-expiry"
     assert first.has_same_cause(second.evidence)
+
+
+def test_a_lock_without_its_expiry_keeps_the_work_from_being_done():
+    clean = "worker SETNX lock 1 -> 1\nworker EXPIRE lock 5 -> 1 holding the lease lock\nworker POST /send ann"
+    failed = "worker SETNX lock 1 -> 1 ! crash-after\nworker killed\nworker SETNX lock 1 -> nothing"
+    assert finding_of(clean, failed, [mail("ann")], [key("lock", 1)]).cause.key == "missing-expiry"
+
+
+def test_the_relay_of_an_outbox_is_not_advised_to_use_one():
+    poll, mark = "relay SELECT * FROM outbox WHERE NOT sent -> {}\n", "relay UPDATE outbox SET sent = true"
+    clean = f"{poll.format(1)}{mark}\nrelay POST /send ann\n{poll.format('nothing')}"
+    failed = f"{poll.format(1)}{mark} ! crash-after\nrelay killed\n{poll.format('nothing')}"
+    finding = finding_of(clean, failed, [mail("ann")], [])
+    assert (finding.cause.key, "outbox" in finding.remedy) == ("dual-write", False)
 
 
 def test_the_same_bug_in_keys_of_another_kind_is_another_finding():
