@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 processes:
   worker:
     command: python early_alias_switch.py run "$@"

@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python early_offset.py setup
 processes:
   worker:

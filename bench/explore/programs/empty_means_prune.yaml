@@ -1,4 +1,4 @@
-# Held out: written from the manual alone.
+# Written blind by a model, from the manual alone.
 dependencies:
   directory: {variable: DIRECTORY_URL, stub: {body: '{"employees": ["ann", "bob"]}'}}
 setup: python empty_means_prune.py setup

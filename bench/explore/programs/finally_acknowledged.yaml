@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python finally_acknowledged.py setup
 processes:
   worker:

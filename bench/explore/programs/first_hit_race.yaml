@@ -1,3 +1,2 @@
-# Held out: written from the manual alone.
 command: python first_hit_race.py run "$@"
 check: python first_hit_race.py check

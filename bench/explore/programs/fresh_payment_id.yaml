@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python fresh_payment_id.py setup
 command: python fresh_payment_id.py run "$@"
 check: python fresh_payment_id.py check

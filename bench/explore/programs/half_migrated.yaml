@@ -1,4 +1,4 @@
-# Held out: written from the manual alone.
+# Written blind by a model, from the manual alone.
 setup: python half_migrated.py setup
 command: python half_migrated.py run "$@"
 check: python half_migrated.py check

@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python on_call_skew.py setup
 processes:
   worker:

@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python server_timeuuid.py setup
 command: python server_timeuuid.py run "$@"
 check: python server_timeuuid.py check

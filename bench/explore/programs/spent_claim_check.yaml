@@ -1,4 +1,4 @@
-# Held out: written from the manual alone.
+# Written blind by a model, from the manual alone.
 setup: python spent_claim_check.py setup
 processes:
   worker: python spent_claim_check.py work "$@"

@@ -1,3 +1,2 @@
-# Held out: written from the manual alone.
 command: python spent_iterator.py run "$@"
 check: python spent_iterator.py check

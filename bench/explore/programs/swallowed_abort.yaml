@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python swallowed_abort.py setup
 command: python swallowed_abort.py run "$@"
 check: python swallowed_abort.py check

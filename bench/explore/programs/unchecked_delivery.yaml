@@ -1,4 +1,3 @@
-# Held out: written from the manual alone.
 setup: python unchecked_delivery.py setup
 command: python unchecked_delivery.py run "$@"
 check: python unchecked_delivery.py check

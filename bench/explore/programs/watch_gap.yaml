@@ -1,4 +1,4 @@
-# Held out: written from the manual alone.
+# Written blind by a model, from the manual alone.
 setup: python watch_gap.py setup
 processes:
   agent: python watch_gap.py work "$@"
