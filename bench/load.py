@@ -21,12 +21,13 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import accumulate
 
 import psutil
 
+from tenfold.chaos.base.open_loop import run_open_loop
 from tenfold.chaos.base.statistics import percentile
 from tenfold.client.cli.output import note
-from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 
 DRAIN_SECONDS_MAX = 30.0
@@ -40,8 +41,6 @@ WARMUP_SHARE = 0.25
 WARMUP_S_MAX = 0.5
 JITTER_RANGE = (0.5, 1.5)
 """The time between a paced caller's requests is the mean interval times a factor from this range."""
-TIMER_RESOLUTION_S = 0.001
-"""The event loop rounds a shorter sleep to none, so waiting for less would spin."""
 
 Operation = Callable[[], Awaitable[int]]
 """Sends one request and returns the number of operations that it acknowledged."""
@@ -256,19 +255,9 @@ async def measure_open_loop(operation: Operation, rate_per_s: float, usage: Proc
             phase.operations += acknowledged
             phase.latencies.append(clock() - due)
 
+    gaps_s = (draw_gap_s() for _ in range(round(rate_per_s * seconds) - 1))
     phase.start_timers(usage)
-    due = clock()
-    requests: list[asyncio.Task[None]] = []
-    try:
-        for _ in range(max(1, round(rate_per_s * seconds))):
-            while (early_s := due - clock()) > 0:
-                await asyncio.sleep(max(early_s, TIMER_RESOLUTION_S))
-            requests.append(asyncio.create_task(send(due)))
-            due += draw_gap_s()
-        for request in requests:
-            await request
-    finally:
-        await cancel_and_wait([request for request in requests if not request.done()])
+    await run_open_loop(send, accumulate(gaps_s, initial=0.0))
     phase.stop_timers(usage)
     return phase
 

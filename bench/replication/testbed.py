@@ -31,8 +31,9 @@ from tenfold.bench.replication.cases import (
     Work,
     erasure_code,
 )
-from tenfold.client.cli.commands.sql.replication import STATE_KEY, ElectionState
+from tenfold.client.cli.commands.sql.replication import ElectionState
 from tenfold.client.kv import Consistency
+from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.cluster.local.launcher import poll_until
@@ -164,7 +165,7 @@ class Testbed:
 
     async def _read_postgres_state(self) -> ElectionState | None:
         """Return the stored state of the Postgres election, or None if Postgres has not been started."""
-        entry = await self._client.kv.get(STATE_KEY)
+        entry = await self._client.kv.get(POSTGRES_STATE_KEY)
         return None if entry is None else cast("ElectionState", json.loads(entry.value))
 
     async def _is_postgres_on_all_nodes(self) -> bool:

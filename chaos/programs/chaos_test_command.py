@@ -95,10 +95,11 @@ async def chaos_test(
 
     This starts a fresh cluster and gives your commands the variables of `tenfold env`. It runs --setup, runs COMMAND
     while it injects faults, heals the cluster, and runs --check. An experiment file can also describe long-running
-    processes and a timeline of faults. A finding file is replayed, as by `tenfold chaos replay`.
+    processes, a timeline of faults, and an HTTP load with limits for its errors, latency and time to recover.
+    A finding file is replayed, as by `tenfold chaos replay`.
 
-    The exit code is 0 if every command succeeded, 1 if one failed, 2 if a requested fault was never injected or never
-    hit a request, and 3 if the cluster did not recover.
+    The exit code is 0 if the run passed, 1 if a command failed or a limit was exceeded, 2 if the run proves nothing,
+    for example because no fault hit the program, and 3 if the cluster did not recover.
     """
     from tenfold.chaos.programs.chaos_test.session import run_session
     from tenfold.chaos.programs.explore.replay import is_replay, replay

@@ -105,3 +105,8 @@ def parse_settings(text: bytes) -> Settings:
             problem += f", must be one of {', '.join(choices)}"
         argument = {"bytes_max": "max_memory", "ttl_ms": "ttl"}.get(field, field)
         raise invalid(argument, problem) from None
+
+
+def durable_key_prefix(db: int) -> bytes:
+    """Return the prefix that the keys of a durable database are hashed with. Its hash tag puts them in one shard."""
+    return b"{redis/%d}" % db

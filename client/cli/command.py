@@ -44,7 +44,7 @@ from typer.models import OptionInfo
 
 from tenfold.client.cli.client_methods import ClientMethod, describe_method, is_method, set_signature, wrap_method
 from tenfold.client.cli.interrupts import run_interruptible
-from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, connect, open_cluster, require_local
+from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, connect, default_directory, open_cluster, require_local
 from tenfold.client.cli.output import USAGE_ERROR_CODES, ChosenExitCode, Exit, Output, error_name, fail, run_command
 from tenfold.client.cli.typer_classes import Command, Group
 from tenfold.client.cli.values import parse_seconds
@@ -199,7 +199,7 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
         if parsed.get("directory") == DEFAULT_DIRECTORY and not was_passed(context, "directory"):
             # Typer passes an equal copy of the default. Restore the object itself: `lookup.find_remote` tests its
             # identity to see that --dir was omitted, and only then uses TENFOLD_ADDRESS.
-            parsed["directory"] = DEFAULT_DIRECTORY
+            parsed["directory"] = default_directory(context.command_path)
         arguments = {name: value for name, value in parsed.items() if name in declared}
         if "output" in declared:
             arguments["output"] = Output(parsed["json"])

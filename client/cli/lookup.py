@@ -9,6 +9,7 @@ Every command imports this module, so slow modules are imported inside its funct
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -16,6 +17,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from tenfold.client.cli.output import Exit, fail
+from tenfold.cluster.faults.journal import is_journal_kept
 from tenfold.cluster.remote.target import RemoteTarget, target_in_directory, target_in_environment
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
 DEFAULT_DIRECTORY = Path(".tenfold")
 """A command gets this very object if `--dir` was not passed, and an equal one for `--dir .tenfold`. `find_remote` uses
 `is` to tell the two apart."""
+
+NODE_CONTROL_COMMANDS = ("kill", "stop", "pause", "resume", "restart", "heal")
 
 ON_ITS_HOST = "do that on the node's host, to the process of `tenfold serve`"
 REMOTE_ADVICE = {
@@ -40,6 +44,23 @@ REMOTE_ADVICE = {
     "up": "start each host's node with `tenfold serve`",
 }
 """What to do instead of a command that needs local processes, by the command's last word. Default: ON_ITS_HOST."""
+
+
+def default_directory(command_path: str) -> Path:
+    """Return the directory for a command that was given no `--dir`. `command_path` is its full name.
+
+    The commands of an experiment have TENFOLD_ADDRESS, through which no process can be signalled. One that controls
+    nodes therefore gets the directory of the experiment's cluster, as long as the address still names that cluster.
+    """
+    directory = os.environ.get("TENFOLD_DIR")
+    controls_nodes = command_path.partition(" ")[2] in NODE_CONTROL_COMMANDS
+    if not (controls_nodes and directory and is_journal_kept()) or target_in_directory(Path(directory)):
+        return DEFAULT_DIRECTORY
+    from tenfold.cluster.local.layout import Layout
+
+    target = target_in_environment()
+    addresses = {entry.address for entry in Layout(Path(directory)).read().nodes}
+    return Path(directory) if target and addresses.issuperset(target.addresses) else DEFAULT_DIRECTORY
 
 
 def find_remote(directory: Path) -> RemoteTarget | None:

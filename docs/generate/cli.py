@@ -54,6 +54,7 @@ def blocks() -> Iterator[str]:
     )
     yield "## Exit codes"
     yield table(("Code", "Meaning"), ((str(code.value), EXIT_CODES[code]) for code in Exit))
+    yield "[`tenfold chaos test`](chaos-test.md#verdicts) has rules of its own for the codes 1 and 2."
     shared = {name: option.help for name, option in _common(tree).items()}
     for path, command in list(tree.items())[1:]:
         yield f"{'##' if path.count(' ') == 1 else '###'} {path}"

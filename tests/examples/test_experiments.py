@@ -23,6 +23,11 @@ EXPERIMENTS = [
     *(
         pytest.param(name, "experiment.yaml", id=name, marks=() if name in ALWAYS_RUN else pytest.mark.extended)
         for name in EXAMPLES
+        if name != "failover"
+    ),
+    # Beside other clusters, its load cannot keep the rate, and the true verdict is then `unknown`.
+    pytest.param(
+        "failover", "experiment.yaml", id="failover", marks=[pytest.mark.extended, pytest.mark.alone, pytest.mark.timed]
     ),
     pytest.param("redlock", "restart.yaml", id="redlock-restart", marks=pytest.mark.extended),
 ]
@@ -70,6 +75,18 @@ def test_the_correct_version_survives(name, file, installed, tmp_path):
     assert code == 0, explanation
     output = (tmp_path / name / "run/logs/check.log").read_text()
     assert "Invariant holds" in output and EVIDENCE.get((name, file), "") in output, explanation
+
+
+@pytest.mark.extended
+@pytest.mark.alone
+@pytest.mark.timed
+def test_both_versions_of_the_failover_example_share_one_chart(installed, tmp_path):
+    code, result, explanation = run_experiment(installed, tmp_path, "failover", "compare.yaml")
+    naive, resilient = result["http"]["servers"].values()
+    assert (code, result["primary_changes"], naive["recovery_s"], resilient["errors"]) == (1, 1, None, 0), explanation
+    assert naive["errors"] > 50 and resilient["recovery_s"] is not None, explanation
+    page = (tmp_path / "failover/run/report.html").read_text()
+    assert '"label":"naive: failed"' in page and '"label":"resilient: answered"' in page
 
 
 @pytest.mark.alone

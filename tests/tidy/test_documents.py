@@ -31,10 +31,13 @@ EXTENDED_PAGES = frozenset(
     f"docs/{page}.md"
     for page in (
         *("access", "backup", "blobs", "chaos", "edge", "faults", "firewall", "graph", "items", "operations"),
+        "chaos-test",
         *("postgres", "pytest", "queues", "search", "search-mappings", "simulator", "streams", "test-your-program"),
     )
 )
 """Pages with slow examples, whose commands also have tests of their own."""
+TIMED_PAGES = frozenset({"docs/failover.md"})
+"""Pages whose examples must keep a rate."""
 
 
 class Block(NamedTuple):
@@ -136,10 +139,16 @@ def test_a_command_that_does_not_parse_is_detected(line):
         parse(line)
 
 
+def marks_of(name):
+    if name in TIMED_PAGES:
+        return [pytest.mark.extended, pytest.mark.alone, pytest.mark.timed]
+    return [pytest.mark.extended] if name in EXTENDED_PAGES else []
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     "name",
-    [pytest.param(name, marks=pytest.mark.extended if name in EXTENDED_PAGES else ()) for name in sorted(runnable())],
+    [pytest.param(name, marks=marks_of(name)) for name in sorted(runnable())],
 )
 def test_the_examples_of_a_document_run(name, tmp_path):
     run_blocks([block for block in runnable()[name] if not block.slow], tmp_path)

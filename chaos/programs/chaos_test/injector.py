@@ -23,17 +23,17 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-import psutil
-
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.programs.chaos_test import schedule
+from tenfold.chaos.programs.chaos_test.connections import count_connections, tcp_connections
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog
 from tenfold.chaos.programs.chaos_test.work import Evidence, WorkLog
 from tenfold.chaos.programs.dependencies.proxy import Proxy
-from tenfold.chaos.programs.runtime.commands import Commands
 from tenfold.chaos.programs.runtime.experiment import KILL, PAUSE, Experiment, Fault, NodeChoice, Scope
 from tenfold.chaos.programs.runtime.processes import Replica
+from tenfold.chaos.programs.runtime.program import Program
 from tenfold.client.clusters import create_client
+from tenfold.client.node_roles import find_node, is_role
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.hits import Hit
@@ -42,6 +42,7 @@ from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import operations_for
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.security.addresses import split_address
 
 EXPIRY_MARGIN_S = 30.0
 """How long a rule lasts beyond its planned end unless it is removed. It covers the start-up of the program."""
@@ -68,8 +69,12 @@ class FaultRecord:
     rule_id: str = ""
     """The id of the rule of an endpoint fault, and "" for any other fault."""
     hits: list[Hit] = field(default_factory=list)
-    had_clients: bool = False
-    """For a fault of a node: whether the program was connected to that node."""
+    nodes: tuple[str, ...] = ()
+    """For a fault of a node or a zone: the nodes that it affected."""
+    connections: Counter[str] = field(default_factory=Counter)
+    """The TCP connections that the program had to those nodes, by protocol."""
+    is_by_command: bool = False
+    """Whether one of the user's commands injected it, for example with `tenfold kill`."""
     evidence: Evidence = Evidence.NONE
     """For a fault of a process: how much the replica had done."""
     was_early: bool = False
@@ -79,6 +84,15 @@ class FaultRecord:
 
     The fault could not affect them, because they were consistent reads or were for another table or key.
     """
+
+    @property
+    def had_clients(self) -> bool:
+        return bool(self.connections)
+
+    @property
+    def period(self) -> tuple[float, float]:
+        """Its start and its end. A fault without a recorded end has no duration."""
+        return self.start_s, self.end_s or self.start_s
 
     @property
     def counts(self) -> bool:
@@ -94,16 +108,13 @@ class Injector:
 
     Call `arm` before the program starts, `start` once it has, and `stop` when the faults are to end. `stop` does not
     undo the faults of the cluster. The caller heals it.
-
-    `replicas` has the running copies of each of the user's processes, by the name of the process.
     """
 
     def __init__(
         self,
         experiment: Experiment,
         cluster: ClusterHandle,
-        commands: Commands,
-        replicas: Mapping[str, list[Replica]],
+        program: Program,
         proxies: Mapping[str, Proxy],
     ) -> None:
         self.injected: list[FaultRecord] = []
@@ -112,8 +123,8 @@ class Injector:
         self.work = WorkLog()
         self._experiment = experiment
         self._cluster = cluster
-        self._commands = commands
-        self._replicas = replicas
+        self._program = program
+        self._replicas = program.replicas_by_name
         self._proxies = proxies
         self._clock_start_s: float | None = None
         self._armed: list[tuple[FaultRecord, Handle]] = []
@@ -180,7 +191,7 @@ class Injector:
             if hit.rule in by_rule:
                 by_rule[hit.rule].hits.append(hit)
         for injected in self.injected:
-            if injected.entry.scope is Scope.PROCESS:
+            if aims_at_worker(injected.entry, self._experiment):
                 injected.was_early = injected.evidence < self.work.strongest_of(_process_name(injected.entry))
             if injected.entry.kind == Kind.STALE_READS and not injected.hits:
                 injected.immune_reads = await self._count_immune_reads(injected, sample_log)
@@ -256,9 +267,6 @@ class Injector:
         """Add a fault that starts now to `injected`, and return its record."""
         entry = replace(fault, at_s=round(self._elapsed_s(), 2), every_s=None)
         injected = FaultRecord(requested, entry, target, time.time())
-        if fault.scope is Scope.NODE:
-            nodes = self._cluster.check_node_names([target])
-            injected.had_clients = any(node in nodes for node in self._nodes_by_connections())
         self.injected.append(injected)
         return injected
 
@@ -341,16 +349,25 @@ class Injector:
         If the block is cancelled, the fault stays in place until the cluster is healed at the end of the run.
         """
         faults = self._cluster.faults
+        nodes = self._cluster.check_node_names([node])
+        connections = await self._connections_by_node()
+
+        def record() -> FaultRecord:
+            injected = self._record(fault, requested, node)
+            injected.nodes = tuple(nodes)
+            injected.connections = sum((connections.get(name, Counter()) for name in nodes), Counter())
+            return injected
+
         handle: Handle
         if fault.kind in (KILL, PAUSE):
             if isinstance(self._cluster, LocalCluster):
-                self._cluster.launcher.require_processes(self._cluster.check_node_names([node]))
+                self._cluster.launcher.require_processes(nodes)
             # The program may exit as soon as the signal is sent, so the record comes first.
-            injected = self._record(fault, requested, node)
+            injected = record()
             handle = await (faults.kill(node) if fault.kind == KILL else faults.pause(node))
         else:
             handle = await faults.add(fault.to_rule(node, self._expiry_s(fault)))
-            injected = self._record(fault, requested, node)
+            injected = record()
         try:
             yield
         except TenfoldError:  # The run continues after this error, so the fault must not stay.
@@ -361,7 +378,7 @@ class Injector:
         await handle.remove()
         if fault.kind == Kind.DISK_FULL and isinstance(self._cluster, LocalCluster):
             # A node may exit when its disk is full.
-            await self._cluster.launcher.start(self._cluster.check_node_names([node]))
+            await self._cluster.launcher.start(nodes)
 
     async def _choose_node(self, fault: Fault) -> str:
         """Return the node that a fault's target names, or choose one that is not among the fault's peers.
@@ -370,10 +387,10 @@ class Injector:
         the node that leads the most shards. A random node is the last resort.
         """
         if fault.target and fault.target not in tuple(NodeChoice):
-            return fault.target
+            return await find_node(self._cluster, fault.target) if is_role(fault.target) else fault.target
         preferences: list[str] = []
         if fault.target == NodeChoice.BUSIEST:
-            preferences = self._nodes_by_connections()
+            preferences = await self._nodes_by_connections()
         if fault.target in (NodeChoice.BUSIEST, NodeChoice.LEADER) and not preferences:
             leaders = await self._cluster.leaders()
             preferences = [node for node, _ in Counter(leaders.values()).most_common()]
@@ -382,17 +399,22 @@ class Injector:
             raise invalid("peers", "no node is left for the other side")
         return next(node for node in itertools.chain(preferences, self._random_nodes) if node not in peers)
 
-    def _nodes_by_connections(self) -> list[str]:
+    async def _nodes_by_connections(self) -> list[str]:
         """Return the nodes to which the user's commands have TCP connections, the one with the most first."""
-        if not isinstance(self._cluster, LocalCluster):  # The sockets of other hosts cannot be seen.
-            return []
-        clients = [process for command in self._commands.running() for process in command.processes()]
-        client_ends = {ports for process in clients for ports in _tcp_connections(process)}
-        counts = Counter[str]()
-        for node, process in self._cluster.launcher.processes(self._cluster.nodes).items():
-            # A node sees each of the clients' connections with its two ports swapped.
-            counts[node] = sum((remote, local) in client_ends for local, remote in _tcp_connections(process))
+        by_node = await self._connections_by_node()
+        counts = Counter({node: connections.total() for node, connections in by_node.items()})
         return [node for node, count in counts.most_common() if count]
+
+    async def _connections_by_node(self) -> dict[str, Counter[str]]:
+        """Count the TCP connections of the user's commands to each running node, by protocol."""
+        if not isinstance(self._cluster, LocalCluster):  # The sockets of other hosts cannot be seen.
+            return {}
+        endpoints, _ = self._cluster.endpoints()
+        protocols = {split_address(address)[1]: protocol for protocol, address in endpoints.items()}
+        clients = [process for command in self._program.commands.running() for process in command.processes()]
+        nodes = self._cluster.launcher.processes(self._cluster.nodes)
+        # The kernel lists every recent connection of a load, and reading that here would delay the load's requests.
+        return await asyncio.to_thread(count_connections, clients, nodes, protocols)
 
     # -- the user's processes ------------------------------------------------------------------------------------------
 
@@ -416,8 +438,10 @@ class Injector:
         replica = self._choose_replica(fault)
         if replica is None or replica.current.has_ended():
             return None
+        if replica.process.serves:  # Its work is to answer, whether or not that involves the cluster.
+            return replica if self._program.backend_of(replica).is_ready else None
         # The requests to a remote cluster cannot be attributed, so there is nothing to wait for.
-        is_connected = self._cluster.is_local and any(map(_tcp_connections, replica.current.processes()))
+        is_connected = self._cluster.is_local and any(map(tcp_connections, replica.current.processes()))
         return replica if self.work.is_at_work(replica.current, is_connected=is_connected) else None
 
     async def _inject_into_process(self, fault: Fault, requested: Fault) -> None:
@@ -446,6 +470,11 @@ class Injector:
         return next(replica for replica in deck if not replica.has_ended)
 
 
+def aims_at_worker(fault: Fault, experiment: Experiment) -> bool:
+    """Return whether a fault aims at a process of which only the cluster's trace shows that it is at work."""
+    return fault.scope is Scope.PROCESS and _process_name(fault) not in experiment.servers
+
+
 def _is_armed_early(entry: Fault) -> bool:
     """Return whether this is an endpoint fault at time 0, which `arm` adds before the program starts."""
     return entry.scope is Scope.SERVICE and entry.at_s == 0
@@ -454,12 +483,3 @@ def _is_armed_early(entry: Fault) -> bool:
 def _process_name(fault: Fault) -> str:
     """Return the fault's target without a replica number: `worker` for `worker.1`."""
     return fault.target.partition(".")[0]
-
-
-def _tcp_connections(process: psutil.Process) -> list[tuple[int, int]]:
-    """Return the local and the remote port of each TCP connection of a process, or [] if they cannot be read."""
-    try:
-        connections = process.net_connections("tcp")
-    except psutil.Error:
-        return []
-    return [(conn.laddr.port, conn.raddr.port) for conn in connections if conn.laddr and conn.raddr]

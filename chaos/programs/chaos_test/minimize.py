@@ -46,6 +46,8 @@ def split_into_parts(injected_faults: Sequence[FaultRecord]) -> list[Fault]:
     parts = []
     for injected in injected_faults:
         entry = injected.entry
+        if injected.is_by_command:  # The command injects it again by itself.
+            continue
         if entry.positions:
             parts += [replace(entry, op=hit.operation, positions=(hit.position,)) for hit in injected.hits]
         elif injected.hits and all(hit.position for hit in injected.hits):

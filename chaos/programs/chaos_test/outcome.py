@@ -10,15 +10,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import cached_property
 
+from tenfold.chaos.programs.chaos_test.http_result import HttpResult
+from tenfold.chaos.programs.chaos_test.impact import Impact, Observations, find_impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
 from tenfold.chaos.programs.chaos_test.page_data import TracedRequest
+from tenfold.chaos.programs.chaos_test.primaries import PrimaryTerm
 from tenfold.chaos.programs.chaos_test.sampling import Traffic
 from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Scope
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 from tenfold.client.cli.output import Exit
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.telemetry.samples import Sample
+
+NO_CHECK = "there is no check of its data"
 
 
 class Verdict(StrEnum):
@@ -50,6 +56,49 @@ class Outcome:
     """The requests of the program, without those of the setup and the check."""
     traced: Sequence[TracedRequest] = ()
     """The requests that changed data or got a fault, if the run was traced."""
+    http: HttpResult | None = None
+    """What the clients of the user's servers saw, or None if there is no server."""
+    primaries: Sequence[PrimaryTerm] = ()
+    """The nodes that were the Postgres primary, in order. It is empty if Postgres did not run."""
+
+    @property
+    def primary_changes(self) -> int:
+        return max(0, len(self.primaries) - 1)
+
+    @cached_property
+    def impacts(self) -> list[Impact]:
+        """What each fault of `injected` disturbed."""
+        seen = Observations(self.traffic.services, self.samples, self.primaries, self.http)
+        return [find_impact(fault, self.injected, seen) for fault in self.injected]
+
+    @property
+    def has_spared_program(self) -> bool:
+        """Whether there were faults, but none of them disturbed a service of the program.
+
+        A fault that possibly did counts too, except for a server: its clients' requests would have shown the effect.
+        """
+        if not self.injected or any(impact.disturbed for impact in self.impacts):
+            return False
+        return self.http is not None or not any(impact.possibly_disturbed for impact in self.impacts)
+
+    @property
+    def _violations(self) -> list[str]:
+        """The failed commands and the broken expectations."""
+        return [*(failure.reason for failure in self.failures), *(self.http.violations if self.http else ())]
+
+    @property
+    def _doubts(self) -> list[str]:
+        """Why a run without a violation is still not `ok`."""
+        doubts = [self._explain_miss(request) for request in self.missed]
+        # The default faults promise nothing to a program that only reads; see `missed`.
+        is_excused = self.experiment.faults_are_optional and self._only_reads
+        if self.has_spared_program and not doubts and not is_excused:
+            doubts.append(self._explain_sparing())
+        return doubts + (self.http.doubts if self.http else [])
+
+    @property
+    def _only_reads(self) -> bool:
+        return self.traffic.requests > 0 and not self.traffic.writes
 
     @property
     def hit_count(self) -> int:
@@ -76,8 +125,7 @@ class Outcome:
 
         Of the default faults, none counts as missed once one has taken effect, or if the program only reads.
         """
-        only_reads = self.traffic.requests > 0 and not self.traffic.writes
-        if self.experiment.faults_are_optional and (self._effective or only_reads):
+        if self.experiment.faults_are_optional and (self._effective or self._only_reads):
             return []
         fulfilled = {injected.request for injected in self._effective if not injected.was_early}
         return [request for request in self._requested if request not in fulfilled]
@@ -102,43 +150,57 @@ class Outcome:
         """The verdict. It is unknown unless the run shows how the program behaves under the requested faults."""
         if self.recovery_error or self.failed_step == "setup" or self._failed_untouched:
             return Verdict.UNKNOWN
-        if self.failures:
+        if self._violations:
             return Verdict.VIOLATION
-        return Verdict.UNKNOWN if self.missed else Verdict.OK
+        return Verdict.UNKNOWN if self._doubts else Verdict.OK
 
     @property
     def exit_code(self) -> Exit:
         """The exit code. Any failed command gives FAILED, even if the verdict is unknown."""
         if self.recovery_error:
             return Exit.NEVER_HEALED
-        if self.failures:
+        if self._violations:
             return Exit.FAILED
-        return Exit.UNKNOWN if self.missed else Exit.OK
+        return Exit.UNKNOWN if self._doubts else Exit.OK
 
     @property
     def reason(self) -> str:
         """The cause of the verdict, as a sentence with neither an initial capital nor a full stop."""
         if self.recovery_error:
             return f"the cluster did not recover: {self.recovery_error}"
-        failures = ", and ".join(failure.reason for failure in self.failures)
+        failures = ", and ".join(self._violations)
         if self._failed_untouched:
             cause = "it failed by itself" if self.request_count else "it sent no request to the cluster"
             return f"{failures}, but no fault had hit the program: {cause}"
         if failures:
             return failures
-        if self.missed:
-            return "; ".join(map(self._explain_miss, self.missed))
-        if self.experiment.check is None and self.experiment.invariant is None:
-            return "the program succeeded, and there is no check of its data"
-        return "the program and the check succeeded"
+        if self._doubts:
+            return "; ".join(self._doubts)
+        has_check = self.experiment.check is not None or self.experiment.invariant is not None
+        if self.experiment.expectations is not None:
+            return f"the expectations were met, and {'the check succeeded' if has_check else NO_CHECK}"
+        success = "the program and the check succeeded" if has_check else f"the program succeeded, and {NO_CHECK}"
+        if self.http is not None and any(record.error for record in self.http.records):
+            return f"{success}; failed HTTP requests do not count without `expect`"
+        return success
 
     @property
     def extent(self) -> str:
         """How much was tested, such as "faults hit 3 of 40 requests"."""
+        if self.http is not None and not self.hit_count:
+            return (
+                f"{format_count(len(self.http.records), 'HTTP request')}, {format_count(len(self.injected), 'fault')}"
+            )
         text = f"faults hit {self.hit_count} of {format_count(self.request_count, 'request')}"
         if others := sum(injected.entry.scope is not Scope.SERVICE for injected in self.injected):
             text += f", besides {format_count(others, 'fault')} of nodes or processes"
         return text
+
+    def _explain_sparing(self) -> str:
+        reason = "no fault was seen to disturb a service that the program uses"
+        if any(impact.spared_primary for impact in self.impacts):
+            return f"{reason}; to make Postgres fail over, use `target: primary`"
+        return reason
 
     def _explain_miss(self, request: Fault) -> str:
         """Return why a requested fault tested nothing, as a clause for `reason`."""

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import signal
 from collections import defaultdict
-from collections.abc import Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from pathlib import Path
+from typing import Literal
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, leaders_section
 from tenfold.chaos.base.report.markup import (
@@ -40,8 +41,11 @@ from tenfold.chaos.base.report.page import (
     Page,
     Span,
 )
+from tenfold.chaos.programs.chaos_test.http_result import HttpResult
+from tenfold.chaos.programs.chaos_test.measurement import Measurement
 from tenfold.chaos.programs.chaos_test.page_data import UserTest
 from tenfold.chaos.programs.chaos_test.page_faults import faults_section, highlight, shared_identifiers
+from tenfold.chaos.programs.chaos_test.page_http import http_section
 from tenfold.chaos.programs.chaos_test.page_sequence import sequences_section
 from tenfold.chaos.programs.chaos_test.sample_series import traffic_series
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
@@ -57,6 +61,13 @@ FAULT_SPANS_MAX = 1000
 MARKS_MAX = 1000
 """The chart of the processes marks at most this many of the requests that faults hit."""
 COMMAND_CHARACTERS_MAX = 2000
+
+PRIMARIES_MAX = 4
+VERDICTS: dict[str, tuple[str, Literal["good", "warning", "bad"]]] = {
+    "passed": ("Passed", "good"),
+    "failed": ("Failed", "bad"),
+    "inconclusive": ("Inconclusive", "warning"),
+}
 
 FINISHED = LegendEntry("ran normally", FIRST_TONE)
 KILLED = LegendEntry("killed by a fault", "muted", dashed=True)
@@ -79,11 +90,12 @@ def write_user_test_report(path: Path, test: UserTest) -> None:
     throughput, latency = traffic_series(test.samples, test.started_s)
     sections = [
         _failure_section(failed_run, ids_to_highlight) if failed_run else None,
+        http_section(page, test, test.http) if test.http and test.http.records else None,
         sequences_section(test, ids_to_highlight),
         faults_section(test, timeline, ids_to_highlight),
         _processes_section(page, test, ids_to_highlight),
         section(
-            "Throughput and latency",
+            "Requests to the cluster" if test.http else "Throughput and latency",
             "As the nodes counted them, with the setup and the check. A shaded band is a fault. The latency "
             "includes the waits of long polls.",
             element("h3", "Requests per second"),
@@ -108,13 +120,33 @@ def _heading(test: UserTest) -> Heading:
         ("Processes killed", f"{sum(run.ending == 'killed' for run in test.processes):,}"),
         ("Processes crashed", f"{crashes:,}"),
     ]
-    if test.verdict == "passed":
-        return Heading(subject, "Passed", "good", test.reason, test.notes, figures)
+    verdict, tone = VERDICTS[test.verdict]
+    if test.http is not None and test.headlines:
+        summary = " ".join(test.headlines)
+        if test.complaint:
+            summary += f" The {test.failed_step} failed: {test.complaint}"
+        # Figures of a run that has shown nothing must not come before the reason for that.
+        first, second = (test.reason, summary) if test.verdict == "inconclusive" else (summary, test.reason)
+        return Heading(subject, verdict, tone, first, [second, *test.notes], _http_figures(test, test.http))
     if test.verdict == "failed" and test.complaint:
-        return Heading(subject, "Failed", "bad", test.complaint, [test.reason, *test.notes], figures)
-    if test.verdict == "failed":
-        return Heading(subject, "Failed", "bad", test.reason, test.notes, figures)
-    return Heading(subject, "Inconclusive", "warning", test.reason, test.notes, figures)
+        return Heading(subject, verdict, tone, test.complaint, [test.reason, *test.notes], figures)
+    return Heading(subject, verdict, tone, test.reason, test.notes, figures)
+
+
+def _http_figures(test: UserTest, http: HttpResult) -> list[tuple[str, str]]:
+    """Return the main numbers. Each has a value for every server, in the order of the experiment."""
+    columns: dict[str, Callable[[Measurement], str]] = {
+        "Requests": lambda measured: f"{len(measured.records):,}",
+        "Failed": lambda measured: f"{len(measured.errors):,}",
+        "p99": lambda measured: format_duration(measured.latency_s(0.99)),
+        "Recovery": lambda measured: (
+            "not seen" if measured.recovery_s is None else format_duration(measured.recovery_s)
+        ),
+    }
+    figures = [(label, " / ".join(map(value_of, http.measurements))) for label, value_of in columns.items()]
+    if test.primaries:
+        figures.append(("Postgres primary", " → ".join(term.node for term in test.primaries[-PRIMARIES_MAX:])))
+    return figures
 
 
 def _failure_section(run: ProcessRun, ids_to_highlight: Set[str]) -> Html:

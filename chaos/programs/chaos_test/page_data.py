@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from tenfold.chaos.programs.chaos_test.http_result import HttpResult
+from tenfold.chaos.programs.chaos_test.primaries import PrimaryTerm
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 from tenfold.cluster.telemetry.samples import Sample
 
@@ -65,6 +67,8 @@ class InjectedFault:
     """Its options as text to display, such as "op SendMessage, first 2"."""
     on_process: bool = False
     """Whether the target is one of the user's processes."""
+    impact: str = ""
+    """Which of the program's services it disturbed, unless that is simply its target."""
     hit_count: int = 0
     """How many requests it hit. This may be more than `hits` lists."""
     hits: Sequence[RequestHit] = ()
@@ -101,6 +105,10 @@ class UserTest:
     processes: Sequence[ProcessRun] = ()
     samples: Sequence[Sample] = ()
     """The results of polling the nodes for traffic, leaders and events. Four per second are enough for the charts."""
+    http: HttpResult | None = None
+    headlines: Sequence[str] = ()
+    """What the clients of the user's servers saw, as sentences. They head the report."""
+    primaries: Sequence[PrimaryTerm] = ()
     notes: Sequence[str] = ()
     """Further findings, one sentence each, such as a requested fault that was never injected."""
     settings: Sequence[tuple[str, str]] = ()

@@ -125,8 +125,8 @@ def _periods_table(
             if fault.on_process
             else _effect_on_cluster(fault, timeline)
         )
-        rows.append([format_time(start_s), fault.target, fault.options, duration, effect])
-    columns = ["time", "target", "options", "lasted", "effect"]
+        rows.append([format_time(start_s), fault.target, fault.options, duration, fault.impact, effect])
+    columns = ["time", "target", "options", "lasted", "your services", "effect"]
     return [table(columns, rows), omission(len(rows), len(faults), "periods")]
 
 

@@ -16,10 +16,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.programs.chaos_test.impact import POSTGRES, Impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
 from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
 from tenfold.chaos.programs.chaos_test.page import write_user_test_report
 from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
+from tenfold.chaos.programs.chaos_test.request_log import ACKNOWLEDGED_FILE
 from tenfold.chaos.programs.runtime.experiment import Scope
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment
 from tenfold.chaos.programs.runtime.terminal import (
@@ -29,11 +32,13 @@ from tenfold.chaos.programs.runtime.terminal import (
     printable,
 )
 from tenfold.client.cli.values import JsonObject
+from tenfold.client.node_roles import is_role
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.formats.counts import format_count
 
 HTML_REPORT = "report.html"
+ACKNOWLEDGED_PATH = f"$TENFOLD_SCRATCH/{ACKNOWLEDGED_FILE}"
 HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
     Verdict.OK: "passed",
     Verdict.VIOLATION: "failed",
@@ -88,6 +93,44 @@ class Report:
         lines = reversed(_last_lines(run.output, FILE_DETAIL)) if run.output.strip() else ()
         return next((line for line in lines if not NOT_A_MESSAGE.fullmatch(line)), "")
 
+    @property
+    def _headlines(self) -> list[str]:
+        """What the clients of each server saw, and what the check says about the writes that were acknowledged."""
+        outcome, http = self._outcome, self._outcome.http
+        if http is None:
+            return []
+        lines = [printable(headline) for headline in http.headlines]
+        has_passed_check = any(run.name == "check" and run.exit_code == 0 for run in outcome.runs)
+        if has_passed_check and http.acknowledged_count:
+            writes = format_count(http.acknowledged_count, "acknowledged write")
+            if http.has_check_read_acknowledged:
+                lines.append(f"the check read the list of {writes} and found none missing")
+            else:
+                lines.append(f"the check passed; to look for the {writes}, it can read {ACKNOWLEDGED_PATH}")
+        return lines
+
+    @property
+    def _notes(self) -> list[str]:
+        outcome = self._outcome
+        notes = [*outcome.notes, *(outcome.http.notes() if outcome.http else ())]
+        if outcome.http and outcome.http.shortfall and outcome.http.shortfall not in outcome.reason:
+            notes.insert(0, outcome.http.shortfall)
+        is_unsure = outcome.injected and not any(impact.disturbed for impact in outcome.impacts)
+        if is_unsure and outcome.verdict is not Verdict.UNKNOWN:
+            notes.insert(0, "no fault was seen to disturb a service that the program uses")
+        return notes
+
+    @property
+    def _primary_line(self) -> str:
+        """The Postgres primaries in order, or "" if the program did not use Postgres."""
+        primaries = self._outcome.primaries
+        if not primaries or (len(primaries) == 1 and POSTGRES not in self._outcome.traffic.services):
+            return ""
+        if len(primaries) == 1:
+            return f"the Postgres primary stayed on {primaries[0].node}"
+        changes = (f"to {term.node} at {self._since_start(term.since_s):.1f} s" for term in primaries[1:])
+        return f"the Postgres primary moved from {primaries[0].node} {', '.join(changes)}"
+
     def _since_start(self, time_s: float) -> float:
         """Convert a Unix time to seconds since the start of the run, rounded to milliseconds."""
         return round(time_s - self._outcome.started_s, 3)
@@ -103,24 +146,32 @@ class Report:
             "requests": outcome.request_count,
             "requests_hit": outcome.hit_count,
             "seed": outcome.experiment.seed,
-            "faults": [self._fault_document(injected) for injected in outcome.injected],
+            "faults": list(map(self._fault_document, outcome.injected, outcome.impacts)),
+            "http": outcome.http.document() if outcome.http else None,
+            "primary_changes": outcome.primary_changes,
+            "primaries": [
+                {"node": term.node, "since_s": self._since_start(term.since_s)} for term in outcome.primaries
+            ],
             "faults_not_run": [fault.label for fault in outcome.missed],
             "failures": [
                 {"name": run.name, "exit_code": run.exit_code, "output": run.output, "log": run.log}
                 for run, _ in outcome.failures
             ],
-            "notes": list(outcome.notes),
+            "notes": self._notes,
             "repeat": self._repeat_command,
             "report": str(self._directory.absolute() / HTML_REPORT),
         }
 
-    def _fault_document(self, injected: FaultRecord) -> JsonObject:
+    def _fault_document(self, injected: FaultRecord, impact: Impact) -> JsonObject:
         """Return a fault as JSON. `hits` counts all its hits, while `requests` lists only the first ones."""
         return {
             "kind": injected.entry.kind,
             "target": injected.target,
             "start_s": self._since_start(injected.start_s),
-            "end_s": self._since_start(_end_s(injected)),
+            "end_s": self._since_start(injected.period[1]),
+            "disturbed": list(impact.disturbed),
+            "possibly_disturbed": impact.possibly_disturbed,
+            "by_command": injected.is_by_command,
             "hits": len(injected.hits),
             "requests": [
                 {
@@ -143,7 +194,8 @@ class Report:
         lines = ["faults:", *_indent(self._fault_lines(TERMINAL_DETAIL))] if outcome.injected else ["faults: none"]
         if self._complaint:
             lines.insert(0, f"the {outcome.failed_step} failed: {self._complaint}")
-        lines += [f"note: {printable(note)}" for note in outcome.notes[:TERMINAL_NOTES_MAX]]
+        lines = [*self._headlines, *lines, *filter(None, [self._primary_line]), *self._http_lines()]
+        lines += [f"note: {printable(note)}" for note in self._notes[:TERMINAL_NOTES_MAX]]
         for run, _ in outcome.failures:
             lines += [f"last output of {run.name}:", *_indent(_last_lines(run.output, TERMINAL_DETAIL))]
         lines += [
@@ -155,12 +207,29 @@ class Report:
             lines.insert(-3, "note: faults hit every request; to see whether it fails without them, use --faults none")
         return "\n".join(lines)
 
+    def _http_lines(self) -> list[str]:
+        """Return a line with the latencies of each server, and one for each expectation."""
+        http = self._outcome.http
+        if http is None:
+            return []
+        lines = []
+        for measured in http.measurements:
+            p50, p99 = (format_duration(measured.latency_s(share)) for share in (0.5, 0.99))
+            recovery = f", recovered after {format_duration(measured.recovery_s)}" if measured.recovery_s else ""
+            lines.append(f"{measured.server}: p50 {p50}, p99 {p99}{recovery}")
+            for comparison in (comparison for comparison in http.comparisons if comparison.server == measured.server):
+                lines.append(
+                    f"  expect {comparison.name} {comparison.limit}: {comparison.result}: {comparison.observed}"
+                )
+        return lines
+
     def _markdown(self) -> str:
         """Return report.md. Text from the user's program is indented as code, so that it is never read as markup."""
         outcome = self._outcome
         sections = {
-            "Why": list(filter(None, [self._complaint, outcome.reason, outcome.extent, *outcome.notes])),
-            "Faults": self._fault_lines(FILE_DETAIL) or ["none"],
+            "Why": list(filter(None, [self._complaint, outcome.reason, outcome.extent, *self._notes])),
+            **({"What the clients saw": [*self._headlines, *self._http_lines()]} if self._headlines else {}),
+            "Faults": [*(self._fault_lines(FILE_DETAIL) or ["none"]), *filter(None, [self._primary_line])],
             **{f"Output of `{run.name}`": _last_lines(run.output, FILE_DETAIL) for run, _ in outcome.failures},
             "To repeat this run": self._repeat_command.splitlines(),
         }
@@ -171,10 +240,13 @@ class Report:
 
     def _fault_lines(self, detail: ReportLimits) -> list[str]:
         """Describe each fault, with the requests that it hit below it. Faults with hits come first."""
-        faults = sorted(self._outcome.injected, key=lambda injected: not injected.hits)
+        faults = sorted(
+            zip(self._outcome.injected, self._outcome.impacts, strict=True), key=lambda pair: not pair[0].hits
+        )
         lines = []
-        for injected in faults[: detail.faults]:
-            lines.append(self._describe_fault(injected))
+        for injected, impact in faults[: detail.faults]:
+            effect = _describe_impact(injected, impact)
+            lines.append(self._describe_fault(injected) + (f": {effect}" if effect else ""))
             lines += _indent([self._describe_hit(hit) for hit in injected.hits[: detail.hits_per_fault]])
             if len(injected.hits) > detail.hits_per_fault:
                 lines.append(f"  and {len(injected.hits) - detail.hits_per_fault} more")
@@ -200,7 +272,7 @@ class Report:
             return f"{start}, before it had begun its work"
         if injected.entry.restarts_at_once:
             return f"{start}, restarted at once"
-        return f"{start} for {_end_s(injected) - injected.start_s:.1f} s"
+        return f"{start} for {injected.period[1] - injected.start_s:.1f} s"
 
     def _describe_hit(self, hit: Hit) -> str:
         """Return one line with the time, the operation and the content of a request that a fault hit."""
@@ -210,6 +282,10 @@ class Report:
 
     # -- HTML ----------------------------------------------------------------------------------------------------------
 
+    def _capitalised(self, clause: str) -> str:
+        """Return a clause as the start of a sentence. The name of a server keeps its spelling."""
+        return clause if clause.split()[0] in self._outcome.experiment.servers else clause[0].upper() + clause[1:]
+
     def _html_input(self, experiment_text: str) -> UserTest:
         """Convert the outcome to the input of the HTML report."""
         outcome = self._outcome
@@ -217,7 +293,7 @@ class Report:
         return UserTest(
             name=outcome.experiment.name,
             verdict=HTML_VERDICTS[outcome.verdict],
-            reason=f"{outcome.reason[0].upper()}{outcome.reason[1:]}.",
+            reason=f"{self._capitalised(outcome.reason)}.",
             seed=outcome.experiment.seed,
             started_s=outcome.started_s,
             ended_s=outcome.ended_s,
@@ -226,29 +302,33 @@ class Report:
             complaint=self._complaint,
             request_count=outcome.request_count,
             traced=outcome.traced,
-            faults=[_html_fault(injected) for injected in outcome.injected],
+            faults=list(map(_html_fault, outcome.injected, outcome.impacts)),
             processes=outcome.runs,
             samples=outcome.samples,
-            notes=outcome.notes,
+            notes=self._notes,
+            http=outcome.http,
+            headlines=[f"{self._capitalised(headline)}." for headline in self._headlines],
+            primaries=outcome.primaries if self._primary_line else (),
             settings=[("cluster", format_count(nodes, "node"))],
             experiment=experiment_text,
         )
 
 
-def _end_s(injected: FaultRecord) -> float:
-    """Return the Unix time at which a fault ended. A fault without a recorded end is shown with no duration."""
-    return injected.end_s or injected.start_s
+def _describe_impact(injected: FaultRecord, impact: Impact) -> str:
+    """Return what a fault disturbed, or "" if that is simply its target."""
+    return "" if injected.target in impact.disturbed else impact.describe()
 
 
-def _html_fault(injected: FaultRecord) -> InjectedFault:
+def _html_fault(injected: FaultRecord, impact: Impact) -> InjectedFault:
     """Convert a fault and its first hits to the input of the HTML report. Times remain Unix times."""
     return InjectedFault(
         kind=injected.entry.kind,
         target=injected.target,
         start_s=injected.start_s,
-        end_s=_end_s(injected),
+        end_s=injected.period[1],
         options=_describe_options(injected),
         on_process=injected.entry.scope is Scope.PROCESS,
+        impact=_describe_impact(injected, impact),
         hit_count=len(injected.hits),
         hits=[
             RequestHit(hit.time, hit.protocol, hit.operation, hit.resource, hit.node, hit.request)
@@ -259,9 +339,13 @@ def _html_fault(injected: FaultRecord) -> InjectedFault:
 
 def _describe_options(injected: FaultRecord) -> str:
     """Return the options that the list of hits does not show, such as "by 80ms"."""
+    if injected.is_by_command:
+        return "by a command"
     entry = injected.entry
     amount_s = entry.effective_amount_s
     options = [f"{name} {value}" for name, value in (("mode", entry.mode), ("code", entry.code)) if value]
+    if is_role(entry.target) and entry.scope is Scope.NODE:
+        options.append(entry.target)
     if entry.applied:
         options.append("applied")
     if amount_s != 0:

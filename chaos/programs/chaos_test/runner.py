@@ -9,11 +9,15 @@ import asyncio
 import time
 from collections.abc import Mapping
 from contextlib import AsyncExitStack, closing, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
-from tenfold.chaos.programs.chaos_test.injector import Injector
+from tenfold.chaos.programs.chaos_test.command_faults import to_fault_records
+from tenfold.chaos.programs.chaos_test.http_clients import HttpClients
+from tenfold.chaos.programs.chaos_test.injector import Injector, aims_at_worker
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
+from tenfold.chaos.programs.chaos_test.primaries import watching_primary
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog, Traffic, count_traffic, sampling
 from tenfold.chaos.programs.chaos_test.tracing import WriteLog, watching_requests
 from tenfold.chaos.programs.chaos_test.work import watching_work
@@ -23,14 +27,20 @@ from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.chaos.programs.runtime.experiment import Experiment, Scope, StopCondition
 from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.program import SCRATCH, Program, Progress, prepare_commands
+from tenfold.chaos.programs.runtime.source_files import possible_protocols
+from tenfold.chaos.programs.runtime.warm_up import start_postgres, warm_up
 from tenfold.client.cli.cluster.status_view import unavailable_text
 from tenfold.client.clusters import create_client
 from tenfold.client.dump import dump
+from tenfold.client.node_roles import PRIMARY
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.journal import JOURNAL_VARIABLE, read_journal
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
 
 HEAL_TIMEOUT_S = 60.0
 POLL_S = 0.02
+JOURNAL_FILE = "command-faults.jsonl"
 
 
 async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Path, progress: Progress) -> Outcome:
@@ -38,34 +48,44 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
 
     No command is left running when this returns or is cancelled. After a cancellation, the cluster may have faults.
     """
+    await _start_protocols(experiment, cluster, progress)
     started_s = time.time()
+    journal = Path.cwd() / out / "logs" / JOURNAL_FILE
     _, unavailable = cluster.endpoints()  # the protocols that failed to start, each with the reason
     unavailable_notes = unavailable_text(cluster.settings.protocols, unavailable)
     writes = WriteLog()
     async with AsyncExitStack() as stack:
         ports = stack.enter_context(closing(ExperimentPorts(experiment)))
-        commands = prepare_commands(experiment, cluster, out, ports)
+        variables = {**experiment.env, JOURNAL_VARIABLE: str(journal)}
+        commands = prepare_commands(replace(experiment, env=variables), cluster, out, ports)
         program = Program(experiment, commands, ports, progress)
         proxies = await stack.enter_async_context(ports.dependencies.serving(out / SCRATCH))
         await stack.enter_async_context(program.serving())
         sample_log = await stack.enter_async_context(sampling(cluster, experiment.duration_s))
+        primaries = await stack.enter_async_context(watching_primary(cluster))
         stack.push_async_callback(commands.stop_all)
-        run = _Run(experiment, cluster, program, proxies, sample_log, progress)
+        clients = HttpClients(experiment, program.front_proxies, out / SCRATCH)
+        run = _Run(experiment, cluster, program, clients, proxies, sample_log, progress)
         stack.push_async_callback(run.stop)
-        if any(fault.scope is Scope.PROCESS for fault in (*experiment.faults, *experiment.timeline)):
+        if any(aims_at_worker(fault, experiment) for fault in (*experiment.faults, *experiment.timeline)):
             await stack.enter_async_context(watching_work(cluster, commands, run.injector.work))
         # Tracing costs the nodes time, so only a scripted scenario gets the report's diagrams.
         if any(fault.scope is Scope.SERVICE for fault in experiment.timeline):
             await stack.enter_async_context(watching_requests(cluster, writes.add))
         await run.perform()
         waits = await _describe_waiting_work(cluster, run.injector.work.job_queues) if program.failures else []
+    heals_s = [*run.heals_s, time.time()]
+    run.injector.injected += to_fault_records(read_journal(journal, cluster.settings.cluster_id), heals_s)
     await run.injector.collect_hits(sample_log)
+    # A fault that is aimed at client requests counts only if it met one.
+    faults = sorted((fault for fault in run.injector.injected if fault.counts), key=lambda fault: fault.start_s)
     return Outcome(
         experiment,
         started_s,
         time.time(),
-        # A fault that is aimed at client requests counts only if it met one.
-        injected=[injected for injected in run.injector.injected if injected.counts],
+        injected=faults,
+        http=clients.result([fault.period for fault in faults]),
+        primaries=primaries,
         runs=[command.record() for command in commands.started],
         samples=sample_log.samples,
         traffic=run.traffic,
@@ -80,6 +100,17 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
             *waits,
         ],
     )
+
+
+async def _start_protocols(experiment: Experiment, cluster: ClusterHandle, progress: Progress) -> None:
+    """Start Postgres if the program seems to need it, and for a server, whose latency is measured, the others too."""
+    protocols = possible_protocols(experiment)
+    faults = (*experiment.faults, *experiment.timeline)
+    if "postgres" in protocols or any(fault.target == PRIMARY and fault.scope is Scope.NODE for fault in faults):
+        progress("starting Postgres")
+        await start_postgres(cluster)
+    if experiment.servers and isinstance(cluster, LocalCluster):
+        await warm_up(cluster, protocols)
 
 
 async def _describe_waiting_work(cluster: ClusterHandle, job_queues: JobQueues) -> list[str]:
@@ -103,12 +134,16 @@ class _Run:
         experiment: Experiment,
         cluster: ClusterHandle,
         program: Program,
+        clients: HttpClients,
         proxies: Mapping[str, Proxy],
         sample_log: SampleLog,
         progress: Progress,
     ) -> None:
         self.recovery_error = ""
         self.traffic = Traffic()
+        self.heals_s: list[float] = []
+        """The Unix times at which all faults were ended."""
+        self._clients = clients
         self._first_sample = 0
         self._experiment = experiment
         self._cluster = cluster
@@ -116,7 +151,7 @@ class _Run:
         self._proxies = proxies.values()
         self._sample_log = sample_log
         self._progress = progress
-        self.injector = Injector(experiment, cluster, program.commands, program.replicas_by_name, proxies)
+        self.injector = Injector(experiment, cluster, program, proxies)
 
     async def perform(self) -> None:
         """Run the setup, the program under faults, the drain and the check.
@@ -130,23 +165,29 @@ class _Run:
             return
         await self._program.wait_until_started()
         self.injector.start()
+        self._clients.start_load()
         await self._wait_for_end_of_faults()
         await self.injector.stop()
         await self._heal()
         await self._sample_log.take()
-        if self.recovery_error:
-            return
-        await self._wait_for_program()
+        if not self.recovery_error:
+            await self._wait_for_program()
+        await self._clients.finish()
         await self._sample_log.take()
         self.traffic = count_traffic(self._sample_log.samples[self._first_sample :], self._proxies)
+        if self.recovery_error:
+            return
         await self._program.run_step("drain", self._experiment.drain)
         await self._program.run_step("invariant", self._experiment.invariant)
+        self._clients.log.mark_file_unread()
         await self._program.run_step("check", self._experiment.check)
+        self._clients.has_check_read_acknowledged = self._clients.log.was_file_read()
 
     async def stop(self) -> None:
         """Stop injecting faults and restarting processes."""
         for replica in self._program.replicas:
             replica.stop_restarting()
+        await self._clients.cancel()
         await self.injector.stop()
 
     # -- under faults --------------------------------------------------------------------------------------------------
@@ -157,12 +198,16 @@ class _Run:
         self._first_sample = len(self._sample_log.samples)
         for proxy in self._proxies:
             proxy.request_count = proxy.write_count = 0
+        self._clients.start_recording()
         await self.injector.arm()
 
     async def _wait_for_end_of_faults(self) -> None:
         """Wait until the experiment's duration has passed or the program is over."""
         deadline_s = time.monotonic() + self._experiment.duration_s
-        while not self._is_program_over() and time.monotonic() < deadline_s:
+        while time.monotonic() < deadline_s:
+            if self._is_program_over():
+                self._clients.stop_load_early()
+                return
             await asyncio.sleep(POLL_S)
 
     def _is_program_over(self) -> bool:
@@ -170,6 +215,7 @@ class _Run:
 
         The program has finished once the main command, if there is one, has succeeded and all replicas have ended. With
         `until: command`, only the replicas of processes with `wait`, which must exit by themselves, need to have ended.
+        A server need not end either if the command was its only client.
         """
         if any(replica.is_broken for replica in self._program.replicas):
             return True
@@ -178,12 +224,15 @@ class _Run:
         awaited = self._program.replicas
         if self._experiment.until is StopCondition.COMMAND:
             awaited = [replica for replica in awaited if replica.process.wait]
+        elif self._program.command is not None and self._experiment.load is None:
+            awaited = [replica for replica in awaited if replica.process.wait or not replica.process.serves]
         return all(replica.has_ended for replica in awaited)
 
     # -- after the faults ----------------------------------------------------------------------------------------------
 
     async def _heal(self) -> None:
         """Undo all faults and wait until the cluster is healthy. If that fails, set `recovery_error`."""
+        self.heals_s.append(time.time())
         for proxy in self._proxies:
             proxy.heal()
         try:
@@ -205,6 +254,11 @@ class _Run:
             self._program.fail(self._program.command)
             return
         for replica in self._program.replicas:
+            if replica.process.serves and not replica.process.wait and not replica.has_ended:
+                # The check may call the server, so a replica that was killed must be back.
+                if not await self._program.wait_until_answering(replica, time.monotonic() + self._experiment.timeout_s):
+                    return
+                continue
             condition = replica.wait_until_ended() if replica.process.wait else replica.wait_until_working()
             try:
                 await asyncio.wait_for(condition, self._experiment.timeout_s)

@@ -28,17 +28,21 @@ class Traffic(NamedTuple):
     writes: int = 0
     to_dependencies: int = 0
     """Those of the requests that no node received."""
+    services: frozenset[str] = frozenset()
+    """The services of the cluster that got any of them."""
 
 
 def count_traffic(samples: Iterable[Sample], proxies: Collection[Proxy]) -> Traffic:
     """Count the requests for declared operations, which leaves out handshakes and logins."""
     requests = to_dependencies = sum(proxy.request_count for proxy in proxies)
     writes = sum(proxy.write_count for proxy in proxies)
+    services = set()
     for row in (row for sample in samples for row in sample.operations if row.protocol in TARGETS):
         if operation := TARGETS[row.protocol].operations.get(row.operation):
             requests += row.requests
+            services.add(row.protocol)
             writes += row.requests if operation.is_write else 0
-    return Traffic(requests, writes, to_dependencies)
+    return Traffic(requests, writes, to_dependencies, frozenset(services))
 
 
 class SampleLog:

@@ -38,7 +38,7 @@ from tenfold.chaos.programs.explore.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
-from tenfold.chaos.programs.explore.starting_data import StartingData, shift_sequences, started_protocols
+from tenfold.chaos.programs.explore.starting_data import StartingData, shift_sequences
 from tenfold.chaos.programs.gating.driver import Driver, Observer
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.node_gate import open_gates
@@ -51,6 +51,7 @@ from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 from tenfold.chaos.programs.runtime.program import SCRATCH, Program, prepare_commands
+from tenfold.chaos.programs.runtime.warm_up import started_protocols
 from tenfold.client.cli.output import note
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client

@@ -162,7 +162,9 @@ def build_explored_experiment(options: ExploreOptions) -> Experiment:
         note(
             "the file's `faults` and `timeline` are for `tenfold chaos test`; exploration chooses its own, on one node"
         )
-    experiment = experiment.with_timeline(())
+    if experiment.load or experiment.expectations:
+        note("the file's `load` and `expect` are for `tenfold chaos test`; exploration sees only the `command`")
+    experiment = replace(experiment.with_timeline(()), load=None, expectations=None)
     rules = ExploreRules(
         rerun=experiment.explore.rerun or options.rules.rerun,
         strict=experiment.explore.strict or options.rules.strict,

@@ -11,21 +11,16 @@ that the program seems to use are therefore *warmed up* before it.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.source_files import mentioned_protocols
+from tenfold.chaos.programs.runtime.warm_up import warm_up
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
-from tenfold.cluster.protocols import PROTOCOLS
 
-WARM_UP_S_MAX = 20.0
-"""A protocol starts within a second or two. One that does not is left to the program's own first connection."""
-WARM_UP_POLL_S = 0.02
 SEQUENCE_SHIFT = 1000
 """Far more than a test draws, so that no shifted id equals one of an ordinary run."""
 SHIFT_SEQUENCES = f"select nextval(oid) from pg_class, generate_series(1, {SEQUENCE_SHIFT}) where relkind = 'S'"
@@ -78,21 +73,3 @@ async def shift_sequences(cluster: LocalCluster) -> None:
         for database in databases:
             async with await connect(dbname=database) as connection:
                 await connection.execute(SHIFT_SEQUENCES)
-
-
-async def warm_up(cluster: LocalCluster, protocols: Iterable[str]) -> None:
-    """Start the protocols that a program seems to use, so that its first requests are as fast as later ones."""
-    addresses, _ = cluster.endpoints()
-    wanted = addresses.keys() & protocols
-    with suppress(OSError, TimeoutError):
-        async with asyncio.timeout(WARM_UP_S_MAX):
-            for name in wanted:
-                host, _, port = addresses[name].rpartition(":")
-                _, writer = await asyncio.open_connection(host, int(port))
-                writer.close()
-            while not wanted <= started_protocols(cluster):
-                await asyncio.sleep(WARM_UP_POLL_S)
-
-
-def started_protocols(cluster: LocalCluster) -> set[str]:
-    return {name for name in PROTOCOLS if cluster.layout.has_used_protocol(name)}

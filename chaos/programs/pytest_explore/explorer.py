@@ -18,7 +18,6 @@ from dataclasses import asdict
 
 import msgspec
 
-from tenfold.chaos.programs.explore.starting_data import started_protocols, warm_up
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Case,
     CheckFaults,
@@ -38,7 +37,7 @@ from tenfold.chaos.programs.pytest_explore.options import Options, check_faults,
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess, Stopped
 from tenfold.chaos.programs.pytest_explore.runner import Resources
 from tenfold.chaos.programs.pytest_explore.suite_search import SuiteSearch
-from tenfold.chaos.programs.runtime.postgres_start import start_postgres
+from tenfold.chaos.programs.runtime.warm_up import start_postgres, started_protocols, warm_up
 from tenfold.client.clusters import create_client
 from tenfold.client.testing.cluster import ClusterFixture
 from tenfold.client.testing.environment import program_environment

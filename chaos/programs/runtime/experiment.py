@@ -21,6 +21,8 @@ from types import MappingProxyType
 from tenfold.chaos.programs.dependencies.dependency import CATALOGUE, TCP_KINDS, TCP_OPERATION, Dependency
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.isolation.options import Isolation
+from tenfold.chaos.programs.runtime.load import Expectations, Load
+from tenfold.client.node_roles import PRIMARY, ROLE_FORMS, is_role
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import to_seconds
@@ -84,7 +86,7 @@ class Fault:
 
     kind: str
     target: str = ""
-    """A node, a `NodeChoice`, a process, one copy of a process, or a service. If empty, any node or every service."""
+    """A node, a role, a `NodeChoice`, a process or a copy of it, or a service. If empty, any node or every service."""
     at_s: float = 0.0
     for_s: float | None = None
     """How long the fault lasts. With None, the seed decides, or a timeline entry lasts until the faults end."""
@@ -113,13 +115,19 @@ class Fault:
     code: str = ""
     applied: bool = False
     mode: str = ""
+    names_process: bool = False
+    """Set if the target is a process that the user has called `primary`, which then hides the role of that name."""
+
+    def among(self, processes: Mapping[str, Process]) -> Fault:
+        """Return the fault as it is meant in an experiment with these processes."""
+        return replace(self, names_process=self.target == PRIMARY and PRIMARY in processes)
 
     @property
     def scope(self) -> Scope:
         """What the fault aims at. A kill or a pause aims at a process if its target does not name a node."""
         if self.kind in ENDPOINT_KINDS:
             return Scope.SERVICE
-        is_node = not self.target or is_node_target(self.target)
+        is_node = not self.target or (is_node_target(self.target) and not self.names_process)
         if self.kind in (KILL, PAUSE) and not is_node:
             return Scope.PROCESS
         return Scope.NODE
@@ -271,6 +279,8 @@ class Experiment:
     aws_fallback: str = ""
     isolation: Isolation = field(default_factory=Isolation)
     dependencies: Dependencies = field(default_factory=dict)
+    load: Load | None = None
+    expectations: Expectations | None = None
 
     @property
     def node_names(self) -> list[str]:
@@ -308,8 +318,9 @@ def parameters_of(kind: str) -> tuple[Parameter, ...]:
 
 
 def is_node_target(target: str) -> bool:
-    """Return whether a target is a node's name, such as `n2`, a zone or a `NodeChoice`."""
-    return target in tuple(NodeChoice) or target.startswith(ZONE_PREFIX) or NODE_NAME.fullmatch(target) is not None
+    """Return whether a target is a node's name, such as `n2`, a zone, a role or a `NodeChoice`."""
+    is_chosen_later = target in tuple(NodeChoice) or is_role(target)
+    return is_chosen_later or target.startswith(ZONE_PREFIX) or NODE_NAME.fullmatch(target) is not None
 
 
 def describe_unknown(word: str, expected: str, choices: Iterable[str]) -> str:
@@ -354,11 +365,11 @@ def _check_endpoint_fault(fault: Fault, dependencies: Dependencies) -> None:
 
 def _check_target_and_peers(fault: Fault, nodes: list[str], processes: Mapping[str, Process]) -> None:
     """Raise InvalidArgument unless the target and the peers exist. Only a kill or a pause may aim at a process."""
-    targets = [*nodes, *NodeChoice]
+    targets = [*nodes, *NodeChoice, *ROLE_FORMS]
     if fault.kind in (KILL, PAUSE):
         for name, process in processes.items():
             targets += [name, *process.replica_names(name)]
-    if fault.target and fault.target not in targets:
+    if fault.target and fault.target not in targets and not is_role(fault.target):
         raise invalid("target", describe_unknown(fault.target, f"a target of {fault.kind}", targets))
     if unknown := [peer for peer in fault.peers if peer not in nodes]:
         raise invalid("peers", describe_unknown(unknown[0], "a node", nodes))

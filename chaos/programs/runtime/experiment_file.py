@@ -40,8 +40,10 @@ from tenfold.chaos.programs.runtime.experiment import (
     parameters_of,
     parse_fault_name,
 )
+from tenfold.chaos.programs.runtime.load_file import expectations_document, load_document, read_load_and_expectations
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document, read_exploration
 from tenfold.chaos.programs.runtime.yaml_fields import BOOLEANS, Value, read_yaml
+from tenfold.client.node_roles import PRIMARY
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction
@@ -55,7 +57,7 @@ STEP_KEYS = ("setup", "command", "drain", "check")
 EXPERIMENT_KEYS = (
     *("name", "cluster", "env", "arguments", "directory", *STEP_KEYS, "invariant", "processes", "dependencies"),
     *("faults", "timeline", "seed", "duration", "until", "timeout", "explore", "plan", "standard_ports"),
-    *("aws_fallback", "isolate", "ports"),
+    *("aws_fallback", "isolate", "ports", "load", "expect"),
 )
 PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait", "serves")
 TIMING_KEYS = ("at", "every")
@@ -124,7 +126,8 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
         experiment = _read_cluster(fields["cluster"], experiment)
     if overrides.nodes is not None:
         experiment = replace(experiment, nodes=overrides.nodes)
-    return _read_schedule(fields, read_exploration(fields, experiment), overrides)
+    experiment = _read_schedule(fields, read_exploration(fields, experiment), overrides)
+    return read_load_and_expectations(fields, experiment)
 
 
 def _read_isolation(fields: Mapping[str, Value]) -> Isolation:
@@ -198,7 +201,7 @@ def _read_processes(value: Value) -> dict[str, Process]:
     for name, entry in value.entries().items():
         if not NAME.fullmatch(name):
             raise entry.error("the name of a process is a letter and up to 63 letters, digits, dashes and underscores")
-        if is_node_target(name) or name in STEP_KEYS:
+        if (is_node_target(name) and name != PRIMARY) or name in STEP_KEYS:
             raise entry.error("this name stands for a node or a step; choose another for the process")
         processes[name] = _read_process(entry) if entry.is_mapping else Process(_read_command(entry))
     return processes
@@ -236,7 +239,7 @@ def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, override
 
     def read_checked(entry: Value, is_timed: bool) -> Fault:
         """Parse a fault and validate it against the nodes and processes. Errors point to the entry."""
-        fault = _read_fault(entry, is_timed)
+        fault = _read_fault(entry, is_timed, experiment.processes)
         with entry.locating_errors():
             check_fault(fault, nodes, experiment.processes, experiment.dependencies, experiment.zones)
         return fault
@@ -257,7 +260,7 @@ def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, override
     return replace(experiment, faults=faults, timeline=timeline, duration_s=duration_s)
 
 
-def _read_fault(value: Value, is_timed: bool) -> Fault:
+def _read_fault(value: Value, is_timed: bool, processes: Mapping[str, Process]) -> Fault:
     """Read an entry of `timeline` if `is_timed`, and otherwise one of `faults`.
 
     An entry is a mapping. An entry of `faults` may also be just `NAME` or `NAME:TARGET`.
@@ -265,7 +268,7 @@ def _read_fault(value: Value, is_timed: bool) -> Fault:
     if not value.is_mapping and not is_timed:
         name = value.text()
         with value.locating_errors():
-            return parse_fault_name(name)
+            return parse_fault_name(name).among(processes)
     entries = value.entries()
     if "fault" not in entries:
         raise value.error("the entry needs the key `fault`, as in {fault: kill, target: n1}")
@@ -281,7 +284,7 @@ def _read_fault(value: Value, is_timed: bool) -> Fault:
     fault = Fault(kind, fields["target"].text() if "target" in fields else "", **settings)
     if "positions" in fields:
         fault = replace(fault, positions=tuple(word.integer(1, INTEGER_MAX) for word in fields["positions"].words()))
-    return _read_timing(fields, fault)
+    return _read_timing(fields, fault.among(processes))
 
 
 def _read_setting(parameter: Parameter, value: Value) -> Any:
@@ -359,6 +362,8 @@ def format_experiment(experiment: Experiment, location: Path) -> str:
         "setup": experiment.setup,
         "processes": {name: _process_document(process) for name, process in experiment.processes.items()},
         "command": experiment.command,
+        "load": load_document(experiment.load),
+        "expect": expectations_document(experiment.expectations),
         "drain": experiment.drain,
         "invariant": experiment.invariant,
         "check": experiment.check,

@@ -30,6 +30,7 @@ from tenfold.chaos.programs.runtime.experiment import (
     parse_fault_name,
 )
 from tenfold.chaos.programs.runtime.experiment_file import DEFAULT_REPLICAS, SUFFIXES, Overrides, read_experiment
+from tenfold.chaos.programs.runtime.load import Expectations
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.faults.kinds import Kind
@@ -223,9 +224,9 @@ def _with_server(experiment: Experiment, command: str) -> Experiment:
 def _with_faults(experiment: Experiment, text: str, nodes: list[str]) -> Experiment:
     """Return the experiment with the random faults of `--faults`. `none` removes the timeline too."""
     if text.strip() == NO_FAULTS:
-        return experiment.with_timeline([])
+        return replace(experiment.with_timeline([]), expectations=_without_recovery(experiment.expectations))
     try:
-        faults = tuple(dict.fromkeys(parse_fault_name(name) for name in text.split(",")))
+        faults = tuple(dict.fromkeys(parse_fault_name(name).among(experiment.processes) for name in text.split(",")))
         for fault in faults:
             check_fault(fault, nodes, experiment.processes, experiment.dependencies, experiment.zones)
     except TenfoldError as error:
@@ -233,6 +234,12 @@ def _with_faults(experiment: Experiment, text: str, nodes: list[str]) -> Experim
         _field, _, problem = error.message.partition(": ")
         raise invalid("faults", problem) from None
     return replace(experiment, faults=faults, faults_are_optional=False)
+
+
+def _without_recovery(expectations: Expectations | None) -> Expectations | None:
+    """Return the expectations that make sense in a run without faults, or None if there are none."""
+    remaining = replace(expectations or Expectations(), recovery_s=None)
+    return None if remaining == Expectations() else remaining
 
 
 def _check_program(program: str, experiment: Experiment) -> None:

@@ -151,7 +151,8 @@ class Program:
 
     async def wait_until_started(self) -> None:
         """Wait until the command is past its start-up or, without a command, until any replica is."""
-        await wait_until_started([self.command] if self.command else [replica.current for replica in self.replicas])
+        if self.command or not self._experiment.servers:  # A server is ready already.
+            await wait_until_started([self.command] if self.command else [replica.current for replica in self.replicas])
 
     def _start_process(self, name: str, process: Process) -> None:
         """Start all replicas of a process. A `Replica` starts when it is created."""

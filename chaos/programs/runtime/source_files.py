@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 
 from tenfold.chaos.programs.runtime.experiment import Experiment
@@ -19,26 +19,34 @@ SKIPPED_DIRECTORY_MARKS = ({"journal.jsonl"}, {"report.html", "report.json"}, {"
 HINT_BYTES_MAX = 1 << 20
 AWS_SDKS = (b"boto3", b"aws-sdk", b"awssdk")
 """They read their variables by themselves, so a program that uses one names none."""
-POSTGRES_HINT = re.compile(rb"DATABASE_URL|PGHOST|postgres|psycopg|psql|tenfold sql")
+POSTGRES_HINT = re.compile(rb"PGHOST|postgres|psycopg|psql|tenfold sql")
+"""A client of Postgres needs no DATABASE_URL, because it also reads variables of its own."""
 SEARCHED_FILES_MAX = 2000
-"""Reading this many takes well under a second."""
+"""A larger tree is probably a home directory, and reading it would delay the run."""
 
 
 def mentioned_protocols(experiment: Experiment) -> set[str]:
     """Guess the protocols that a program uses from the variables that the files of its commands name."""
-    text = b"".join(_read_beginnings(named_files(experiment)))
-    named = {name for name, spec in PROTOCOLS.items() if any(variable.encode() in text for variable in spec.variables)}
-    return named | ({"aws"} if any(sdk in text for sdk in AWS_SDKS) else set())
+    return _protocols_in(b"".join(_read_beginnings(named_files(experiment))))
 
 
-def seems_to_use_postgres(experiment: Experiment) -> bool:
-    """Guess from the commands and their files whether a program uses Postgres. A wrong yes costs only a few seconds."""
+def possible_protocols(experiment: Experiment) -> set[str]:
+    """Guess more generously than `mentioned_protocols`, for a single run. A wrong guess costs only a few seconds."""
     files = named_files(experiment)
-    if experiment.processes:  # A command such as `gunicorn shop.wsgi` or `npm start` names none of its files.
+    if experiment.servers:  # A command such as `gunicorn shop.wsgi` or `npm start` names none of its files.
         nearby = islice(walk(experiment.directory), SEARCHED_FILES_MAX)
         files += [path for path in nearby if SOURCE_SUFFIXES.fullmatch(path.suffix) and os.path.isfile(path)]
-    commands = ascii(experiment.commands()).encode()
-    return bool(POSTGRES_HINT.search(commands)) or any(map(POSTGRES_HINT.search, _read_beginnings(files)))
+    protocols = set()
+    for text in chain([ascii(experiment.commands()).encode()], _read_beginnings(files)):
+        protocols |= _protocols_in(text)
+        if POSTGRES_HINT.search(text):
+            protocols.add("postgres")
+    return protocols
+
+
+def _protocols_in(text: bytes) -> set[str]:
+    named = {name for name, spec in PROTOCOLS.items() if any(variable.encode() in text for variable in spec.variables)}
+    return named | ({"aws"} if any(sdk in text for sdk in AWS_SDKS) else set())
 
 
 def _read_beginnings(paths: Iterable[Path]) -> Iterator[bytes]:

@@ -7,12 +7,13 @@ is what a command prints with `--json`.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tenfold.client.cli.cluster.targets import resolve_leader
+from tenfold.client.cli.cluster.targets import NODES_HELP, journal, resolve_roles
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.client.cli.values import JsonObject
@@ -22,13 +23,7 @@ if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
 
-Nodes = Annotated[
-    list[str] | None,
-    typer.Argument(
-        metavar="NODE...",
-        help="Nodes as `tenfold status` names them, zone:NAME, or leader for the one that leads the most shards.",
-    ),
-]
+Nodes = Annotated[list[str] | None, typer.Argument(metavar="NODE...", help=NODES_HELP)]
 AllNodes = Annotated[bool, typer.Option("--all", help="Apply to all nodes.")]
 
 app = typer.Typer()
@@ -38,7 +33,7 @@ app = typer.Typer()
 async def kill(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_nodes: AllNodes = False) -> None:
     """Kill nodes with SIGKILL to simulate a crash."""
     selected = await _select_running_nodes(cluster, nodes, all_nodes)
-    await _run_action(cluster.kill, "killed", selected, cluster, output)
+    await _run_action(cluster.kill, "kill", "killed", selected, cluster, output)
 
 
 @command(app)
@@ -50,7 +45,7 @@ async def stop(cluster: ClusterHandle, output: Output, nodes: Nodes = None, all_
     selected = await _select_running_nodes(cluster, nodes, all_nodes)
     if all_nodes and not cluster.is_local:  # On other hosts, only a reply shows that a node is running.
         selected = [status.node for status in await cluster.status() if status.reply is not None]
-    await _run_action(cluster.stop, "stopped", selected, cluster, output)
+    await _run_action(cluster.stop, "stop", "stopped", selected, cluster, output)
 
 
 @command(app)
@@ -60,7 +55,7 @@ async def pause(cluster: LocalCluster, output: Output, nodes: Nodes = None, all_
     A paused node keeps its connections open but does not respond until `tenfold resume`.
     """
     selected = await _select_running_nodes(cluster, nodes, all_nodes)
-    await _run_action(cluster.pause, "paused", selected, cluster, output)
+    await _run_action(cluster.pause, "pause", "paused", selected, cluster, output)
 
 
 @command(app)
@@ -68,6 +63,7 @@ async def resume(cluster: LocalCluster, output: Output, nodes: Nodes = None, all
     """Resume paused nodes."""
     selected = await _select_running_nodes(cluster, nodes, all_nodes)
     not_paused = await cluster.resume(*selected)
+    journal(cluster, time.time(), "resume", selected)
     for node in not_paused:
         note(f"{node} was not paused")
     resumed = [node for node in selected if node not in not_paused]
@@ -97,18 +93,22 @@ async def restart(
     if rolling:
         if nodes and all_nodes:
             raise typer.BadParameter("pass either node names or --all", param_hint="NODE")
-        await _restart_one_at_a_time(cluster, await resolve_leader(cluster, nodes or []), output)
+        await _restart_one_at_a_time(cluster, await resolve_roles(cluster, nodes or []), output)
     else:
         selected = await _select_nodes(cluster, nodes, all_nodes)
-        await _run_action(cluster.restart, "restarted", selected, cluster, output)
+        await _run_action(cluster.restart, "restart", "restarted", selected, cluster, output)
+        journal(cluster, time.time(), "restarted", selected)
 
 
 async def _restart_one_at_a_time(cluster: LocalCluster, nodes: list[str], output: Output) -> None:
     """Run a rolling restart of `nodes`, or of all nodes if the list is empty, and print the result."""
+    start_s = time.time()
     try:
         result = await cluster.rolling_restart(*nodes, report=note)
     finally:
         warn_about_start(cluster)  # Some nodes may have been started before a failure.
+    journal(cluster, start_s, "restart", result.nodes)
+    journal(cluster, time.time(), "restarted", result.nodes)
     warn_about_killed(result.killed)
     document = {"restarted": result.nodes, "killed": result.killed}
     output.result(document, f"restarted {', '.join(result.nodes)}, one at a time")
@@ -133,6 +133,7 @@ async def heal(cluster: ClusterHandle, output: Output) -> None:
         removed = await cluster.faults.heal()
     finally:
         warn_about_start(cluster)  # Some nodes may have been started before a failure.
+    journal(cluster, time.time(), "heal")
     if not cluster.is_local:
         for status in await cluster.status():
             if status.reply is None:
@@ -154,7 +155,7 @@ async def _select_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nod
     """
     if bool(nodes) == all_nodes:
         raise typer.BadParameter("pass either node names or --all", param_hint="NODE")
-    return cluster.nodes if all_nodes else cluster.check_node_names(await resolve_leader(cluster, nodes or []))
+    return cluster.nodes if all_nodes else cluster.check_node_names(await resolve_roles(cluster, nodes or []))
 
 
 async def _select_running_nodes(cluster: ClusterHandle, nodes: list[str] | None, all_nodes: bool) -> list[str]:
@@ -172,6 +173,7 @@ async def _select_running_nodes(cluster: ClusterHandle, nodes: list[str] | None,
 
 async def _run_action(
     action: Callable[..., Awaitable[list[str] | None]],
+    name: str,
     past_tense: str,
     nodes: list[str],
     cluster: ClusterHandle,
@@ -179,12 +181,14 @@ async def _run_action(
 ) -> None:
     """Call `action(*nodes)` and print the result. An action that stops nodes returns those that it had to kill.
 
-    `past_tense` names the action in the output, as in "stopped".
+    `name` is that of the command. `past_tense` names the action in the output, as in "stopped".
     """
+    start_s = time.time()
     try:
         killed = await action(*nodes)
     finally:
         warn_about_start(cluster)  # A restart may have started some nodes before it failed.
+    journal(cluster, start_s, name, nodes)
     document: JsonObject = {"action": past_tense, "nodes": nodes}
     if killed is not None:
         document["killed"] = killed

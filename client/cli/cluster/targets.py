@@ -1,25 +1,43 @@
-"""The target `leader`, which commands that disturb a node accept in place of its name, as experiment files do."""
+"""What the commands that disturb nodes share: roles such as `primary` as targets, and the journal of an experiment."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from tenfold.client.cli.output import Exit, fail
+from tenfold.client.node_roles import find_node, is_role
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.journal import JournalEntry, append_to_journal, is_journal_kept
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
 
-LEADER = "leader"
+NODES_HELP = (
+    "Nodes as `tenfold status` names them; zone:NAME; primary for that of the Postgres primary; leader for the one "
+    "that leads the most shards; or key:NAME, queue:NAME, topic:NAME, table:NAME or redis:DB for that data's leader."
+)
 
 
-async def resolve_leader(cluster: ClusterHandle, names: Sequence[str]) -> list[str]:
-    """Return the names with `leader` replaced by the node that leads the most shards, unless a node has that name."""
-    if LEADER not in names or LEADER in cluster.nodes:
-        return list(names)
-    shards_led = Counter((await cluster.leaders()).values())
-    if not shards_led:
-        fail(Exit.FAILED, "no node leads a shard now; name a node from `tenfold status`")
-    leader = max(sorted(shards_led), key=shards_led.__getitem__)
-    return list(dict.fromkeys(leader if name == LEADER else name for name in names))
+async def resolve_roles(cluster: ClusterHandle, names: Sequence[str]) -> list[str]:
+    """Return the names with each role replaced by the node that has it, unless a node has the role's name."""
+    nodes = []
+    for name in names:
+        try:
+            nodes.append(await find_node(cluster, name) if is_role(name) and name not in cluster.nodes else name)
+        except TenfoldError as error:
+            fail(Exit.FAILED, f"cannot aim at {name}: {error.message}")
+    return list(dict.fromkeys(nodes))
+
+
+def journal(
+    cluster: ClusterHandle,
+    time_s: float,
+    action: str,
+    targets: Sequence[str] = (),
+    rule_id: str = "",
+    expires_in_s: float | None = None,
+) -> None:
+    """Tell the experiment that has started this command, if there is one, about a fault or its end."""
+    if is_journal_kept():
+        append_to_journal(JournalEntry(time_s, cluster.settings.cluster_id, action, targets, rule_id, expires_in_s))

@@ -1,6 +1,6 @@
 """The dashboard's page for Postgres: the primary, its standbys and their replication lag.
 
-The nodes elect the primary, and store the outcome under STATE_KEY. In that state, `open` says whether the primary
+The nodes elect the primary, and store the outcome under a key. In that state, `open` says whether the primary
 accepts connections, `voters` are the nodes that count towards a majority, and `why` is the reason for the election.
 """
 
@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.client.cli.commands.sql.replication import STANDBY_LAG_QUERY, STATE_KEY, ElectionState, Lag
+from tenfold.client.cli.commands.sql.replication import STANDBY_LAG_QUERY, ElectionState, Lag
+from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.client.ui.connection import PRINCIPAL, Connection
 from tenfold.client.ui.services.formatting import NO_VALUE, format_duration, size_cell
 from tenfold.client.ui.services.page import Cell, Hint, Page, Query, Table, badge
@@ -34,7 +35,7 @@ async def browse(connection: Connection, query: Query) -> Page:
     """Return the role and the replication lag of each Postgres server, without starting Postgres."""
     command = connection.command_line("sql", "status")
     client = await connection.client()
-    stored = await client.kv.get(STATE_KEY)
+    stored = await client.kv.get(POSTGRES_STATE_KEY)
     if stored is None:  # No primary has been elected yet, and a connection would start Postgres.
         return Page(command=command, empty=_no_postgres_hint(connection))
     state = msgspec.json.decode(stored.value, type=ElectionState)

@@ -11,7 +11,7 @@ from tenfold.chaos.programs.runtime.experiment import FAULT_NAMES
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.client.cli import overview
-from tenfold.client.cli.cluster.targets import resolve_leader
+from tenfold.client.cli.cluster.targets import resolve_roles
 from tenfold.client.cli.commands.fault import _warn_about_missing_units
 from tenfold.client.cli.output import Failure, run_app
 from tenfold.cluster.faults import commands as fault_commands
@@ -131,9 +131,9 @@ async def test_leader_is_the_node_that_leads_the_most_shards():
         return leaders
 
     cluster = SimpleNamespace(nodes=["n1", "n2", "n3"], leaders=get_leaders)
-    assert await resolve_leader(cluster, ["leader", "n2", "n3"]) == ["n2", "n3"]
+    assert await resolve_roles(cluster, ["leader", "n2", "n3"]) == ["n2", "n3"]
     leaders.clear()
     with pytest.raises(Failure, match="no node leads"):
-        await resolve_leader(cluster, ["leader"])
+        await resolve_roles(cluster, ["leader"])
     cluster.nodes.append("leader")
-    assert await resolve_leader(cluster, ["leader"]) == ["leader"]
+    assert await resolve_roles(cluster, ["leader"]) == ["leader"]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import time
 from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Annotated, Any
@@ -20,7 +21,7 @@ import msgspec
 import typer
 
 from tenfold.client.cli.client_methods import set_signature
-from tenfold.client.cli.cluster.targets import resolve_leader
+from tenfold.client.cli.cluster.targets import NODES_HELP, journal, resolve_roles
 from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.output import Output, note
 from tenfold.client.cli.overview import CHOOSING_FAULTS
@@ -36,9 +37,7 @@ if TYPE_CHECKING:
 FAULT_COLUMNS = ("id", "kind", "target", "settings", "hits", "expires in")
 HIT_COLUMNS = ("time", "fault", "kind", "node", "protocol", "operation", "resource", "request")
 
-Nodes = Annotated[
-    list[str], typer.Argument(metavar="NODE...", help="The affected nodes, such as n1, zone:a or leader.")
-]
+Nodes = Annotated[list[str], typer.Argument(metavar="NODE...", help=NODES_HELP)]
 ProtocolName = Annotated[
     str,
     typer.Argument(
@@ -93,8 +92,10 @@ def _add_command(kind: Kind) -> None:
 
         _warn_about_missing_units(arguments)
         if not kind.spec.at_endpoint:
-            arguments[target] = await resolve_leader(cluster, arguments[target])
+            arguments[target] = await resolve_roles(cluster, arguments[target])
+        start_s = time.time()
         rule = (await cluster.faults.add(Rule.from_arguments(kind, arguments.pop(target), arguments))).rule
+        journal(cluster, start_s, kind.value, rule.nodes or [rule.protocol], rule.id, rule.duration_s)
         text = f"added fault {rule.id}: {rule}; it ends in {format_seconds(rule.duration_s)}, or with `tenfold heal`"
         output.result(ActiveFault(rule, hits=0, expires_in_s=rule.duration_s).to_document(), text)
 
@@ -162,4 +163,5 @@ async def remove(
 ) -> None:
     """End one fault."""
     await cluster.faults.remove(id)
+    journal(cluster, time.time(), "remove", rule_id=id)
     output.result({"removed": [id]}, f"removed fault {id}")

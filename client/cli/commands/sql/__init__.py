@@ -28,6 +28,7 @@ from tenfold.client.cli.commands.sql.programs import (
 )
 from tenfold.client.cli.commands.sql.restore import restore_backup
 from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.node_roles import POSTGRES_STATE_KEY
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -126,7 +127,7 @@ async def status(client: Client, cluster: ClusterHandle, output: Output) -> None
 
     This command does not start Postgres.
     """
-    stored_state = await client.kv.get(replication.STATE_KEY)
+    stored_state = await client.kv.get(POSTGRES_STATE_KEY)
     if stored_state is None:
         output.result({"primary": None, "servers": []}, explain_unavailable(cluster) or NOT_STARTED)
         return

@@ -1,7 +1,8 @@
 """Collects and formats what `tenfold sql status` shows: the Postgres primary and the replication lag of its standbys.
 
-The nodes elect the primary, and store the outcome in the cluster's key-value store under STATE_KEY. The voters are the
-nodes that count towards the majority which an election or a commit needs. The lag is queried from the primary.
+The nodes elect the primary, and store the outcome in the cluster's key-value store under POSTGRES_STATE_KEY. The
+voters are the nodes that count towards the majority which an election or a commit needs. The lag is queried from the
+primary.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ from typing import NamedTuple, NotRequired, TypedDict
 
 from tenfold.client.cli.commands.sql.programs import find_program
 
-STATE_KEY = "{postgres}/state"
 STANDBY_LAG_QUERY = """
     select application_name,
         pg_wal_lsn_diff(pg_current_wal_flush_lsn(), replay_lsn)::bigint,
@@ -23,7 +23,7 @@ QUERY_TIMEOUT_S = 5
 
 
 class ElectionState(TypedDict):
-    """The fields of the JSON under STATE_KEY that are shown. See `State` in node/engines/postgres/election.py."""
+    """The fields of the stored JSON that are shown. See `State` in node/engines/postgres/election.py."""
 
     primary: str
     voters: list[str]

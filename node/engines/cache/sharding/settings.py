@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tenfold.client.cache import SETTINGS_PREFIX, Settings
+from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.cache.sharding.leader_table import DEFAULT_KEY_PREFIX, LeaderTable
 from tenfold.node.engines.cache.shared_config import SharedConfig
@@ -87,6 +88,6 @@ def _apply_settings(table: LeaderTable, settings: list[Settings]) -> None:
 def _key_prefix(db: int, settings: Settings) -> bytes:
     """Return the prefix that a database's keys are hashed with to find their shards."""
     if settings.write == "durable":
-        return b"{redis/%d}" % db  # The braces are a hash tag, which places all keys in one shard.
+        return durable_key_prefix(db)
     # With the prefix of the store, a persisted key is cached in the same shard that stores it.
     return settings.store.encode() or DEFAULT_KEY_PREFIX

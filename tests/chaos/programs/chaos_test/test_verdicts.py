@@ -1,5 +1,6 @@
 """A verdict says no more than the run has shown."""
 
+from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
@@ -30,7 +31,7 @@ def outcome(faults, injected=None, traffic=(9, 9), failures=(), optional=False):
     [
         (outcome([REPLY], failures=FAILED), "unknown", 1, "no fault had hit"),
         (outcome([NODE], {}, (0, 0), FAILED), "unknown", 1, "sent no request"),
-        (outcome([NODE], {"had_clients": True}, (0, 0), FAILED), "violation", 1, "code 1"),
+        (outcome([NODE], {"connections": Counter(redis=1)}, (0, 0), FAILED), "violation", 1, "code 1"),
         (outcome([NODE], {}, failures=FAILED), "violation", 1, "code 1"),
         (outcome([], failures=FAILED), "violation", 1, "code 1"),
         (outcome([NODE], {}, (0, 0)), "unknown", 2, "sent no request"),

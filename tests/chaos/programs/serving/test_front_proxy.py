@@ -4,26 +4,20 @@ import asyncio
 import json
 import os
 import socket
-import sys
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 
 from tenfold.chaos.programs.dependencies.http_messages import Call
 from tenfold.chaos.programs.gating.routes import route_of
-from tenfold.chaos.programs.runtime.commands import Commands
-from tenfold.chaos.programs.runtime.experiment import Experiment, Process
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
-from tenfold.chaos.programs.runtime.ports import ExperimentPorts
-from tenfold.chaos.programs.runtime.program import Program
 from tenfold.chaos.programs.serving.exchange import NoReply
 from tenfold.chaos.programs.serving.listener import find_listener
 from tenfold.cluster.errors import TenfoldError
+from tests.chaos.programs.serving.servers import running
 
-SERVER = (sys.executable, "-S", str(Path(__file__).with_name("echo_server.py")))
 GET = Call("GET", "/", "", {}, b"")
 
 
@@ -36,24 +30,6 @@ class Log:
 
     def on_end(self, exchange):
         self.events.append(("end", exchange.status, exchange.failure))
-
-
-@asynccontextmanager
-async def running(directory, command=SERVER, timeout_s=60, **settings):
-    """Start a server as the process `web`, and yield the program whether or not that has succeeded."""
-    processes = {"web": Process(command, serves="APP_URL", **settings)}
-    experiment = Experiment("test", directory, 1, processes=processes, timeout_s=timeout_s)
-    with closing(ExperimentPorts(experiment)) as ports:
-        commands = Commands(directory, {**os.environ, **ports.variables}, (), directory)
-        program = Program(experiment, commands, ports, lambda _: None)
-        try:
-            async with program.serving():
-                await program.start(lambda: asyncio.sleep(0))
-                yield program
-        finally:
-            for replica in program.replicas:
-                replica.stop_restarting()
-            await commands.kill_all()
 
 
 async def fetch(proxy, method="GET", path="/", body=None, **headers):

@@ -1,0 +1,95 @@
+"""Compare what the clients of a server saw with the limits of `expect`, as the thresholds of k6 do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+from math import inf
+from typing import NamedTuple
+
+from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.base.statistics import percentile
+from tenfold.chaos.programs.chaos_test.measurement import QUIET_S, Measurement
+from tenfold.chaos.programs.runtime.load import Expectations
+from tenfold.cluster.faults.durations import format_seconds
+
+
+class Result(StrEnum):
+    MET = "met"
+    NOT_MET = "not met"
+    NOT_MEASURED = "not measured"
+
+
+class Comparison(NamedTuple):
+    server: str
+    name: str
+    """The key of `expect`."""
+    limit: str
+    result: Result
+    observed: str
+    """The measured value, or why there is none."""
+
+    def describe(self) -> str:
+        if self.result is Result.NOT_MEASURED:
+            return f"{self.name} of {self.server} could not be measured: {self.observed}"
+        return f"{self.server} exceeded the limit of {self.limit} for {self.name} with {self.observed}"
+
+
+def compare(
+    expected: Expectations, measured: Measurement, fault_periods: Sequence[tuple[float, float]]
+) -> list[Comparison]:
+    """Return a comparison for each limit. `fault_periods` has the Unix times at which each fault began and ended."""
+    comparisons = [*_compare_errors(expected, measured)]
+    for name, share, limit_s in (("p50", 0.5, expected.p50_s), ("p99", 0.99, expected.p99_s)):
+        if limit_s is not None:
+            comparisons.append(_compare_latency(name, share, limit_s, measured))
+    if expected.recovery_s is not None:
+        recovery = _compare_recovery(expected.recovery_s, measured)
+        comparisons.append(recovery if fault_periods else _unless_broken(recovery, "there was no fault"))
+    # A process that restarts at once has a fault of no length, whose effect comes just after it.
+    has_met_fault = any(measured.has_requests_between(start_s, end_s + QUIET_S) for start_s, end_s in fault_periods)
+    if fault_periods and not has_met_fault:
+        return [_unless_broken(comparison, "it got no request during any fault") for comparison in comparisons]
+    return comparisons
+
+
+def _unless_broken(comparison: Comparison, why_not_measured: str) -> Comparison:
+    if comparison.result is Result.NOT_MET:
+        return comparison
+    return comparison._replace(result=Result.NOT_MEASURED, observed=why_not_measured)
+
+
+def _result(*, is_met: bool) -> Result:
+    return Result.MET if is_met else Result.NOT_MET
+
+
+def _compare_errors(expected: Expectations, measured: Measurement) -> Iterator[Comparison]:
+    errors, total = len(measured.errors), len(measured.records)
+    observed = f"{errors:,} of {total:,} ({100 * errors / total:.3g}%)"
+    if expected.error_count is not None:
+        result = _result(is_met=errors <= expected.error_count)
+        yield Comparison(measured.server, "errors", f"{expected.error_count:,}", result, observed)
+    if expected.error_percent is not None:
+        result = _result(is_met=100 * errors <= round(expected.error_percent * total, 6))
+        yield Comparison(measured.server, "errors", f"{expected.error_percent:g}%", result, observed)
+
+
+def _compare_latency(name: str, share: float, limit_s: float, measured: Measurement) -> Comparison:
+    latency_s = measured.latency_s(share)
+    result = _result(is_met=latency_s <= limit_s)
+    comparison = Comparison(measured.server, name, format_seconds(limit_s), result, format_duration(latency_s))
+    # A request that was given up would have taken longer, by an unknown time.
+    worst_case_s = percentile((inf if record.has_timed_out else record.latency_s for record in measured.records), share)
+    if worst_case_s > limit_s:
+        return _unless_broken(comparison, "too many requests timed out before the limit; raise the load's `timeout`")
+    return comparison
+
+
+def _compare_recovery(limit_s: float, measured: Measurement) -> Comparison:
+    recovery_s = measured.least_recovery_s
+    result = _result(is_met=recovery_s <= limit_s)
+    observed = format_duration(recovery_s) if measured.has_recovered else f"at least {format_duration(recovery_s)}"
+    comparison = Comparison(measured.server, "recovery", format_seconds(limit_s), result, observed)
+    if not measured.has_recovered:
+        return _unless_broken(comparison, "the requests ended before it was seen to recover; let them go on longer")
+    return comparison

@@ -1,0 +1,1 @@
+"""A web service through a database failover: timeouts, reconnects and idempotent retries."""

@@ -1,0 +1,19 @@
+# Both versions meet the same failover under the same load, so the report draws them on one chart.
+name: naive and resilient
+cluster: {nodes: 3, shards: 1}
+
+setup: python payments.py setup
+processes:
+  naive: {command: python payments.py serve --naive, serves: NAIVE_URL}
+  resilient: {command: python payments.py serve, serves: APP_URL}
+load:
+  to: [naive, resilient]
+  rate: 10
+  requests:
+    - {request: "PUT /payments/p{n}", body: '{"cents": 500}'}
+check: python payments.py check
+
+duration: 15s
+timeline:
+  - {at: 3s, for: 5s, fault: kill, target: primary}
+expect: {errors: 0, recovery: 10s}
