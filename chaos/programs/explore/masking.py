@@ -113,7 +113,7 @@ class Masks:
     def _flatten(self, record: Record) -> Row:
         name = Group(record.service, record.resource, record.key)
         fields = defaultdict(list)
-        for path, value in _leaves(record.value):
+        for path, value in leaves(record.value):
             if not self._matches_ignored(*path, name.place(".".join(path))):
                 fields[".".join(map(self.mask_name, path))].append(to_text(value))
         return Row(record, dict(fields))
@@ -234,24 +234,24 @@ def type_of(text: str) -> str:
     return "a string" if text.startswith(('"', "{", "[")) else "a number"
 
 
-def _leaves(value: object, path: tuple[str, ...] = (), depth: int = 0) -> Iterator[tuple[tuple[str, ...], object]]:
+def leaves(value: object, path: tuple[str, ...] = (), depth: int = 0) -> Iterator[tuple[tuple[str, ...], object]]:
     """Yield each single value with the names that lead to it. Text that contains JSON is decoded."""
     if isinstance(value, str) and value.startswith(("{", "[")):
         with suppress(ValueError, RecursionError):
             value = json.loads(value)
     if isinstance(value, dict) and depth < NESTING_MAX:
         for name, child in value.items():
-            yield from _leaves(child, (*path, str(name)), depth + 1)
+            yield from leaves(child, (*path, str(name)), depth + 1)
     elif isinstance(value, list) and depth < NESTING_MAX:
         for child in value:
-            yield from _leaves(child, path, depth + 1)
+            yield from leaves(child, path, depth + 1)
     else:
         yield path, value
 
 
 def _names_of(record: Record) -> set[str]:
     """Return a record's resource, key and field names."""
-    return {record.resource, record.key, *(name for path, _ in _leaves(record.value) for name in path)}
+    return {record.resource, record.key, *(name for path, _ in leaves(record.value) for name in path)}
 
 
 def _looks_like_id(word: str) -> bool:

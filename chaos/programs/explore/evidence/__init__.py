@@ -9,12 +9,12 @@ A fault *hits* the first attempt of one call.
     faults.py           what became of the call that a fault hit
     compensation.py     whether an error handler ran, and what it undid
     interleavings.py    whether a client wrote on the strength of a read that another had outdated
-    caches.py           whether the program treats a record as a cache entry
+    caches.py           whether the program treats a record as a cache entry or a lease
 
 These functions state facts, and judge nothing.
 """
 
-from tenfold.chaos.programs.explore.evidence.caches import find_cache_fill
+from tenfold.chaos.programs.explore.evidence.caches import find_cache_fill, find_fills, has_worked_without_claim
 from tenfold.chaos.programs.explore.evidence.clean_traces import CleanTraces, excess_writes
 from tenfold.chaos.programs.explore.evidence.compensation import Compensation, find_compensation
 from tenfold.chaos.programs.explore.evidence.faults import (
@@ -37,10 +37,12 @@ __all__ = [
     "excess_writes",
     "find_cache_fill",
     "find_compensation",
+    "find_fills",
     "find_interleaving",
     "find_overwrites",
     "has_died",
     "has_failed_for_caller",
+    "has_worked_without_claim",
     "is_applied_twice",
     "lasting_writes",
     "was_followed_up",

@@ -46,8 +46,10 @@ def at_least_once(difference: Difference, _compared: ComparedRun) -> str | None:
 
 @excuse_rule(
     "expires",
-    evidence="""A missing or extra record has an expiry, and is a lease, is filled again after a miss, is in a cache, or
-    was written as in a clean run. A wrong value in it, or a lost expiry, is a finding.""",
+    evidence="""A missing or extra record has an expiry, and one of four things holds. (1) It is in Memcached or the
+    cache. (2) It is a lease, and no work was done without it. (3) It was written as in a clean run. (4) It is filled
+    after a miss, and the program writes nothing else, or reads other data for it and then copies that or writes no
+    more. A wrong value in it, a lost expiry, and a lost marker that is created if it is absent are findings.""",
 )
 def expires(difference: Difference, compared: ComparedRun) -> str | None:
     """An expiry can explain why a record is present or absent, but not a wrong value in it.
@@ -64,12 +66,14 @@ def expires(difference: Difference, compared: ComparedRun) -> str | None:
         return vocabulary.touches(request, record, baseline.mask_name)
 
     traces = [compared.trace, *compared.clean.traces]
+    # A claim that is never released also marks its work as done, so work without it may be done again.
+    if not evidence.has_worked_without_claim(concerns_record, compared.trace, compared.clean):
+        for trace in traces:
+            for request in trace.requests:
+                if request.holdings and concerns_record(request):
+                    return f"it expires, and {describe_request(request)} takes it as a lease"
     for trace in traces:
-        for request in trace.requests:
-            if request.holdings and concerns_record(request):
-                return f"it expires, and {describe_request(request)} takes it as a lease"
-    for trace in traces:
-        if fill := evidence.find_cache_fill(trace.requests, concerns_record):
+        if fill := evidence.find_cache_fill(record, concerns_record, trace, compared.clean, compared.run.data or ()):
             return f"it expires, and the program fills it again after a miss, with {describe_request(fill)}"
 
     # If the writes are the usual ones, only the time can differ: the record has run out in the slower run.

@@ -154,5 +154,5 @@ def is_cache_entry(record: Record, trace: Trace) -> bool:
     """Return whether a record expires, and is in a cache or was filled after a miss. A TTL alone may be retention."""
     if record.contract is not Contract.EPHEMERAL:
         return False
-    fill = evidence.find_cache_fill(trace.requests, lambda request: vocabulary.touches(request, record, mask_ids))
-    return vocabulary.is_volatile(record) or fill is not None
+    fills = evidence.find_fills(trace.requests, lambda request: vocabulary.touches(request, record, mask_ids))
+    return vocabulary.is_volatile(record) or any(fills)

@@ -8,6 +8,7 @@ import pytest
 
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.gating.turns import Turns
+from tenfold.client.dump import Record
 from tests.chaos.programs.explore import programs
 from tests.chaos.programs.explore.world import Program, explore, rules
 
@@ -191,6 +192,62 @@ def test_a_missing_lease_is_excused():
 def test_a_ttl_does_not_excuse_the_loss_of_what_was_paid_for(reads):
     finding = assert_reported(optional_write(reads=reads, charges=True), "error,all-retries")
     assert "lacks entry:7" in finding.summary and "TTL" in finding.doubt
+
+
+def created_if_absent(*steps):
+    """Return a program of these steps. It ignores an error at the write of its entry."""
+
+    async def command(client):
+        value = "paid"
+        for step in steps:
+            match step:
+                case "look up":
+                    assert await client.get("entry:7") is None
+                case "read":
+                    await client.select("prices")
+                case "copy":
+                    value = (await client.select("prices"))[0]["cents"]
+                case "fill" | "flag" | "claim":
+                    options = {"nx": True, "ex": "lease"} if step == "claim" else {"ex": True}
+                    with suppress(ConnectionError):
+                        await client.set("entry:7", value if step == "fill" else 1, **options)
+                case "charge":
+                    await client.insert("payments", 5, "a")
+
+    def setup(data):
+        data.rows.append(Record("postgres", "prices", "7", {"id": 7, "version": 1, "cents": 995}))
+
+    return Program(command, setup=setup)
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        ("look up", "fill"),
+        ("look up", "copy", "fill", "charge"),
+        ("charge", "look up", "read", "fill"),
+        ("claim", "read"),
+    ],
+    ids=", ".join,
+)
+def test_a_lost_entry_is_excused_if_it_has_a_source_or_nothing_belongs_with_it(steps):
+    assert_excused("expires", created_if_absent(*steps), "error,all-retries")
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        ("look up", "fill", "charge"),
+        ("charge", "look up", "fill"),
+        ("look up", "read", "fill", "charge"),
+        ("look up", "read", "flag", "charge"),
+        ("copy", "look up", "fill", "charge"),
+        ("claim", "charge"),
+    ],
+    ids=", ".join,
+)
+def test_a_lost_marker_is_no_cache_entry_although_it_is_created_if_absent(steps):
+    assert "lacks entry:7" in assert_reported(created_if_absent(*steps), "error,all-retries").summary
 
 
 def test_a_ttl_does_not_excuse_a_second_charge():
