@@ -8,6 +8,7 @@ An *excuse* says that one of these is no bug, and the differences without an exc
 
 1. Did a fault take effect? If not, the run says nothing about its plan.
 2. Which differences are damage? A check knows more than a comparison, so a run that passes its check has none.
+   If the command gave up, its work is unfinished, and only a surplus counts (see `surplus.py`).
 3. Is there a violation or damage? That is a finding, unless the work is only delayed, or a library has lost it.
 4. Otherwise the run has passed, or the command has given up honestly.
 
@@ -30,6 +31,7 @@ from tenfold.chaos.programs.explore.excuses.definition import Excuse, ExcuseRule
 from tenfold.chaos.programs.explore.knowledge import Knowledge
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.explore.sentences import describe_failure
+from tenfold.chaos.programs.explore.surplus import find_surplus, has_overcome_faults
 
 __all__ = ["Assessment", "Criteria", "Knowledge", "assess"]
 
@@ -124,10 +126,16 @@ def _assess_data(run: Run, knowledge: Knowledge, criteria: Criteria) -> Assessme
 
 
 def _find_differences(run: Run, knowledge: Knowledge, criteria: Criteria) -> list[Difference]:
-    is_vouched_for_by_check = criteria.has_check and run.violation is None
-    if run.data is None or knowledge.baseline is None or is_vouched_for_by_check:
+    if run.data is None or knowledge.baseline is None:
         return []
-    return knowledge.baseline.compare(run.data)
+    if run.gave_up:
+        # The check was skipped. It may well tolerate a repeated write, such as that of a counter of requests, so that
+        # write is held against the program only if nothing else explains why the command has failed.
+        if criteria.has_check and not has_overcome_faults(run.trace, knowledge.clean):
+            return []
+        return find_surplus(run.trace, run.data, knowledge.clean, knowledge.baseline)
+    is_vouched_for_by_check = criteria.has_check and run.violation is None
+    return [] if is_vouched_for_by_check else knowledge.baseline.compare(run.data)
 
 
 def _without(differences: Sequence[Difference], excused: Sequence[ExcusedDifference]) -> list[Difference]:

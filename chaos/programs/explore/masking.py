@@ -106,9 +106,11 @@ class Masks:
         groups = defaultdict(list)
         for record in dump:
             if not self.is_ignored(record):
-                group = Group(record.service, self.mask_name(record.resource), self.mask_name(record.key))
-                groups[group].append(self._flatten(record))
+                groups[self.group_of(record)].append(self._flatten(record))
         return dict(groups)
+
+    def group_of(self, record: Record) -> Group:
+        return Group(record.service, self.mask_name(record.resource), self.mask_name(record.key))
 
     def _flatten(self, record: Record) -> Row:
         name = Group(record.service, record.resource, record.key)

@@ -224,8 +224,8 @@ class ProgramRunner:
         return self._front is not None and self._front.has_stopped_client
 
     async def _check(self, run: Run, program: Program, *, is_complete: bool) -> None:
-        """Run the invariant. If the program has done all its work, also read the data and run the check."""
-        if is_complete:
+        """Read the data and run the invariant. If the program has done all its work, also run the check."""
+        if is_complete or run.gave_up:
             await self._dump(run)
         await program.run_step("invariant", self._experiment.invariant)
         if is_complete and not program.failures:
@@ -331,11 +331,11 @@ class ProgramRunner:
             note(f"waiting up to {self._quiet_timeout_s:g} s for the program to become idle: {_describe_work(driver)}")
 
     async def _dump(self, run: Run) -> None:
-        """Read the final data before a check can change it. With a check, the run can do without."""
+        """Read the final data before a check can change it. With a check or after an error, a run can do without."""
         try:
             run.data = await self._read_data()
         except TenfoldError:
-            if not self._experiment.check:
+            if not self._experiment.check and not run.gave_up:
                 raise
 
 

@@ -36,7 +36,7 @@ class Run:
     """The command, if it exited with an error."""
 
     data: Dump | None = None
-    """The final data, unless the program did not get to its end."""
+    """The data at the end, also if the command gave up. It is None after a hang, or if it could not be read."""
     initial_data: Dump | None = None
     """The data after the setup. A runner needs to provide it only once."""
     commands: Sequence[ProcessRun] = ()

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tenfold.chaos.programs.explore.comparison.counts import compare_counts
-from tenfold.chaos.programs.explore.comparison.difference import Difference, Dump
+from tenfold.chaos.programs.explore.comparison.difference import Difference, Dump, place_of
 from tenfold.chaos.programs.explore.comparison.expectation import Expectation, Variation, variation_in_count
 from tenfold.chaos.programs.explore.comparison.fields import compare_contents
 from tenfold.chaos.programs.explore.masking import Group, Groups, Masks, Row
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
+from tenfold.client.dump import Record
 
 
 class Baseline:
@@ -51,6 +52,14 @@ class Baseline:
     def mask_name(self, name: str) -> str:
         """Return the same text for all names that differ only in numbers, ids and random words."""
         return mask_ids(self._masks.mask_name(name))
+
+    def ignores(self, record: Record) -> bool:
+        """Return whether `--ignore` leaves out the whole record."""
+        return self._masks.is_ignored(record)
+
+    def place_of(self, record: Record) -> str:
+        """Return the `place` that a difference in this record has."""
+        return place_of(self._masks.group_of(record))
 
     def compare(self, dump: Dump) -> list[Difference]:
         """Return how a run's data differs from that of the clean runs."""

@@ -17,9 +17,17 @@ from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 
 
-@excuse_rule("gave-up", evidence="The command reported its failure, and no invariant failed.", lenient=True)
+@excuse_rule(
+    "gave-up",
+    evidence="""The command reported its failure, no invariant failed, and no write that was applied twice left a
+    surplus in the data or in an answer.""",
+    lenient=True,
+)
 def gave_up(run: Run) -> str | None:
-    """No program can succeed under every fault. One that exits with an error has told its caller the truth."""
+    """No program can succeed under every fault. One that exits with an error has told its caller the truth.
+
+    The judge asks this only if there is neither a violation nor damage.
+    """
     return "it reported its failure after a fault" if run.gave_up else None
 
 

@@ -349,7 +349,7 @@ class World:
 
     def _verify(self):
         program, run = self.program, self.run
-        run.data = None if run.gave_up else self.data.records()
+        run.data = self.data.records()
         if program.invariant and not program.invariant(self.data):
             run.violation = failure("invariant")
         elif program.check and not run.gave_up and not program.check(self.data):

@@ -1,0 +1,146 @@
+"""A write that was applied twice is a finding however the command ends, and an honest error is none."""
+
+from contextlib import suppress
+
+import pytest
+
+from tests.chaos.programs.explore.world import Program, explore, rules
+
+FAULTS = "lose-reply,error,all-retries"
+
+
+def exit_unless(condition):
+    """End the command with an error, as a test runner does after a failed assertion."""
+    if not condition:
+        raise ConnectionError
+
+
+def harm_of(program, faults=FAULTS, **options):
+    exploration = explore(program, faults, **options)
+    assert exploration.verdict == "differs", exploration.reason
+    assert "the command exited with code 1" in exploration.findings[0].summary
+    return exploration.findings[0].damage[0].text
+
+
+def assert_gives_up_honestly(program, faults=FAULTS):
+    exploration = explore(program, faults)
+    assert (exploration.findings, "gave-up" in rules(exploration)) == ([], True)
+
+
+def deposits(*amounts, cleans_up=False, is_idempotent=False):
+    async def command(client):
+        total = 0
+        try:
+            for amount in amounts:
+                total += amount
+                await (client.set("balance", total) if is_idempotent else client.incr("balance", amount))
+                exit_unless(await client.get("balance") == total)
+        finally:
+            if cleans_up:
+                await client.delete("balance")
+
+    return command
+
+
+def test_a_doubled_write_is_found_in_the_data_of_a_failed_command():
+    assert harm_of(deposits(100)) == "redis:db0/balance is 200 instead of 100"
+
+
+@pytest.mark.parametrize("program", [deposits(100, 500), deposits(100, cleans_up=True)], ids=["stops", "cleans up"])
+def test_it_is_found_in_an_answer_if_the_final_data_does_not_show_it(program):
+    assert harm_of(program) == "GET balance returns 200 instead of 100"
+
+
+def test_it_is_found_in_the_answer_to_the_write_itself():
+    async def command(client):
+        exit_unless(await client.incr("balance", 100) == 100)
+        await client.incr("balance", 500)
+
+    assert harm_of(command) == "INCRBY balance returns 200 instead of 100"
+
+
+def test_a_check_that_was_skipped_does_not_hide_it():
+    assert harm_of(Program(deposits(100), check=lambda data: data.keys["balance"] == 100))
+
+
+def test_a_retry_under_a_new_id_is_a_repeated_write():
+    async def command(client):
+        client.attempts = 1
+        for _ in range(2):
+            with suppress(ConnectionError):
+                await client.insert("payments", {"cents": 30}, client.new_id())
+                break
+        exit_unless(len(await client.select("payments")) == 1)
+        await client.set("done", 1)
+
+    assert "another copy under a new key" in harm_of(command, "lose-reply")
+
+
+def test_so_is_an_earlier_step_that_the_program_repeats_with_the_failed_one():
+    async def command(client):
+        client.attempts = 1
+        for _ in range(2):
+            with suppress(ConnectionError):
+                await client.incr("charged", 30)
+                await client.set("order", "paid")
+                break
+        exit_unless(await client.get("charged") == 30)
+
+    assert harm_of(command, "error") == "redis:db0/charged is 60 instead of 30"
+
+
+def test_an_idempotent_write_leaves_no_surplus():
+    assert_gives_up_honestly(deposits(100, 500, is_idempotent=True))
+
+
+def test_a_command_that_does_not_retry_leaves_none():
+    assert_gives_up_honestly(Program(deposits(100, 500), attempts=1))
+
+
+def test_a_stage_of_the_work_is_none_although_its_write_was_repeated():
+    async def command(client):
+        await client.set("progress", 10)
+        await client.set("draft", "text")
+        exit_unless(not client.world.driver.trace.hits)  # It stops after any error, even one that a retry has overcome.
+        await client.set("progress", 3)
+        await client.delete("draft")
+
+    assert_gives_up_honestly(command)
+
+
+def test_nor_are_the_attempts_that_a_command_counts_before_it_gives_up():
+    async def command(client):
+        client.attempts = 1
+        for _ in range(3):
+            await client.incr("attempts")
+            with suppress(ConnectionError):
+                return await client.set("order", "paid")
+        raise ConnectionError
+
+    program = Program(command, check=lambda data: "order" in data.keys)
+    assert_gives_up_honestly(program)
+    program.check = None
+    findings = explore(program, FAULTS).findings
+    assert not any(finding.evidence.run.gave_up for finding in findings)
+
+
+def test_nor_is_the_next_round_of_a_loop_that_reports_its_errors_at_the_end():
+    async def command(client):
+        client.attempts, has_failed = 1, False
+        for _ in range(3):
+            try:
+                await client.incr("sent")
+                await client.get("sent")
+            except ConnectionError:
+                has_failed = True
+        exit_unless(not has_failed)
+
+    assert_gives_up_honestly(command)
+
+
+def test_a_copy_that_a_queue_may_make_by_itself_stays_excused():
+    async def command(client):
+        await client.send("jobs", 1)
+        exit_unless(not client.world.driver.trace.hits)
+
+    assert_gives_up_honestly(command)
