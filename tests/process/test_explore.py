@@ -273,3 +273,25 @@ def test_the_setup_runs_once_and_a_search_is_resumed_until_its_program_changes(w
     (tmp_path / "command.py").write_text((tmp_path / "command.py").read_text() + "\n")
     changed = assert_ok(tmp_path, *options)
     assert (changed["coverage"]["reused"], "command.py has changed" in changed["notes"][0]) == (0, True)
+
+
+@pytest.mark.long
+def test_a_test_runner_whose_assertion_catches_a_doubled_write_has_not_given_up(write, tmp_path):
+    command = """
+        import unittest
+
+        def test_deposit():
+            try:
+                store.incrby("balance", 100)
+            except redis.ConnectionError:
+                store.incrby("balance", 100)
+            assert store.get("balance") == "100", "wrong balance"
+            store.incrby("balance", 500)
+
+        suite = unittest.TestSuite([unittest.FunctionTestCase(test_deposit)])
+        sys.exit(not unittest.TextTestRunner().run(suite).wasSuccessful())
+    """
+    write(command=command)
+    finding = only_finding(tmp_path, "--faults", "lose-reply", "--fail-fast")
+    assert finding["cause"] == "non-idempotent-retry"
+    assert "returns 200 instead of 100" in finding["summary"] and "wrong balance" in finding["summary"]

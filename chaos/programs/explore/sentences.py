@@ -11,6 +11,7 @@ Most functions return a *clause*, which has no capital letter and no full stop, 
 from __future__ import annotations
 
 from tenfold.chaos.base.report.markup import shorten
+from tenfold.chaos.programs.explore.failure_output import find_error_line
 from tenfold.chaos.programs.gating.plan import CRASHES, GateFault, Plan, PlannedFault, Shape
 from tenfold.chaos.programs.gating.trace import Request, Status, Trace
 from tenfold.chaos.programs.runtime.process_run import Failure
@@ -27,9 +28,9 @@ def as_sentence(clause: str) -> str:
 
 
 def describe_failure(failure: Failure) -> str:
-    """Return why a command failed, with the last line of its output that is not indented."""
-    lines = [line for line in failure.run.output.splitlines() if line.strip() and not line[0].isspace()]
-    return f'{failure.reason} ("{shorten(lines[-1], MESSAGE_CHARACTERS_MAX)}")' if lines else failure.reason
+    """Return why a command failed, with the line of its output that says most about it."""
+    line = find_error_line(failure.run.output)
+    return f'{failure.reason} ("{shorten(line, MESSAGE_CHARACTERS_MAX)}")' if line else failure.reason
 
 
 def describe_shape(shape: Shape) -> str:
