@@ -30,7 +30,7 @@ FAILED_TESTS = tuple(
         r"^ *--- FAIL: (?P<test>\S+) .*\n +(?P<message>\S+\.go:\d+: .*)",
         r"^ +(?P<message>\S+\.go:\d+: .*)\n *--- FAIL: (?P<test>\S+)",
         # Maven's Surefire, for JUnit
-        r"^\[ERROR\] (?:Failures|Errors): *\n\[ERROR\] +(?P<test>\S+) (?P<message>.+)",
+        r"^\[ERROR\] (?:Failures|Errors): *\n\[ERROR\] +(?P<test>\S+)\s(?P<message>.+)",
         # pytest
         r"^FAILED (?P<test>\S+::.+?) - (?P<message>.+)",
         # unittest

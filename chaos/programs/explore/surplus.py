@@ -88,21 +88,30 @@ def _is_overcome(fault: PlannedFault, trace: Trace, clean: CleanTraces) -> bool:
 def _repeated_writes(trace: Trace, clean: CleanTraces) -> list[Request]:
     """Return the last of each kind of application write that took effect more often than in any clean run.
 
-    Counting by shape misses a repetition in a run that then stops early. Counting by content misses one with a random
-    argument that does not look like an id. So both are counted.
+    Counting by shape misses a repetition in a run that then stops early, so writes are also counted by their content.
     """
     if any(len(usual.events) >= EVENTS_MAX for usual in clean.traces):
         return []  # Such a trace has gaps, so the usual counts are unknown.
     counts = _count_writes(trace)
-    usual_counts = [_count_writes(usual) for usual in clean.traces]
+    usual_counts = Counter[Content]()
+    for usual in clean.traces:
+        usual_counts |= _count_writes(usual)  # The union has the highest count of each.
     repeated = {_content_of(write): write for write in evidence.excess_writes(trace, clean)}
     for write in evidence.lasting_writes(trace.requests):
         content = _content_of(write)
-        if 0 < max(usual[content] for usual in usual_counts) < counts[content]:
+        if counts[content] > _usual_count(content, usual_counts):
             repeated[content] = write
     return [
         write for write in repeated.values() if clean.is_application_write(write) and not clean.takes_new_path(write)
     ]
+
+
+def _usual_count(content: Content, usual_counts: Counter[Content]) -> int:
+    """Return how often a clean run has a write. One with a random number is in none, so those of its shape stand in."""
+    if content in usual_counts:
+        return usual_counts[content]
+    shape, _ = content
+    return max((count for (other_shape, _), count in usual_counts.items() if other_shape == shape), default=1)
 
 
 def _count_writes(trace: Trace) -> Counter[Content]:
@@ -133,14 +142,16 @@ def _has_usual_writes(record: Record, trace: Trace, clean: CleanTraces) -> bool:
     for write in evidence.lasting_writes(trace.requests):
         if vocabulary.touches(write, record) and clean.takes_new_path(write):
             return False
-    if any(vocabulary.touches(write, record) for write in evidence.missing_writes(trace, clean)):
+    usual_writes = [
+        write for write in evidence.lasting_writes(clean.latest.requests) if vocabulary.touches(write, record)
+    ]
+    if any(trace.count_of(write.point.shape) < write.point.occurrence for write in usual_writes):
         return False
     # A repetition can make up the number of a shape, although a later write of that shape is missing.
     counts = _count_writes(trace)
     usual_counts = [_count_writes(usual) for usual in clean.traces]
-    for write in evidence.lasting_writes(clean.latest.requests):
-        content = _content_of(write)
-        if vocabulary.touches(write, record) and counts[content] < min(usual[content] for usual in usual_counts):
+    for content in map(_content_of, usual_writes):
+        if counts[content] < min(usual[content] for usual in usual_counts):
             return False
     return True
 
@@ -172,12 +183,17 @@ def _find_changed_answer(
 
 def _usual_answer(request: Request, clean_traces: Sequence[Trace]) -> str | None:
     """Return the answer that the same call gets in every clean run, or None if there is no such answer."""
-    answers = set()
+    counterparts = []
     for trace in clean_traces:
         counterpart = trace.request_at(request.point)
-        if counterpart is None or _content_of(counterpart) != _content_of(request):
+        if counterpart is None:
             return None
-        answers.add(_without_random(counterpart.result))
+        counterparts.append(counterpart)
+    # If the clean runs all ask the same, and this run asks something else, its calls have shifted.
+    questions = set(map(_content_of, counterparts))
+    if len(questions) == 1 and _content_of(request) not in questions:
+        return None
+    answers = {_without_random(counterpart.result) for counterpart in counterparts}
     return answers.pop() if len(answers) == 1 else None
 
 

@@ -23,7 +23,7 @@ not ok 2 - deposit once
 # fail 1
 # duration_ms 740.203919
 """,
-        'deposit once: Expected values to be strictly equal: 200 !== 100',
+        "deposit once: Expected values to be strictly equal: 200 !== 100",
     ),
     "its reporter spec": (
         """\
@@ -36,7 +36,7 @@ not ok 2 - deposit once
       at TestContext.<anonymous> (n.test.js:2:59)
 \N{INFORMATION SOURCE} duration_ms 1695.53922
 """,
-        'deposit once: AssertionError [ERR_ASSERTION]: Expected values to be strictly equal: 200 !== 100',
+        "deposit once: AssertionError [ERR_ASSERTION]: Expected values to be strictly equal: 200 !== 100",
     ),
     "Jest": (
         """\
@@ -53,7 +53,7 @@ FAIL ./j.spec.js
     > 1 | test('deposit once',()=>{expect(200).toBe(100)})
 Time:        2.685 s
 """,
-        'deposit once: expect(received).toBe(expected) // Object.is equality Expected: 100 Received: 200',
+        "deposit once: expect(received).toBe(expected) // Object.is equality Expected: 100 Received: 200",
     ),
     "Mocha": (
         """\
@@ -70,7 +70,7 @@ Time:        2.685 s
       + expected - actual
 
 """,
-        'deposit once: AssertionError [ERR_ASSERTION]: Expected values to be strictly equal: 200 !== 100',
+        "deposit once: AssertionError [ERR_ASSERTION]: Expected values to be strictly equal: 200 !== 100",
     ),
     "Vitest": (
         """\
@@ -81,7 +81,7 @@ AssertionError: expected 200 to be 100 // Object.is equality
 + Received
       Tests  1 failed (1)
 """,
-        'deposit once: AssertionError: expected 200 to be 100 // Object.is equality',
+        "deposit once: AssertionError: expected 200 to be 100 // Object.is equality",
     ),
     "go test": (
         """\
@@ -89,7 +89,7 @@ AssertionError: expected 200 to be 100 // Object.is equality
     w_test.go:3: balance is 200, want 100
 FAIL
 """,
-        'TestDeposit: w_test.go:3: balance is 200, want 100',
+        "TestDeposit: w_test.go:3: balance is 200, want 100",
     ),
     "go test -v": (
         """\
@@ -98,7 +98,7 @@ FAIL
 --- FAIL: TestDeposit (0.00s)
 FAIL
 """,
-        'TestDeposit: w_test.go:3: balance is 200, want 100',
+        "TestDeposit: w_test.go:3: balance is 200, want 100",
     ),
     "Maven": (
         """\
@@ -106,7 +106,7 @@ FAIL
 [ERROR]   WalletTest.depositOnce:1 expected: <100> but was: <200>
 [ERROR] Tests run: 1, Failures: 1, Errors: 0, Skipped: 0
 """,
-        'WalletTest.depositOnce:1: expected: <100> but was: <200>',
+        "WalletTest.depositOnce:1: expected: <100> but was: <200>",
     ),
     "pytest": (
         """\
@@ -114,7 +114,7 @@ FAIL
 FAILED test_p.py::test_deposit - assert 200 == 100
 ============================== 1 failed in 0.11s ===============================
 """,
-        'test_p.py::test_deposit: assert 200 == 100',
+        "test_p.py::test_deposit: assert 200 == 100",
     ),
     "unittest": (
         """\
@@ -130,7 +130,7 @@ Ran 1 test in 0.001s
 
 FAILED (failures=1)
 """,
-        'test_deposit: AssertionError: 200 != 100',
+        "test_deposit: AssertionError: 200 != 100",
     ),
     "a traceback": (
         """\
@@ -139,7 +139,7 @@ Traceback (most recent call last):
 AssertionError: 200
   a note
 """,
-        'AssertionError: 200',
+        "AssertionError: 200",
     ),
 }
 

@@ -51,6 +51,18 @@ def test_it_is_found_in_an_answer_if_the_final_data_does_not_show_it(program):
     assert harm_of(program) == "GET balance returns 200 instead of 100"
 
 
+def test_it_is_found_under_a_key_that_is_new_in_each_run():
+    async def command(client):
+        key = f"balance:{client.world.random.randrange(10**6)}"
+        for amount, total in ((100, 100), (500, 600)):
+            await client.incr(key, amount)
+            if await client.get(key) != total:
+                await client.delete(key)
+                raise ConnectionError
+
+    assert harm_of(command).endswith("returns 200 instead of 100")
+
+
 def test_it_is_found_in_the_answer_to_the_write_itself():
     async def command(client):
         exit_unless(await client.incr("balance", 100) == 100)
