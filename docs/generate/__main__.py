@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from docs.generate import chaos_test, cli, errors, excuses, faults, index, limits, operations
+from docs.generate import causes, chaos_test, cli, errors, excuses, faults, index, limits, operations
 
 DOCS = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
@@ -14,6 +14,7 @@ NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 def pages() -> dict[str, str]:
     """Return the text of each page by its path below docs."""
     modules = {
+        "causes.md": causes,
         "chaos-test.md": chaos_test,
         "cli.md": cli,
         "errors.md": errors,

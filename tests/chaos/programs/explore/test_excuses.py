@@ -3,9 +3,12 @@
 import asyncio
 import itertools
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
+from docs.generate.excuses import rules_of
+from tenfold.chaos.programs.explore.excuses import allowed, failures, intended, repeats
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.gating.turns import Turns
 from tenfold.client.dump import Record
@@ -392,13 +395,13 @@ def test_a_check_that_came_before_a_slow_retry_is_excused_but_not_one_after_lost
     assert (exploration.verdict, "checked-too-early" in rules(exploration)) == (verdict, comes_back)
 
 
-@pytest.mark.parametrize(("failures", "verdict"), [(1000, "ok"), (1, "violation")])
-def test_a_failure_is_blamed_on_a_shortcut_only_if_it_always_comes_with_it_and_never_without(failures, verdict):
+@pytest.mark.parametrize(("failure_count", "verdict"), [(1000, "ok"), (1, "violation")])
+def test_a_failure_is_blamed_on_a_shortcut_only_if_it_always_comes_with_it_and_never_without(failure_count, verdict):
     count = itertools.count()
 
     async def command(client):
         await client.set("a", 1)
-        if client.world.run.plan and Shortcut.SNAPSHOT in client.world.pacing.shortcuts and next(count) < failures:
+        if client.world.run.plan and Shortcut.SNAPSHOT in client.world.pacing.shortcuts and next(count) < failure_count:
             await client.set("a", 2)
 
     exploration = explore(Program(command, check=lambda data: data.keys["a"] == 1), "lose-reply")
@@ -549,3 +552,10 @@ def test_a_gap_in_the_ids_from_a_counter_may_be_intended():
 @pytest.mark.parametrize("mistake", [{"key": "user:{1}"}, {"content": lambda number: 100 * number}, {"step": 50}])
 def test_a_counter_that_names_no_key_or_changes_other_data_or_adds_an_amount_hands_out_no_ids(mistake):
     assert assert_reported(numbered(**mistake), "lose-reply").cause.key == "non-idempotent-retry"
+
+
+def test_every_rule_has_its_own_name_and_a_test_in_this_file():
+    names = [rule.name for module in (allowed, intended, failures, repeats) for rule in rules_of(module)]
+    assert len(set(names)) == len(names)
+    source = Path(__file__).read_text()
+    assert [name for name in names if f'"{name}"' not in source] == []
