@@ -116,7 +116,9 @@ def _advise_on_serving(experiment: Experiment, exploration: Exploration) -> str:
         return f"no request came through {variables}, so none was raced; quote the variable, or your shell expands it"
     senders = {process for trace in traces for process in trace.actors.values()}
     # A command that has no requests of its own must reach the process in another way.
-    if experiment.command is None or len(senders) != 1 or "command" in senders or exploration.has_overtaken:
+    if experiment.command is None or len(senders) != 1 or "command" in senders:
+        return ""
+    if exploration.has_overtaken or exploration.unknown_reason:
         return ""
     return (
         f"nothing ran concurrently, so no race was tested. If {min(senders)} is an HTTP server, start it with --serve, "

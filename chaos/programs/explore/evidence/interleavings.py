@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
+from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.evidence.writes import lasting_writes
 from tenfold.chaos.programs.gating.trace import Request, Status, Trace
 
@@ -66,11 +67,18 @@ def find_overwrites(trace: Trace) -> list[Interleaving]:
     """
     open_reads: dict[str, list[Request]] = defaultdict(list)  # by actor
     rivals: dict[Request, Request] = {}  # for an open read, the write that an equal read has already led to
+    uncommitted: dict[Request, Request] = {}  # by its basis, each write that other connections cannot see yet
     lasting = set(lasting_writes(trace.requests))
     overwrites = []
     for request in trace.requests:
         own_reads = open_reads[request.actor]
+        if vocabulary.is_commit(request):  # It conflicts with every read, but only ends the writes before it.
+            uncommitted = {read: write for read, write in uncommitted.items() if write.connection != request.connection}
+            continue
         if not request.message.is_write:
+            for read, write in uncommitted.items():
+                if _has_same_answer(read, request) and write.connection != request.connection:
+                    rivals[request] = write
             is_concurrent = request.actor in trace.concurrent_actors
             open_reads[request.actor] = _open_reads_after(request, own_reads, is_concurrent=is_concurrent)
             continue
@@ -82,9 +90,11 @@ def find_overwrites(trace: Trace) -> list[Interleaving]:
             continue
         if basis in rivals and rivals[basis].conflicts_with(request):
             overwrites.append(Interleaving(basis, rivals[basis], request))
+        if request.message.in_transaction:
+            uncommitted[basis] = request
         for reads in open_reads.values():
             for read in reads:
-                if _is_same_request(read, basis) and read.result == basis.result:
+                if _has_same_answer(read, basis):
                     rivals[read] = request
     return overwrites
 
@@ -97,6 +107,10 @@ def _open_reads_after(read: Request, open_reads: list[Request], *, is_concurrent
     if read.status is not Status.OK:
         return open_reads
     return [*open_reads[-OPEN_READS_MAX:], read]
+
+
+def _has_same_answer(first: Request, second: Request) -> bool:
+    return _is_same_request(first, second) and first.result == second.result
 
 
 def _is_same_request(first: Request, second: Request) -> bool:
