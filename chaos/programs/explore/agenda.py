@@ -49,6 +49,8 @@ class Shard(NamedTuple):
 
     def includes(self, fault: PlannedFault) -> bool:
         """Return whether the plans that begin with this fault belong to the shard."""
+        if fault.pairing is not None:  # The plans of a pair share its serial runs, and one leads to others.
+            return int(digest(fault.pairing.routes), 16) % self.total == self.number - 1
         # Faults that may turn out to be equivalent stay together. The class is left out, because it can vary.
         family = fault.action.hides_success if fault.action.kind in FAILURES else str(fault.action)
         return int(digest((fault.point.shape, family)), 16) % self.total == self.number - 1

@@ -98,8 +98,8 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         exploration.add_note("shard", f"these are only the plans of shard {options.shard}")
     if experiment.command and "command" not in crashable and exploration.verdict == "ok":
         exploration.add_note("crashes", "the command was never killed, which needs --rerun or --invariant")
-    if advice := _advise_on_serving(experiment, exploration):
-        exploration.add_note("serving", advice)
+    if serving_advice := _advise_on_serving(experiment, exploration):
+        exploration.add_note("serving", serving_advice)
     if exploration.failed_clean_run and (advice := advise_on_failure(exploration.failed_clean_run, experiment)):
         exploration.add_note("advice", advice)
     return write_report(experiment, exploration, directory)

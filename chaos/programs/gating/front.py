@@ -141,7 +141,7 @@ class Front:
                 await self._send(http)
                 await source.settle()
         pair.after = await source.read_data()
-        answers = [http for http in pair.requests.values() if http.is_live]
+        answers = [http for http in pair.requests.values() if http.is_live and http.status is not None]
         self.has_stopped_client = not (self._continues and answers)
         # Of two copies the client gets the winner's response, as if it had sent only that one.
         return None if self.has_stopped_client else min(answers, key=lambda http: http.status or 0)

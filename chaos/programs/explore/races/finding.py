@@ -80,8 +80,9 @@ class RaceFinding(Finding):
         outcome = self.trial.outcome
         if self.fault.action.kind != GateFault.RESEND:
             return explain_overlap(self.trial, self.verdict, outcome.run.trace.hits[self.fault])
-        planned = self.clean.latest.shapes[self.fault.point.shape].kept[0]
-        first_write = outcome.requests[Lane.A].requests_by_point().get(self.fault.point, planned)
+        # A replay may run changed code, which lacks the planned write or sends nothing at all.
+        requests = [*(request for http in outcome.requests.values() for request in http.requests), *self.clean.requests]
+        first_write = next((request for request in requests if request.message.is_write), requests[0])
         return explain_resend(self.trial, self.verdict, first_write)
 
     # -- identity ------------------------------------------------------------------------------------------------------

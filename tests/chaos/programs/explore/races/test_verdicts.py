@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from tenfold.chaos.programs.explore.agenda import Scope, Shard
 from tenfold.chaos.programs.explore.runs import Result
 from tests.chaos.programs.explore.races.web_world import SqlError, explore_web
 
@@ -183,6 +184,7 @@ def test_a_second_message_or_call_is_found(service):
     assert "gains 2 records instead of 1" in only(explore_web([redeem], ["POST /redeem/C1"], COUPON).findings).headline
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_idempotent", [True, False])
 def test_the_work_of_a_slow_background_job_is_awaited(is_idempotent):
     async def redeem(db, code):
@@ -491,6 +493,23 @@ def test_parallel_callers_do_not_race_in_the_clean_runs():
     exploration = explore_web([redeem], client, COUPON)
     assert all(len(run.data) == 2 for run in exploration.clean)
     assert "gains 2 records instead of 1" in only(exploration.findings).headline
+
+
+@pytest.mark.long
+def test_shards_together_have_every_overlap():
+    async def ping(db, code):
+        await db.change("checks", code, status="up")
+        return 200
+
+    async def rename(db, code):
+        await db.change("checks", code, **await db.read("checks", code) | {"name": "new"})
+        return 200
+
+    def count_findings(shard):
+        settings = {"scope": Scope(shard=shard)}
+        return len(explore_web([ping, rename], ["GET /ping/c1", "POST /rename/c1"], CHECK, settings=settings).findings)
+
+    assert sum(count_findings(Shard(number, 7)) for number in range(1, 8)) == 1
 
 
 def test_an_accepted_race_does_not_count():
