@@ -26,15 +26,14 @@ def judge_loops(run: Run, exploration: Exploration) -> None:
     """Set the violation of a run in which a process is stuck, or add a note about it."""
     if run.awaited_keys:
         return
-    for loop in run.trace.loops:
-        process = _running_process(run, loop)
-        if process is None:
-            continue
-        is_stuck = loop.is_ongoing and loop.is_endless and _is_fruitless(loop)
-        if is_stuck and run.trace.hits and run.violation is None:
+    loops = [(loop, process) for loop in run.trace.loops if (process := _running_process(run, loop))]
+    needs_violation = bool(run.trace.hits) and run.violation is None
+    for loop, process in loops:
+        if needs_violation and _is_stuck(loop):
             reason = f"{loop.request.actor} is stuck in a loop: for {ENDLESS_S:g} s it {_describe_rounds(loop)}"
             run.violation = Failure(process, reason)
             return
+    for loop, _ in loops:
         if text := _note_about(loop, run):
             exploration.add_note(f"loop {loop.kind}", text)
 
@@ -44,6 +43,10 @@ def _running_process(run: Run, loop: Loop) -> ProcessRun | None:
     actor = loop.request.actor
     stopped = (command for command in run.commands if command.ending == "stopped")
     return next((command for command in stopped if command.name in (actor, f"{actor}.1")), None)
+
+
+def _is_stuck(loop: Loop) -> bool:
+    return loop.is_ongoing and loop.is_endless and _is_fruitless(loop)
 
 
 def _is_fruitless(loop: Loop) -> bool:

@@ -60,7 +60,9 @@ def notes_of(exploration):
 
 @pytest.mark.parametrize("sleep_s", [0.1, 2])
 def test_a_consumer_that_keeps_failing_at_one_job_is_a_violation(sleep_s):
-    (finding,) = exploration_of(peeking_worker(sleep_s)).findings
+    exploration = exploration_of(peeking_worker(sleep_s))
+    (finding,) = exploration.findings
+    assert not exploration.notes
     assert finding.evidence.run.violation.reason == (
         "worker is stuck in a loop: for 10 s it kept getting the error 23505 for INSERT done"
     )
