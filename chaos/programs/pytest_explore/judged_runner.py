@@ -33,7 +33,7 @@ from tenfold.chaos.programs.pytest_explore.excuses import (
     is_only_held,
     same_delay,
 )
-from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, describe_half_done
+from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, Leftovers, find_leftovers
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pause, Resources
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
@@ -45,14 +45,6 @@ FRESH_RETRIES_MAX = 3
 """A test that has failed this often on used fixtures gets fresh ones for every run."""
 OBSERVED_RUNS = 2
 """The data around a call is taken from two clean runs, which shows the values that vary."""
-
-
-@dataclass(frozen=True)
-class Leftovers:
-    """What a call that failed openly has left behind."""
-
-    half_done: str = ""
-    """Describes a part of its work that has lasted without the rest. It is empty if the call did all or nothing."""
 
 
 @dataclass
@@ -187,8 +179,7 @@ class JudgedRunner(CaseRunner):
         if not call.can_be_judged or is_only_held(failed.recording):
             return None
         if call.is_hidden:  # No dump shows the writes within a fixture's transaction.
-            hidden_work = call.describe_hidden_work()
-            return None if hidden_work is None else Leftovers(hidden_work)
+            return call.find_hidden_leftovers()
         if not call.has_partly_written:
             return Leftovers()
         if failed.run.data is None:
@@ -196,9 +187,7 @@ class JudgedRunner(CaseRunner):
         usual = await self._observe_step(call.step, pacing)
         if len(usual.before) < OBSERVED_RUNS:
             return None
-        done = self.damage_of(failed.run, usual.before)
-        undone = self.damage_of(failed.run, usual.after)
-        return Leftovers(describe_half_done(done, undone))
+        return find_leftovers(self.damage_of(failed.run, usual.before), self.damage_of(failed.run, usual.after))
 
     async def _observe_step(self, step: int, pacing: Pacing) -> _DataAroundStep:
         """Return the data around a step. The clean runs that this needs are made once for each step."""
