@@ -20,7 +20,8 @@ Stopping early leaves too little, and never too much. So three things together s
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import evidence, vocabulary
@@ -53,7 +54,7 @@ def find_surplus(trace: Trace, data: Dump, clean: CleanTraces, baseline: Baselin
         repeated = [write for write in repeated if write.point.shape in doubled]
     if not repeated:
         return []
-    surplus = [difference for difference in baseline.compare(data) if _is_left_by(repeated, difference, trace, clean)]
+    surplus = _find_in_data(repeated, baseline.compare(data), trace, clean)
     if surplus or not is_all_overcome:
         return surplus  # After an error, a program may skip a read, so its answers are no longer comparable.
     for write in repeated:
@@ -129,12 +130,29 @@ def _without_random(text: str) -> str:
 # -- a surplus in the final data ---------------------------------------------------------------------------------------
 
 
-def _is_left_by(repeated: Iterable[Request], difference: Difference, trace: Trace, clean: CleanTraces) -> bool:
-    record = difference.record
-    if not difference.is_surplus or not any(vocabulary.touches(write, record) for write in repeated):
-        return False
-    # A copy is never a stage of the work. An extra record may be one that was yet to be deleted, and so may a number.
-    return difference.change is Change.DOUBLED or _has_usual_writes(record, trace, clean)
+def _find_in_data(
+    repeated: Sequence[Request], differences: Sequence[Difference], trace: Trace, clean: CleanTraces
+) -> list[Difference]:
+    """Return the differences that are due to the repeated writes, and not to work that was left undone."""
+    missing_records = [entry.record for entry in differences if entry.is_whole_record and entry.is_shortfall]
+    surplus = []
+    for difference in differences:
+        record = difference.record
+        writes = [write for write in repeated if vocabulary.touches(write, record)]
+        if not writes:
+            continue
+        # An extra record beside a missing one may be the same record, created again under another id.
+        may_be_renumbered = any(vocabulary.touches(write, missing) for write in writes for missing in missing_records)
+        if difference.change is Change.DOUBLED:  # A copy is never a stage of the work.
+            surplus.append(difference)
+        elif may_be_renumbered or not _has_usual_writes(record, trace, clean):
+            continue  # An extra record may be one that was yet to be deleted, and a number may be on its way.
+        elif difference.is_number:
+            # With all its writes and one more, it has gone too far, even if the comparison does not know from where.
+            surplus.append(replace(difference, is_overshoot=True))
+        elif difference.is_surplus:
+            surplus.append(difference)
+    return surplus
 
 
 def _has_usual_writes(record: Record, trace: Trace, clean: CleanTraces) -> bool:

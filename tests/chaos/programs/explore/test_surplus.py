@@ -1,9 +1,11 @@
 """A write that was applied twice is a finding however the command ends, and an honest error is none."""
 
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
+from tenfold.client.dump import Record
 from tests.chaos.programs.explore.world import Program, explore, rules
 
 FAULTS = "lose-reply,error,all-retries"
@@ -69,6 +71,15 @@ def test_it_is_found_in_the_answer_to_the_write_itself():
         await client.incr("balance", 500)
 
     assert harm_of(command) == "INCRBY balance returns 200 instead of 100"
+
+
+def test_it_is_found_in_a_number_that_the_command_itself_has_set_up():
+    async def command(client):
+        await client.set("stock", 10)
+        await client.incr("stock", -1)
+        exit_unless(client.world.data.keys["stock"] == 9)
+
+    assert harm_of(command) == "redis:db0/stock is 8 instead of 9"
 
 
 def test_a_check_that_was_skipped_does_not_hide_it():
@@ -148,6 +159,24 @@ def test_nor_is_the_next_round_of_a_loop_that_reports_its_errors_at_the_end():
         exit_unless(not has_failed)
 
     assert_gives_up_honestly(command)
+
+
+def test_nor_is_a_record_that_was_deleted_and_created_again_under_the_next_id():
+    async def command(client):
+        client.attempts = 1
+        for number in (1, 2):
+            await client.call("postgres", "DELETE", ["drafts"], [], lambda data: data.rows.clear() or "ok")
+            await client.call("postgres", "INSERT", ["drafts"], [], partial(insert_draft, number))
+            with suppress(ConnectionError):
+                await client.set("saved", 1)
+                break
+        exit_unless(number == 1)
+
+    def insert_draft(number, data):
+        data.rows.append(Record("postgres", "drafts", str(number), "text"))
+        return "ok"
+
+    assert_gives_up_honestly(command, "error")
 
 
 def test_a_copy_that_a_queue_may_make_by_itself_stays_excused():
