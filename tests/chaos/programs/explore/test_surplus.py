@@ -131,20 +131,20 @@ def test_a_stage_of_the_work_is_none_although_its_write_was_repeated():
     assert_gives_up_honestly(command)
 
 
-def test_nor_are_the_attempts_that_a_command_counts_before_it_gives_up():
+def test_nor_are_the_attempts_that_a_command_logs_before_it_gives_up():
     async def command(client):
         client.attempts = 1
-        for _ in range(3):
-            await client.incr("attempts")
+        for _ in range(2):
+            await client.push("log", "attempt")
             with suppress(ConnectionError):
-                return await client.set("order", "paid")
+                await client.set("order", "paid")
+                del client.world.data.keys["log"][1:]  # After a success, it keeps only one entry.
+                return
         raise ConnectionError
 
-    program = Program(command, check=lambda data: "order" in data.keys)
-    assert_gives_up_honestly(program)
-    program.check = None
-    findings = explore(program, FAULTS).findings
-    assert not any(finding.evidence.run.gave_up for finding in findings)
+    exploration = explore(command, "error,all-retries")
+    assert exploration.findings == []
+    assert any(fault.point.shape.resource == "order" for plan in exploration.gave_up for fault in plan)
 
 
 def test_nor_is_the_next_round_of_a_loop_that_reports_its_errors_at_the_end():
