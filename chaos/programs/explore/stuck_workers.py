@@ -9,7 +9,7 @@ A consumer that fails at the same job for ever blocks its queue, even if the dat
     got an error with a message in hand, and stopped     a note, since the message will come again
 
 None of these applies if the program waits for a key that will expire, because the loop may end with that. A loop of the
-first kind that occurs without any fault is a note, since no fault is to blame for it.
+first kind is only a note if it occurs without any fault, or after the main command has failed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def judge_loops(run: Run, exploration: Exploration) -> None:
     if run.awaited_keys:
         return
     loops = [(loop, process) for loop in run.trace.loops if (process := _running_process(run, loop))]
-    needs_violation = bool(run.trace.hits) and run.violation is None
+    needs_violation = bool(run.trace.hits) and run.violation is None and _has_command_succeeded(run)
     for loop, process in loops:
         if needs_violation and _is_stuck(loop):
             reason = f"{loop.request.actor} is stuck in a loop: for {ENDLESS_S:g} s it {_describe_rounds(loop)}"
@@ -36,6 +36,12 @@ def judge_loops(run: Run, exploration: Exploration) -> None:
     for loop, _ in loops:
         if text := _note_about(loop, run):
             exploration.add_note(f"loop {loop.kind}", text)
+
+
+def _has_command_succeeded(run: Run) -> bool:
+    """Return whether the main command has done its part. If not, a worker may fail for want of a queue or a table."""
+    executions = [command for command in run.commands if command.name == "command"]
+    return run.gave_up is None and all(command.exit_code == 0 for command in executions[-1:])
 
 
 def _running_process(run: Run, loop: Loop) -> ProcessRun | None:

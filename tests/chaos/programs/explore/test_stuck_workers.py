@@ -1,6 +1,7 @@
 """A consumer that fails in a loop is not taken for idle, and one that recovers or only polls is not taken for stuck."""
 
 import itertools
+from contextlib import suppress
 
 import pytest
 
@@ -127,6 +128,29 @@ def test_a_loop_that_fails_without_any_fault_gets_a_note_and_blames_no_fault():
     exploration = exploration_of(worker, "error", setup=lambda data: data.keys.update({"jobs": [7], "done:7": 1}))
     assert not exploration.findings
     assert "even without a fault, worker kept getting the error 23505 for INSERT done" in notes_of(exploration)
+
+
+@pytest.mark.parametrize(("ignores_error", "verdict"), [(False, "ok"), (True, "violation")])
+def test_a_worker_that_lacks_its_table_is_stuck_only_if_the_command_has_claimed_success(ignores_error, verdict):
+    def read_table(data):
+        if "table" not in data.keys:
+            raise ServiceError("42P01")
+
+    async def worker(client):
+        while True:
+            await client.pause(0.2)
+            with suppress(ServiceError):
+                await client.call("postgres", "SELECT", ["jobs"], [], read_table)
+
+    async def command(client):
+        try:
+            await client.set("table", 1)
+        except ConnectionError:
+            if not ignores_error:
+                raise
+
+    program = Program(command, {"worker": worker}, check=lambda data: True, invariant=lambda data: True, attempts=1)
+    assert explore(program, "error:command").verdict == verdict
 
 
 def test_a_worker_that_polls_a_setting_is_neither_stuck_nor_waited_for():
