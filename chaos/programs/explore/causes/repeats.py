@@ -41,6 +41,7 @@ class Repetition(NamedTuple):
 
 @cause_rule(
     "non-idempotent-consumer",
+    title="non-idempotent consumer",
     evidence="A message was delivered again, and its write took effect again.",
     remedy="A message can arrive twice. Record its id in the same transaction as its effect, or derive the effect's "
     "key from that id.",
@@ -55,6 +56,7 @@ def non_idempotent_consumer(record: WrongRecord) -> Explanation | None:
 
 @cause_rule(
     "non-idempotent-retry",
+    title="non-idempotent retry",
     evidence="After a failure or a restart, a write that had taken effect was sent again, and took effect again.",
     remedy="A failed call may have taken effect. Choose an idempotency key before the first attempt, or make the write "
     "conditional, so that repeating it changes nothing.",

@@ -181,6 +181,7 @@ def test_a_write_that_has_a_condition_is_not_advised_to_get_one():
     failed = f"{insert.format(1)} ! lose-reply\n{insert.format(2)}"
     finding = finding_of(insert.format(1), failed, [row("payments", "1")], [row("payments", "1"), row("payments", "2")])
     assert (finding.cause.key, "has a condition" in finding.remedy) == ("non-idempotent-retry", True)
+    assert finding.headline.startswith("Non-idempotent retry in web:")
 
 
 # -- races -------------------------------------------------------------------------------------------------------------
