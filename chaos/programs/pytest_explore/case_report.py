@@ -4,7 +4,7 @@ build/chaos/pytest-20260101-120000-4711/
     report.json                 of the whole suite; pytest's process writes this one
     test_deposit-93c1d2/
         report.json, report.html
-        finding-1.yaml          for --tenfold-replay
+        finding-1.yaml          and warning-1.yaml, for --tenfold-replay
 """
 
 from __future__ import annotations
@@ -32,7 +32,18 @@ NAME_CHARACTERS_MAX = 60
 """Parameters can make the name of a test longer than that of a file may be."""
 NAME_DIGEST_DIGITS = 6
 """Tell apart the tests whose shortened names are equal."""
-COPIED_FIELDS = ("reason", "complete", "findings", "accepted", "excused", "notes", "report")
+FINDING_NUMBER = re.compile(r"(?<=^finding )\d+")
+COPIED_FIELDS = (
+    "reason",
+    "complete",
+    "findings",
+    "warnings",
+    "harmless_races",
+    "accepted",
+    "excused",
+    "notes",
+    "report",
+)
 """What a `CaseResult` takes unchanged from the test's report.json."""
 
 
@@ -44,6 +55,10 @@ class CaseReport:
     defect_of: Callable[[Finding], str]
     origin_of: Callable[[Finding], Origin]
     """Returns where the request of a finding's last fault was sent from."""
+    commits: bool
+    """Whether the reruns have left out the transactions of Django's TestCase."""
+    earlier_findings: int
+    """How many findings the tests before this one have. The terminal numbers them once for the whole suite."""
 
     def write(self) -> CaseResult:
         """Write the test's folder, and return its result."""
@@ -51,15 +66,17 @@ class CaseReport:
         self._explain_failed_clean_run()
         directory = self._directory()
         directory.mkdir(parents=True, exist_ok=True)
-        replays = [
-            self._write_replay(directory / f"finding-{number}.yaml", finding)
-            for number, finding in enumerate(exploration.findings, 1)
-        ]
-        report = Report(self.case.node_id, exploration, directory, replays)
+        replays = self._write_replays(directory, "finding", exploration.findings)
+        warning_replays = self._write_replays(directory, "warning", exploration.warnings)
+        report = Report(self.case.node_id, exploration, directory, replays, warning_replays)
         report.write_files()
         document = report.document()
         for finding, entry in zip(exploration.findings, document["findings"], strict=True):
             entry |= {"defect": self.defect_of(finding), "also_in": []}
+        for warning, entry, replay in zip(exploration.warnings, document["warnings"], warning_replays, strict=True):
+            entry |= {"defect": self.defect_of(warning), "also_in": [], "replay_command": replay.command}
+            entry["headline"] = warning.headline
+        fails_test = bool(exploration.findings) or (self.case.strict and bool(exploration.warnings))
         return CaseResult(
             self.case.node_id,
             self._status(),
@@ -67,7 +84,7 @@ class CaseReport:
             tried=coverage.tried,
             gave_up=coverage.totals[Result.GAVE_UP],
             judged=coverage.judged,
-            failure=self._failure_text(report) if exploration.findings else "",
+            failure=self._failure_text(report) if fails_test else "",
             **{name: document[name] for name in COPIED_FIELDS},
         )
 
@@ -95,19 +112,25 @@ class CaseReport:
         digest = hashlib.sha256(node_id.encode()).hexdigest()[:NAME_DIGEST_DIGITS]
         return Path(self.case.directory, f"{name}-{digest}")
 
-    def _write_replay(self, path: Path, finding: Finding) -> Replay:
-        write_replay(path, self.case, finding.plan, standard_ports=self.options.standard_ports)
-        return Replay(path, shlex.join(self.options.replay_command(path)))
+    def _write_replays(self, directory: Path, level: str, entries: list[Finding]) -> list[Replay]:
+        replays = []
+        for number, entry in enumerate(entries, 1):
+            path = directory / f"{level}-{number}.yaml"
+            write_replay(path, self.case, entry.plan, standard_ports=self.options.standard_ports, commits=self.commits)
+            replays.append(Replay(path, shlex.join(self.options.replay_command(path))))
+        return replays
 
     def _failure_text(self, report: Report) -> str:
         """Return the text with which the test fails: each finding, its stack, and the traceback of its run."""
         # pytest shows the first line in its list of failures, and the suite's summary says what is incomplete.
-        lines = list(dropwhile(lambda line: not line.startswith("finding"), report.summary().splitlines()))
-        for number, finding in enumerate(self.exploration.findings, 1):
+        summary = report.summary().splitlines()
+        lines = list(dropwhile(lambda line: not line.startswith(("finding", "warning")), summary))
+        lines = [FINDING_NUMBER.sub(lambda number: str(self.earlier_findings + int(number[0])), line) for line in lines]
+        for number, finding in enumerate(self.exploration.findings, self.earlier_findings + 1):
             if callers := self.origin_of(finding).callers:
                 lines += ["", f"The request of finding {number} was sent from:"]
                 lines += [f"  {site.path}:{site.line} in {site.function}" for site in reversed(callers)]
-            # The runner has appended the exception's message, which the traceback already ends with.
-            traceback = finding.evidence.run.commands[0].output.rpartition("\n")[0]
-            lines += ["", f"The failure of finding {number}:", traceback]
+            for failed_test in finding.evidence.run.commands:  # A race has none, since its test is stopped.
+                # The runner has appended the exception's message, which the traceback already ends with.
+                lines += ["", f"The failure of finding {number}:", failed_test.output.rpartition("\n")[0]]
         return "\n".join(lines)

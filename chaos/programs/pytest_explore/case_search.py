@@ -5,7 +5,10 @@ plans are first *estimated* from the ordinary run alone. Only when one of them i
 *start*: it repeats the test without faults, and plans from both runs. After each plan, it tells the other tests through
 the `Ledger` whether they need to run that plan too.
 
-    search = CaseSearch(case, options, runner, ordinary_run, ledger)
+A test within a transaction of Django's TestCase first tries to do without it. If it still passes, all its reruns
+commit, and it is planned again from such a run.
+
+    search = CaseSearch(case, options, runner, ordinary_run, ledger, logs)
     while search.priority() is not None:    # The suite stops earlier, or turns to a test with a better plan.
         await search.step()
     result = search.finish(counted_calls=set())
@@ -14,27 +17,37 @@ the `Ledger` whether they need to run that plan too.
 from __future__ import annotations
 
 from collections.abc import Hashable
+from dataclasses import replace
 
 from tenfold.chaos.programs.explore.accepted import fault_family
-from tenfold.chaos.programs.explore.candidate import Candidate, Round
+from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.planner import Planner
-from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.explore.races.finding import RaceFinding
+from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.planner import race_candidates
+from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.explore.vocabulary import is_commit
+from tenfold.chaos.programs.gating.pacing import Pacing
+from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
 from tenfold.chaos.programs.pytest_explore.case_report import CaseReport
 from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
+from tenfold.chaos.programs.pytest_explore.race_obstacles import obstacle_of, routes_that_may_write
+from tenfold.chaos.programs.pytest_explore.recording import Recording, is_request_race
+from tenfold.chaos.programs.pytest_explore.route_coverage import RouteCoverage
 from tenfold.chaos.programs.pytest_explore.runner import Attempt
-from tenfold.chaos.programs.pytest_explore.sharing import Ledger, PlanKeys, Priority, keys_of
+from tenfold.chaos.programs.pytest_explore.sharing import Ledger, PlanKeys, Priority, keys_of, keys_of_race
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
-from tenfold.chaos.programs.runtime.selection import parse_selection
+from tenfold.chaos.programs.runtime.selection import DEFAULT, Choice, Selection, parse_selection
 
 START_RANK = 1
 """A test that has not been rerun yet needs a clean run first, so another one with the same plan is cheaper."""
@@ -45,7 +58,9 @@ ROUND_RANK = 6
 class CaseSearch:
     """Explores a test whose ordinary run, `first`, has passed."""
 
-    def __init__(self, case: Case, options: Options, runner: JudgedRunner, first: Attempt, ledger: Ledger) -> None:
+    def __init__(
+        self, case: Case, options: Options, runner: JudgedRunner, first: Attempt, ledger: Ledger, logs: LogUse
+    ) -> None:
         self.case = case
         self.rerun_s = first.end_s - first.start_s - first.shared_setup_s
         """How long a rerun is expected to take."""
@@ -56,19 +71,38 @@ class CaseSearch:
         self._ledger = ledger
         self._is_started = False
         self._keys: dict[Candidate, PlanKeys] = {}
+        self._logs = logs
+        self._first = first.recording
+        self._has_chosen_races = any(_selects_races(choice) for choice in self._chosen_faults.choices)
+        has_written = any(request.message.is_write for request in first.run.trace.requests)
+        self._tries_to_commit = first.recording.ending.can_commit and has_written
+        self._plan_from(first.recording)
 
-        selection = CodeUnderTest.of(parse_selection(case.faults, (), ()), first.run.trace, runner.origin_of)
-        rules = ExploreRules(strict=case.strict)
+    @property
+    def _chosen_faults(self) -> Selection:
+        return parse_selection(self.case.faults, (), ())
+
+    def _plan_from(self, clean: Recording) -> None:
+        """Create the search, and estimate its plans from one run without faults."""
+        # The transaction is no obstacle yet, since the test may pass without it.
+        obstacle = obstacle_of(clean, ignores_transaction=self._tries_to_commit) if self._has_chosen_races else None
+        selection = CodeUnderTest.of(self._chosen_faults, clean.trace, self._runner.origin_of)
+        selection = replace(selection, allows_request_races=obstacle is None)
+        rules = ExploreRules(strict=self.case.strict)
         # The test's assertions are the check. A chain would run plans that the ledger has not been asked about.
-        settings = Settings(selection, rules, has_check=True, accepted=options.accepted, chains=False)
-        self._search = Search([runner], settings, lambda _: None)
+        settings = Settings(
+            selection, rules, has_check=True, accepted=self._options.accepted, chains=False, logs=self._logs
+        )
+        self._search = Search([self._runner], settings, lambda _: None)
         self.exploration.is_of_test = True
 
-        planned = Planner(CleanTraces([first.run.trace]), selection).single_faults()
+        traces = CleanTraces([clean.trace])
+        planned = [*race_candidates(traces, selection), *Planner(traces, selection).single_faults()]
         self._estimate = [candidate for candidate in planned if candidate.round is not Round.REST]
         self.sites = {self._keys_of(candidate).site: False for candidate in self._estimate}
         """Whether this test has disturbed each of its sites."""
-        self.hides_commits = first.recording.has_enclosed_write
+        self.routes = RouteCoverage(self._estimate, routes_that_may_write(clean) if obstacle else (), obstacle or "")
+        self.hides_commits = clean.has_enclosed_write and not self._tries_to_commit
 
     @property
     def exploration(self) -> Exploration:
@@ -99,7 +133,10 @@ class CaseSearch:
     def _keys_of(self, candidate: Candidate) -> PlanKeys:
         if candidate not in self._keys:
             origin = self._runner.origin_of(candidate.request) if candidate.request else Origin()
-            self._keys[candidate] = keys_of(candidate.plan, origin, self.case.node_id)
+            if candidate.request is not None and is_request_race(candidate.plan):
+                self._keys[candidate] = keys_of_race(candidate.plan, origin, candidate.request)
+            else:
+                self._keys[candidate] = keys_of(candidate.plan, origin, self.case.node_id)
         return self._keys[candidate]
 
     # -- running it ----------------------------------------------------------------------------------------------------
@@ -107,8 +144,7 @@ class CaseSearch:
     async def step(self) -> None:
         """Try the best plan. The first step also repeats the test without faults."""
         if not self._is_started:
-            self._is_started = True
-            await self._search.start()
+            await self._start()
         candidate = min(self._open_candidates(), key=self._priority_of, default=None)
         if candidate is None:
             return
@@ -116,10 +152,49 @@ class CaseSearch:
         await self._search.step(candidate)
         new_results = self.exploration.coverage.totals - totals_before
         run = self._runner.take_run_of(candidate.plan)
+        if is_request_race(candidate.plan):
+            self._share_race(candidate, set(new_results))
+            return
         if run is None:  # The search has assumed the plan's result, so there is nothing to tell the other tests.
             return
         self._note_half_done(candidate, has_given_up=Result.GAVE_UP in new_results)
         self._share_result(candidate, run, is_finding=Result.VIOLATION in new_results)
+
+    async def _start(self) -> None:
+        if self._tries_to_commit:
+            committed = await self._runner.try_committing(Pacing(quiet_s=FIRST_QUIET_S))
+            calls_within_transaction = [self._keys_of(candidate) for candidate in self._estimate]
+            self._tries_to_commit = False
+            self._plan_from(committed.recording if committed else self._first)
+            if committed:  # Other tests need not start for plans that exist only within such a transaction.
+                calls = {self._keys_of(candidate).call for candidate in self._estimate}
+                self._ledger.settle(keys for keys in calls_within_transaction if keys.call not in calls)
+        self._is_started = True
+        await self._search.start()
+
+    async def replay(self, plan: Plan) -> CaseResult:
+        """Run a race between HTTP requests and its serial orders, instead of searching."""
+        self._is_started = True
+        assessment = await self._search.replay(plan)
+        if assessment is not None:
+            self.routes.note_results(plan, {assessment.result})
+        self.sites = {}
+        result = self.finish(counted_calls=set())
+        if not result.judged and result.status is not CaseStatus.UNREPEATABLE:
+            result.status = CaseStatus.UNREPEATABLE
+            result.reason = (
+                f"the race could not be judged ({describe_plan(plan)}); if the code has changed, explore again"
+            )
+        return result
+
+    def _share_race(self, candidate: Candidate, results: set[Result]) -> None:
+        """The assertions of the test play no part in a race, so no other test can add to one that was judged."""
+        keys = self._keys_of(candidate)
+        is_judged = not results.isdisjoint(TRIED)
+        self.routes.note_results(candidate.plan, results)
+        self.sites[keys.site] = is_judged or self.sites.get(keys.site, False)
+        is_finding = not results.isdisjoint(FINDINGS)
+        self._ledger.record(keys, has_hit=is_judged, is_conclusive=is_judged, is_finding=is_finding)
 
     def _note_half_done(self, candidate: Candidate, *, has_given_up: bool) -> None:
         leftovers = self._runner.leftovers.get(candidate.plan)
@@ -157,6 +232,8 @@ class CaseSearch:
 
     def defect_of(self, finding: Finding) -> str:
         """Return the key that the findings of all tests share if they have one site and one family of faults."""
+        if isinstance(finding, RaceFinding):
+            return digest(finding.cause_key)
         return keys_of(finding.plan, self._origin_of(finding), self.case.node_id).defect
 
     def call_path_of(self, finding: Finding) -> Hashable:
@@ -170,17 +247,22 @@ class CaseSearch:
     def _origin_of(self, finding: Finding) -> Origin:
         return self._runner.origin_of(_last_hit(finding))
 
-    def finish(self, counted_calls: set[str]) -> CaseResult:
+    def finish(self, counted_calls: set[str], earlier_findings: int = 0) -> CaseResult:
         """Write the test's report and return its result.
 
         `counted_calls` has the untried plans that other tests' results already count. This test's are added to it.
         """
         untried = self._open_candidates()
-        result = self._finish_search() if self._is_started else self._result_without_rerun(untried, counted_calls)
+        if self._is_started:
+            result = self._finish_search(earlier_findings)
+        else:
+            result = self._result_without_rerun(untried, counted_calls)
         if result.status is not CaseStatus.UNREPEATABLE:  # More time would not help such a test.
             result.first_round_complete = all(candidate.round is not Round.FIRST for candidate in untried)
         result.runs = self._runner.run_count
         result.sites = self.sites
+        result.routes = self.routes.is_judged
+        result.unjudged_races = self.routes.unjudged(self.exploration.unjudged)
         result.hides_commits = self.hides_commits
         return result
 
@@ -192,7 +274,7 @@ class CaseSearch:
         counted_calls.update(calls)
         return CaseResult(self.case.node_id, CaseStatus.NO_TIME, planned=len(own_calls), complete=False)
 
-    def _finish_search(self) -> CaseResult:
+    def _finish_search(self, earlier_findings: int) -> CaseResult:
         exploration = self.exploration
         for candidate in filter(self._is_covered, self._search.candidates()):
             self._search.skip(candidate)
@@ -200,8 +282,24 @@ class CaseSearch:
             self._search.finish()
         if self._runner.needs_fresh_fixtures:
             exploration.add_note("fixtures", "all its fixtures were set up for each run, since it failed on used ones")
-        return CaseReport(self.case, self._options, exploration, self.defect_of, self._origin_of).write()
+        report = CaseReport(
+            self.case,
+            self._options,
+            exploration,
+            self.defect_of,
+            self._origin_of,
+            self._runner.commits,
+            earlier_findings,
+        )
+        return report.write()
 
 
 def _last_hit(finding: Finding) -> Request:
+    """Return the request at which a finding's last fault took effect. For a race, it is the write that is to blame."""
+    if isinstance(finding, RaceFinding):
+        return finding.diagnosis.culprit
     return finding.evidence.run.trace.hits[finding.plan[-1]]
+
+
+def _selects_races(choice: Choice) -> bool:
+    return choice.name == DEFAULT or choice.name in REQUEST_RACES

@@ -32,6 +32,8 @@ class CodeUnderTest(Selection):
     has_application: bool
     has_writing_helper: bool
     written_protocols: frozenset[str]
+    allows_request_races: bool = True
+    """False if something keeps the test's HTTP requests from overlapping. See `race_obstacles.py`."""
 
     @classmethod
     def of(cls, selection: Selection, clean: Trace, origin_of: Callable[[Request], Origin]) -> CodeUnderTest:
@@ -47,6 +49,8 @@ class CodeUnderTest(Selection):
         )
 
     def includes(self, fault: PlannedFault, request: Request) -> bool:
+        if fault.pairing is not None:  # All that an HTTP request sends is under test, wherever its code is.
+            return self.allows_request_races and super().includes(fault, request)
         # The data of fixtures stands for old data, which no replica lacks.
         reads_only_fixtures = request.message.protocol not in self.written_protocols
         if fault.action.kind == Kind.STALE_READS and reads_only_fixtures:

@@ -54,20 +54,29 @@ class FixtureData:
         self._has_foreign_data = False
         """Whether others had written when the current shared fixture began. Its layer would contain that too."""
         self._had_faults = False
+        self._has_committed = False
         self._has_restored = False
         self._useless_retries = 0
 
-    async def prepare(self, test: str | None, *, has_faults: bool = False, is_fresh: bool = False) -> None:
-        """Tear down the fixtures that `test` cannot use, or all with `is_fresh`, and restore the data of the others."""
+    async def prepare(
+        self, test: str | None, *, has_faults: bool = False, is_fresh: bool = False, commits: bool = False
+    ) -> None:
+        """Tear down the fixtures that `test` cannot use, or all with `is_fresh`, and restore the data of the others.
+
+        `commits` says whether Django's TestCase leaves out its transactions in the coming run.
+        """
         if not self._layers:
             self._layers.append(_Layer(INITIAL, await self._save()))
+        # A class may keep a transaction open. A fault may have closed its connection, and `commits` leaves it out.
+        needs_new_class = self._had_faults or commits != self._has_committed
         if is_fresh:
             scope = ALL_SCOPES
-        elif self._had_faults:  # A fault may have closed the connection of a transaction that a class keeps open.
+        elif needs_new_class:
             scope = "class"
         else:
             scope = "function"
-        self._had_faults = has_faults
+        self._had_faults = has_faults and not commits
+        self._has_committed = commits
         fixtures = await self._release(test, scope)
         if self._needs_restore(fixtures):
             fixtures = await self._restore_or_start_over(test, scope, fixtures)

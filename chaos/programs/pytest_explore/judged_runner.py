@@ -34,7 +34,7 @@ from tenfold.chaos.programs.pytest_explore.excuses import (
     same_delay,
 )
 from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, Leftovers, find_leftovers
-from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording
+from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pause, Resources
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
@@ -80,7 +80,23 @@ class JudgedRunner(CaseRunner):
         self._clean.append(first)
         return first
 
+    async def try_committing(self, pacing: Pacing) -> Attempt | None:
+        """Let a Django TestCase commit from now on, and return the clean run that replaces its ordinary one.
+
+        Returns None, and changes nothing, if the test passes only within its transaction.
+        """
+        self.set_commits(True)
+        attempt = await self.attempt((), pacing)
+        if not attempt.has_passed:
+            self.set_commits(False)
+            return None
+        self._unused_first = attempt.run
+        self._clean = [attempt]
+        return attempt
+
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
+        if is_request_race(plan):
+            return await self._run_race(plan, pacing)
         if self._unused_first is not None and not plan:
             run, self._unused_first = self._unused_first, None
             return run
@@ -91,6 +107,15 @@ class JudgedRunner(CaseRunner):
             await self._judge(attempt, pacing)
         elif not plan:
             self._clean[1:] = [attempt]
+        self._recent_runs.setdefault(plan, attempt.run)
+        return attempt.run
+
+    async def _run_race(self, plan: Plan, pacing: Pacing) -> Run:
+        """The body is stopped after the pair, so the test's own failure means nothing. The search judges the pair."""
+        attempt = await self.attempt(plan, pacing)
+        has_failed_before_pair = attempt.run.trace.pair is None and not attempt.has_passed
+        if has_failed_before_pair and attempt.had_old_fixtures:
+            attempt = await self.attempt(plan, pacing, is_fresh=True)
         self._recent_runs.setdefault(plan, attempt.run)
         return attempt.run
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from tenfold.chaos.programs.explore.evidence import has_failed_for_caller
-from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault
+from tenfold.chaos.programs.gating.plan import HOLDS, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request, Status, Trace
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Ending, Origin
 
@@ -57,3 +57,8 @@ class Recording:
 def has_lasted(request: Request) -> bool:
     """Return whether a request changed data outside a transaction, or committed one."""
     return request.has_changed_data and not request.message.in_transaction
+
+
+def is_request_race(plan: Plan) -> bool:
+    """Return whether a plan sends a pair of HTTP requests. Their outcome is judged, and not that of the test."""
+    return any(fault.pairing is not None for fault in plan)

@@ -20,11 +20,19 @@ class ReplayFile(NamedTuple):
     """As an argument for pytest."""
     plan: Plan
     standard_ports: bool
+    commits: bool = False
+    """Whether Django's TestCase is to leave out its transactions."""
 
 
-def write_replay(path: Path, case: Case, plan: Plan, *, standard_ports: bool) -> None:
+def write_replay(path: Path, case: Case, plan: Plan, *, standard_ports: bool, commits: bool) -> None:
     test = f"{os.path.relpath(case.path, path.parent)}::{case.node_id.partition('::')[2]}"
-    document = {"test": test, "standard_ports": standard_ports, "plan": list(map(planned_fault_document, plan))}
+    document: dict[str, object] = {
+        "test": test,
+        "standard_ports": standard_ports,
+        "plan": list(map(planned_fault_document, plan)),
+    }
+    if commits:  # Earlier releases refuse this key, and can replay every file without it.
+        document["commits"] = True
     path.write_text(yaml.safe_dump(document, sort_keys=False), encoding="utf-8")
 
 
@@ -33,10 +41,11 @@ def read_replay(path: Path) -> ReplayFile:
     document = read_yaml(path)
     if not {"test", "plan"} <= document.entries().keys():
         raise document.error("needs the keys `test` and `plan`; replay a program's finding with `tenfold chaos replay`")
-    fields = document.fields("a test's finding", ("test", "plan", "standard_ports"))
+    fields = document.fields("a test's finding", ("test", "plan", "standard_ports", "commits"))
     plan = tuple(read_planned_fault(entry, [PROCESS]) for entry in fields["plan"].items())
     if not plan or any(fault.action.kind in CRASHES for fault in plan):
         raise fields["plan"].error("needs at least one fault, and cannot crash a test")
     file, _, name = fields["test"].text().partition("::")
     standard_ports = "standard_ports" in fields and fields["standard_ports"].boolean()
-    return ReplayFile(f"{os.path.abspath(path.parent / file)}::{name}", plan, standard_ports)
+    commits = "commits" in fields and fields["commits"].boolean()
+    return ReplayFile(f"{os.path.abspath(path.parent / file)}::{name}", plan, standard_ports, commits)

@@ -11,7 +11,8 @@ announces each phase and waits, so that the explorer can act while the data stan
     dumps the final data          <--   PhaseChange(TEARDOWN)
     closes the gate               <--   Ending
 
-The final data is dumped before the teardown, because fixtures often delete it.
+The final data is dumped before the teardown, because fixtures often delete it. Within the body, pytest also submits
+each HTTP request, which `http_source.py` handles.
 """
 
 from __future__ import annotations
@@ -36,13 +37,18 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Checkpoint,
     Continue,
     Ending,
+    HttpEnded,
+    HttpSubmitted,
+    Layer,
     Origin,
     Phase,
+    PhaseChange,
     RunTest,
 )
 from tenfold.chaos.programs.pytest_explore.fixture_data import FixtureData
+from tenfold.chaos.programs.pytest_explore.http_source import PytestSource
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess
-from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording
+from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.transactions import Enclosure
 from tenfold.client.client import Client
 from tenfold.client.dump import dump
@@ -103,10 +109,13 @@ class CaseRunner:
         self.run_count = 0
         self.needs_fresh_fixtures = False
         """Whether every run sets up all fixtures again."""
+        self.commits = False
+        """Whether Django's TestCase leaves out its transactions."""
         self._case = case
         self._resources = resources
         self._first_duration_s = 0.0
-        self._compares_data = True
+        self._compares_data: bool | None = None  # None until a run has shown whether the test leaves data
+        self._has_background_work = False
         self._origins: dict[int, Origin] = {}
 
     def origin_of(self, request: Request) -> Origin:
@@ -129,28 +138,44 @@ class CaseRunner:
         """
         process, fixtures = self._resources.process, self._resources.fixtures
         test = self._case.node_id
-        await fixtures.prepare(test, has_faults=bool(plan), is_fresh=is_fresh or self.needs_fresh_fixtures)
+        sends_pair = is_request_race(plan)
+        has_faults = bool(plan) and not sends_pair
+        is_fresh = is_fresh or self.needs_fresh_fixtures
+        await fixtures.prepare(test, has_faults=has_faults, is_fresh=is_fresh, commits=self.commits)
         driver = Driver(plan, process, pacing)
         # This is the only shortcut that a test has, and only a fault makes a client back off.
-        has_short_backoff = bool(plan) and Shortcut.SHORT_BACKOFF in pacing.shortcuts
+        has_short_backoff = has_faults and Shortcut.SHORT_BACKOFF in pacing.shortcuts
         run = Run(plan, driver.trace, shortcuts=frozenset([Shortcut.SHORT_BACKOFF] if has_short_backoff else []))
         process.begin_run()
         process.before_request = None if pause is None else partial(_wait_at, pause, run.trace)
-        command = RunTest(test, is_rerun, has_short_backoff, list(checkpoints))
+        is_observed = is_rerun and not sends_pair
+        command = RunTest(test, is_rerun, has_short_backoff, list(checkpoints), is_observed, self.commits)
+        http = PytestSource(
+            process,
+            self._resources.cluster,
+            self._resources.client,
+            driver,
+            plan,
+            pacing,
+            has_background_work=self._has_background_work,
+        )
         dumps: dict[int, Dump] = {}
         start_s = time.time()
         async with open_gates(self._resources.cluster, driver), driver.running():
-            watchdog = asyncio.create_task(self._interrupt_when_late(driver)) if is_rerun else None
+            watchdog = asyncio.create_task(self._interrupt_when_late(driver, http)) if is_rerun else None
             try:
-                ending, enclosure = await self._follow(command, run, dumps)
+                ending, enclosure = await self._follow(command, run, dumps, http)
             finally:
                 if watchdog is not None:
                     watchdog.cancel()
+                await http.close()
         if not is_rerun:
             self._first_duration_s = time.time() - start_s - process.shared_setup_s
         self.run_count += 1
         self._origins |= process.origins
         self._add_origins(run.trace)
+        if not plan:
+            self._has_background_work |= any(map(self._is_background_work, run.trace.requests))
         return Attempt(
             run,
             Recording(run.trace, ending, process.origins, enclosure.requests, enclosure.hidden_commits),
@@ -162,40 +187,62 @@ class CaseRunner:
             checkpoints=dumps,
         )
 
-    async def _follow(self, command: RunTest, run: Run, dumps: dict[int, Dump]) -> tuple[Ending, Enclosure]:
+    async def _follow(
+        self, command: RunTest, run: Run, dumps: dict[int, Dump], http: PytestSource
+    ) -> tuple[Ending, Enclosure]:
         """Have the test run, and fill in `run.data` and the `dumps` of checkpoints.
 
         Returns the test's ending, and the requests that a fixture's transaction enclosed.
         """
         process = self._resources.process
         enclosure = Enclosure(frozenset(), {})
-        message = await process.exchange(command)
-        while not isinstance(message, Ending):
-            if isinstance(message, Checkpoint):
-                if (data := await self._dump()) is not None:
-                    dumps[message.step] = data
-            else:
-                has_body_ended = process.phase is Phase.BODY and message.phase is Phase.TEARDOWN
-                await self._resources.fixtures.note_phase(message)
-                process.enter(message.phase)
-                if has_body_ended:
-                    enclosure = process.transactions.end_body()
-                    run.data = await self._final_data(run.trace, is_rerun=command.is_rerun)
-            message = await process.exchange(Continue())
-        return message, enclosure
+        process.send(command)
+        while True:
+            match message := await process.receive():
+                case Ending():
+                    return message, enclosure
+                case HttpSubmitted():
+                    await http.on_submitted(message)
+                case HttpEnded():
+                    http.on_ended(message)
+                case Checkpoint():
+                    if (data := await self._dump()) is not None:
+                        dumps[message.step] = data
+                    process.send(Continue())
+                case PhaseChange():
+                    has_body_ended = process.phase is Phase.BODY and message.phase is Phase.TEARDOWN
+                    await self._resources.fixtures.note_phase(message)
+                    process.enter(message.phase)
+                    if has_body_ended:
+                        await http.close()  # Ctrl-C may have ended the body in the middle of a pair.
+                        enclosure = process.transactions.end_body()
+                        run.data = await self._final_data(run, is_rerun=command.is_rerun)
+                    process.send(Continue())
 
-    async def _final_data(self, trace: Trace, *, is_rerun: bool) -> Dump | None:
-        """Dump the data, unless the ordinary run has shown that the test leaves none to compare. A dump is slow."""
-        if not is_rerun:
-            self._compares_data = self._resources.process.has_changed_data and bool(trace.shapes)
+    async def _final_data(self, run: Run, *, is_rerun: bool) -> Dump | None:
+        """Dump the data, unless nothing will be compared with it. A dump is slow."""
+        if is_request_race(run.plan):  # The front has read the data around the pair.
+            return None
+        if not is_rerun or self._compares_data is None:
+            self._compares_data = self._resources.process.has_changed_data and bool(run.trace.shapes)
         return await self._dump() if self._compares_data else None
+
+    def _is_background_work(self, request: Request) -> bool:
+        """Return whether a worker has sent a request: a child process, or a thread outside any HTTP request."""
+        origin = self.origin_of(request)
+        is_of_worker_thread = request.http is None and origin.layer is Layer.APPLICATION and origin.is_from_other_thread
+        return origin.is_from_child or is_of_worker_thread
+
+    def set_commits(self, commits: bool) -> None:
+        self.commits = commits
+        self._compares_data = None
 
     async def _dump(self) -> Dump | None:
         with suppress(TenfoldError):  # The test's assertions are the check, and the data only adds to them.
             return await dump(self._resources.client)
         return None
 
-    async def _interrupt_when_late(self, driver: Driver) -> None:
+    async def _interrupt_when_late(self, driver: Driver, http: PytestSource) -> None:
         """Interrupt a rerun that hangs, and then each cleanup that does. A shared fixture may take any time."""
         process = self._resources.process
         timeout_s = self._resources.timeout_s + self._first_duration_s
@@ -205,7 +252,10 @@ class CaseRunner:
             if process.phase is not Phase.SHARED_FIXTURE:
                 elapsed_s += INTERRUPT_INTERVAL_S
             if elapsed_s > timeout_s + driver.delay_s:
-                process.interrupt()
+                if http.is_sending_pair:
+                    await http.abandon_pair()
+                else:
+                    process.interrupt()
                 elapsed_s -= timeout_s
 
     def _add_origins(self, trace: Trace) -> None:

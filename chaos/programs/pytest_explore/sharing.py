@@ -14,11 +14,14 @@ from __future__ import annotations
 
 import hashlib
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
+from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
+from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Origin
 
 TESTS_PER_FAULT_MAX = 5
@@ -77,6 +80,21 @@ def keys_of(plan: Plan, origin: Origin, test: str) -> PlanKeys:
     return PlanKeys(site, _digest(*defect), _digest(request, labels), _digest(call))
 
 
+def keys_of_race(plan: Plan, origin: Origin, held: Request) -> PlanKeys:
+    """Return the keys of a race between HTTP requests. `held` is the store request at its point, from a clean run.
+
+    Such a race does not depend on its test, but on the path that the request takes through the application. That is
+    known by the statements which the request sends. Commits are left out, because a test's transaction may hide them.
+    """
+    (fault,) = plan
+    assert fault.pairing is not None and held.http is not None
+    keys = keys_of(plan, origin, test="")
+    path = {request.point.shape for request in held.http.requests if not is_commit(request)}
+    race = (fault.label, fault.pairing.routes, fault.pairing.order)
+    call = (race, fault.point, origin.site, held.http.status, sorted(path))
+    return keys._replace(fault=_digest(keys.fault, race), call=_digest(call))
+
+
 def _digest(*parts: object) -> str:
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:DIGEST_DIGITS]
 
@@ -117,6 +135,14 @@ class Ledger:
             words.append(f"settled:{keys.call}")
         if is_finding:
             words.append(f"found:{keys.defect}")
+        self._append(words)
+
+    def settle(self, plans: Iterable[PlanKeys]) -> None:
+        """Record that no test needs to run these plans."""
+        if words := [f"settled:{keys.call}" for keys in plans]:
+            self._append(words)
+
+    def _append(self, words: list[str]) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True)
         with self._path.open("ab", buffering=0) as file:  # With one write, the lines of workers do not mix.
             file.write(f"{' '.join(words)}\n".encode())

@@ -25,6 +25,8 @@ from typing import NamedTuple
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.findings import Finding
+from tenfold.chaos.programs.explore.races.finding import RaceFinding
+from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE
@@ -33,7 +35,9 @@ from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.pytest_process import Stopped
-from tenfold.chaos.programs.pytest_explore.runner import CaseRunner, Resources
+from tenfold.chaos.programs.pytest_explore.recording import is_request_race
+from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile
+from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Resources
 from tenfold.chaos.programs.pytest_explore.sharing import BEST_PRIORITY, Ledger, Priority
 
 REPLAY_QUIET_S = 3600.0
@@ -68,13 +72,14 @@ class SuiteSearch:
         self._resources = resources
         self._searches: list[CaseSearch] = []
         self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
+        self._logs = LogUse()
         self._overhead_s = 0.0  # what the ordinary runs took beyond the tests' own time
         self._shown_s = time.monotonic()
 
     async def run_once(self, case: Case) -> CaseResult | None:
         """Give a test its ordinary run. Return its result, or None if it has plans."""
-        if self._options.replay:
-            return await self._replay(case)
+        if replay := self._options.replay:
+            return await (self._replay_race if is_request_race(replay.plan) else self._replay)(case, replay)
         start_s = time.monotonic()
         runner = JudgedRunner(case, self._resources)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
@@ -82,26 +87,40 @@ class SuiteSearch:
         if not case.is_enabled:
             return CaseResult(case.node_id, CaseStatus.EXCLUDED)
         if not first.has_passed:
-            raised = first.recording.ending.raised
-            error = shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
-            return CaseResult(case.node_id, CaseStatus.NOT_PASSED, error)
-        if not first.run.trace.shapes:
+            return _not_passed(case, first)
+        self._logs.observe(first.run.trace)
+        if not first.run.trace.shapes and not first.run.trace.http:
             return CaseResult(case.node_id, CaseStatus.NO_REQUESTS)
-        search = CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)))
+        search = self._create_search(case, runner, first)
         if not search.sites:
-            return CaseResult(case.node_id, CaseStatus.SPARED, hides_commits=search.hides_commits)
+            result = search.finish(counted_calls=set())
+            result.status = CaseStatus.SPARED if first.run.trace.shapes else CaseStatus.NO_REQUESTS
+            return result
         self._searches.append(search)
         self._show(f"{format_count(len(self._searches), 'test')} passed so far that will be explored")
         return None
 
-    async def _replay(self, case: Case) -> CaseResult:
+    def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
+        return CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)), self._logs)
+
+    async def _replay_race(self, case: Case, replay: ReplayFile) -> CaseResult:
+        """A race does not fail its test by itself. The test runs as usual, and then the race is judged again."""
+        runner = JudgedRunner(case, self._resources)
+        runner.set_commits(replay.commits)
+        first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
+        if not first.has_passed:
+            return _not_passed(case, first)
+        return await self._create_search(case, runner, first).replay(replay.plan)
+
+    async def _replay(self, case: Case, replay: ReplayFile) -> CaseResult:
         """Run a test under the plan of a finding. That is its ordinary run, so pytest reports it and --pdb works."""
-        assert self._options.replay is not None
-        plan = self._options.replay.plan
+        plan = replay.plan
         shapes = [fault.point.shape for fault in plan]
         generic = {(shape.protocol, shape.operation) for shape in shapes if shape.resource == ANY_RESOURCE}
         pacing = Pacing(generic, quiet_s=REPLAY_QUIET_S)
-        attempt = await CaseRunner(case, self._resources).attempt(plan, pacing, is_rerun=False)
+        runner = CaseRunner(case, self._resources)
+        runner.set_commits(replay.commits)
+        attempt = await runner.attempt(plan, pacing, is_rerun=False)
         hits = attempt.run.trace.hits
         notes = [
             f"injected {describe_plan((fault,))}, sent from {request.call_site or 'an unknown place'}"
@@ -172,13 +191,15 @@ class SuiteSearch:
 
     def _results(self) -> list[CaseResult]:
         """Finish every search. What several tests have in common is counted for the first of them."""
-        other_tests = self._merge_findings()
+        other_tests = self._merge_findings() | self._merge_races()
         counted_calls: set[str] = set()
         half_done_sites: set[str] = set()
+        finding_count = 0
         results = []
         for search in self._searches:
-            result = search.finish(counted_calls)
-            for finding in result.findings:
+            result = search.finish(counted_calls, earlier_findings=finding_count)
+            finding_count += len(result.findings)
+            for finding in (*result.findings, *result.warnings):
                 finding["also_in"] = other_tests.get(finding["defect"], [])
             result.half_done = [text for site, text in search.half_done.items() if site not in half_done_sites]
             half_done_sites.update(search.half_done)
@@ -196,8 +217,11 @@ class SuiteSearch:
         defects: dict[Hashable, _Defect] = {}  # by both keys
         other_tests: dict[str, list[str]] = {}
         for search in self._searches:
-            kept = []
+            kept: list[Finding] = []
             for finding in search.exploration.findings:
+                if isinstance(finding, RaceFinding):
+                    kept.append(finding)
+                    continue
                 key, call_path = search.defect_of(finding), search.call_path_of(finding)
                 defect = defects.get(key) or defects.get(call_path) or _Defect(key, finding)
                 defects.setdefault(key, defect)
@@ -209,3 +233,32 @@ class SuiteSearch:
                     other_tests.setdefault(defect.key, []).append(search.case.node_id)
             search.exploration.findings[:] = kept
         return other_tests
+
+    def _merge_races(self) -> dict[str, list[str]]:
+        """Do the same for races between HTTP requests. Each cause stays with the test that shows its worst harm."""
+        races = [
+            (search, entry)
+            for search in self._searches
+            for entry in search.exploration.entries
+            if isinstance(entry, RaceFinding)
+        ]
+        kept: list[tuple[CaseSearch, RaceFinding]] = []
+        other_tests: dict[str, list[str]] = {}
+        for search, race in sorted(races, key=lambda pair: pair[1].severity):
+            owner, worst = next(
+                ((owner, known) for owner, known in kept if known.shares_cause_with(race)), (None, None)
+            )
+            if owner is None or worst is None or search.case.is_marked:
+                kept.append((search, race))
+                continue
+            worst.absorb(race)
+            search.exploration.remove_entry(race)
+            if search is not owner:
+                other_tests.setdefault(owner.defect_of(worst), []).append(search.case.node_id)
+        return other_tests
+
+
+def _not_passed(case: Case, first: Attempt) -> CaseResult:
+    raised = first.recording.ending.raised
+    error = shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
+    return CaseResult(case.node_id, CaseStatus.NOT_PASSED, error)

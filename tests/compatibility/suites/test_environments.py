@@ -178,11 +178,11 @@ def test_a_web_application_that_answers_500_leaves_half_done_work(tmp_path):
     assert len(report["half_done"]) == 1
 
 
-def test_django_migrates_once_and_only_a_test_that_commits_can_lose_a_reply(tmp_path):
+def test_django_migrates_once_and_both_kinds_of_test_case_can_lose_the_reply_to_a_commit(tmp_path):
     (tmp_path / "settings.py").write_text(DJANGO_SETTINGS)
     report = explore(tmp_path, DJANGO, DJANGO_TESTS, "--ds=settings", app=DJANGO_APP, faults="default")
-    assert [finding["test"] for finding in report["findings"]] == ["test_app.py::Committed::test_add"]
-    assert [test["hides_commits"] for test in report["tests"]] == [True, False]
+    assert len(report["findings"]) == 1
+    assert [test["hides_commits"] for test in report["tests"]] == [False, False]
     assert len((tmp_path / "migrated.txt").read_text().split()) == 2  # once for each application
 
 

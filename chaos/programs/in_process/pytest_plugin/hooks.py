@@ -14,6 +14,7 @@ So `test_offline`, which sends no request, shows its dot at once, and `test_depo
 from __future__ import annotations
 
 import gc
+import importlib.util
 import json
 import os
 import subprocess
@@ -53,6 +54,8 @@ from .messages import (
 from .restart import find_restart_obstacle, restart
 from .stacks import DRIVERS
 from .variables import variables_applied
+from .web import install_web_adapters
+from .web.http_run import WebContext
 from .workers import count_workers, isolate_workers
 
 SETUP_OUTPUT_CHARACTERS_MAX = 4000
@@ -74,7 +77,8 @@ class ExploreHooks:
         self._launch = _read_launch(typed_words)
         self._link = ExplorerLink(self._launch)
         self._resources.callback(self._link.close)
-        self.runner = ItemRunner(self._link, self._run_setup)
+        self._web = WebContext()
+        self.runner = ItemRunner(self._link, self._run_setup, self._web)
 
     def start(self, config: pytest.Config) -> None:
         """Start the cluster. If the whole session is explored, point it at the cluster. Raises UsageError.
@@ -99,6 +103,8 @@ class ExploreHooks:
         if isinstance(answer, Refused):
             raise pytest.UsageError(answer.reason)
         self.cluster = Cluster(**answer.result)
+        self._web.postgres_port = self.cluster.ports.get("postgres")
+        install_web_adapters(self._web)
         # The explorer has inherited this variable. A pytest that a test starts must not take the namespace for its own.
         namespace = os.environ.pop(NAMESPACE_VARIABLE, None)
         if self.is_enabled:
@@ -111,6 +117,9 @@ class ExploreHooks:
         command = self._arguments.tenfold_setup
         if not command:
             return
+        # Postgres starts at its first connection, which on a busy host takes longer than a setup may wait.
+        if any(map(importlib.util.find_spec, DRIVERS["postgres"])) and not self.runner.has_open_request:
+            self._link.exchange(WarmUp(["postgres"]))
         with self._cluster_variables():
             process = subprocess.run(
                 command, shell=True, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
@@ -239,6 +248,7 @@ class ExploreHooks:
             _turn_into_failure(run, result.failure)
         # The result travels within a report, so that it also gets from a worker of xdist to the summary.
         session = self._adapters.observations() if self._adapters else {"advice": self.cluster.notes}
+        result.notes += self._web.take_advice()
         vars(reports[-1])["tenfold_exploration"] = json.dumps({"result": asdict(result), **session})
         reports[-1].user_properties += [("tenfold_status", result.status.value), ("tenfold_plans_tried", result.tried)]
         with _as_current_item(item):

@@ -18,6 +18,7 @@ import itertools
 import unittest
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -42,12 +43,13 @@ from .messages import (
     Stop,
 )
 from .stacks import TimedOut
+from .web.http_run import HttpRun, WebContext
 
 
 class ItemRunner:
     """A plugin. `on_run_end` is called after each run."""
 
-    def __init__(self, link: ExplorerLink, run_setup: Callable[[], None]) -> None:
+    def __init__(self, link: ExplorerLink, run_setup: Callable[[], None], web: WebContext) -> None:
         self.first_runs: dict[str, ItemRun] = {}
         """The ordinary run of each test, until the hooks take it."""
         self.current: ItemRun | None = None
@@ -56,6 +58,8 @@ class ItemRunner:
         self.on_run_end: Callable[[], None] = lambda: None
         self._run_setup = run_setup
         self._link = link
+        self._web = web
+        self._is_observed = False
         self._items: dict[str, pytest.Function] = {}
         self._next_node: Any = None
         self._phase = Phase.FIXTURE
@@ -109,6 +113,8 @@ class ItemRunner:
         self.current = run
         self._link.observer = run.observer
         self._phase = Phase.FIXTURE
+        self._is_observed = command.is_observed
+        http = self._web.run = HttpRun(self._link, commits=command.commits)
         shorten_backoff(command.has_short_backoff)
         try:
             if command.is_rerun:  # Plugins wrap this hook to set up warning filters and the messages of assertions.
@@ -119,9 +125,10 @@ class ItemRunner:
         finally:
             self.current = None
             self._link.observer = None
+            self._web.run = None
             shorten_backoff(False)
             self.on_run_end()
-        return run.ending
+        return replace(run.ending, race_obstacles=tuple(http.obstacles), can_commit=http.can_commit)
 
     def perform_rerun(self) -> None:
         """The body of `pytest_runtest_protocol` for the current rerun."""
@@ -156,9 +163,10 @@ class ItemRunner:
 
     @contextmanager
     def _body(self, run: ItemRun) -> Iterator[None]:
+        assert self._web.run is not None
         self._enter(Phase.BODY)
         try:
-            with run.observer.tracing() if run.is_rerun else nullcontext():
+            with self._web.run.body(), run.observer.tracing() if self._is_observed else nullcontext():
                 yield
         finally:
             self._enter(Phase.TEARDOWN)

@@ -97,6 +97,11 @@ class ExplorerLink:
         finally:
             self._is_waiting = False
 
+    def send(self, message: object) -> None:
+        """Send a message from another thread, while the test's own is waiting in `exchange`."""
+        with suppress(OSError):  # That thread reports the explorer's failure.
+            self._control.send(message)
+
     def _interrupt(self, *_: object) -> None:
         if not self._is_waiting:
             raise TimedOut

@@ -120,6 +120,10 @@ class RunTest:
     has_short_backoff: bool
     checkpoints: list[int]
     """The steps to announce."""
+    is_observed: bool = False
+    """Whether the body is traced, which is slow, and needed only to judge the failure of a rerun."""
+    commits: bool = False
+    """Whether Django's TestCase leaves out its transactions."""
 
 
 @dataclass(frozen=True)
@@ -209,6 +213,13 @@ class CaseResult:
     first_round_complete: bool = True
     """False if the budget ended before each fault had been tried at the first call of each kind."""
     findings: list[dict[str, Any]] = field(default_factory=list)
+    warnings: list[dict[str, Any]] = field(default_factory=list)
+    """They have the fields of findings."""
+    harmless_races: list[dict[str, Any]] = field(default_factory=list)
+    unjudged_races: dict[str, str] = field(default_factory=dict)
+    """By route, why its races could not be judged, and what to change."""
+    routes: dict[str, bool] = field(default_factory=dict)
+    """Whether this test has judged a race of each of its routes that write."""
     accepted: dict[str, str] = field(default_factory=dict)
     excused: list[dict[str, Any]] = field(default_factory=list)
     half_done: list[str] = field(default_factory=list)
@@ -300,6 +311,8 @@ class Origin:
     step: int = 0
     is_from_child: bool = False
     """Whether another process than pytest's has sent it. Its place is then unknown."""
+    is_from_other_thread: bool = False
+    """Whether it is known to come from another thread than the test's."""
 
 
 @dataclass(frozen=True)
@@ -370,6 +383,18 @@ class Raised:
     """0 if the body did not raise it."""
 
 
+class RaceObstacle(str, Enum):
+    """Why the HTTP requests of a test cannot be raced. pytest_explore/race_obstacles.py has the advice for each."""
+
+    SQLITE_IN_DJANGO = "SQLite in Django"
+    SQLITE_IN_SQLALCHEMY = "SQLite in SQLAlchemy"
+    SQLITE = "SQLite"
+    CONCURRENT_REQUESTS = "concurrent requests"
+    STREAMED_REQUEST = "streamed request"
+    GREEN_THREADS = "green threads"
+    OTHER_EVENT_LOOP = "other event loop"
+
+
 @dataclass(frozen=True)
 class Ending:
     """How a run ended, and what was observed in its body."""
@@ -383,6 +408,53 @@ class Ending:
     """The lines that returned an integer from a function that had sent requests."""
     child_error: str = ""
     """A client's error that has ended a process of `multiprocessing`."""
+    race_obstacles: tuple[RaceObstacle, ...] = ()
+    can_commit: bool = False
+    """Whether it ran within a transaction of Django's TestCase that a rerun could leave out."""
+
+
+# -- HTTP requests, within the body of a test; web/http_run.py shows their order ---------------------------------------
+
+
+@dataclass(frozen=True)
+class HttpSubmitted:
+    """A test client is about to send this request. The answer is `SendHttp` or `StopBody`."""
+
+    method: str
+    target: str
+    headers: list[tuple[str, str]]
+    body: str
+    """Decoded as Latin-1, which keeps every byte."""
+    route: str
+    """The framework's pattern for the path, or "" if that is unknown."""
+    is_portable: bool
+    """Whether these fields describe it fully, so that another run can send it."""
+
+
+@dataclass
+class SendHttp:
+    """Run the submitted request, or one of a pair in its place. pytest sends `HttpEnded` when that has ended."""
+
+    number: int
+    is_ordinary: bool
+    """If so, the test gets the response, and the answer to `HttpEnded` is `Continue`."""
+    recorded: HttpSubmitted | None = None
+    """A request of an earlier run, to be sent instead of a copy."""
+
+    def __post_init__(self) -> None:
+        if isinstance(self.recorded, dict):  # as JSON has it
+            self.recorded = HttpSubmitted(**self.recorded)
+
+
+@dataclass(frozen=True)
+class HttpEnded:
+    number: int
+    status: int
+
+
+@dataclass(frozen=True)
+class StopBody:
+    """The pair has ended, and the rest of the test is not needed."""
 
 
 def encode(message: Any) -> bytes:

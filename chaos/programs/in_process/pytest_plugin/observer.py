@@ -66,6 +66,7 @@ class Observer:
         self._checkpoints = checkpoints
         self._on_checkpoint = on_checkpoint
         self._pid = os.getpid()
+        self._test_thread = threading.get_ident()
         self._is_tracing = False
         self._foreign_files: set[str] = set()  # those with neither tests nor code under test
         self._files_without_tests: set[str] = set()
@@ -81,7 +82,8 @@ class Observer:
         """Count a request that is waiting at the gate, and return its origin. This runs in a thread of its own."""
         self.request_count = probe.number
         origin = Origin(is_from_child=True) if probe.is_from_child else self.senders.origin_of(probe.port)
-        return replace(origin, number=probe.number, step=self._step)
+        is_from_other_thread = origin.thread not in (0, self._test_thread)
+        return replace(origin, number=probe.number, step=self._step, is_from_other_thread=is_from_other_thread)
 
     @contextmanager
     def tracing(self) -> Iterator[None]:

@@ -11,6 +11,7 @@ The gate knows only the port from which a request came. There are two ways from 
 from __future__ import annotations
 
 import _socket
+import inspect
 import os
 import socket
 import sys
@@ -19,7 +20,7 @@ import traceback
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import takewhile
-from types import FrameType
+from types import FrameType, MemberDescriptorType
 from typing import Any, NamedTuple
 
 import pytest
@@ -27,12 +28,18 @@ import pytest
 from .messages import Layer, Origin
 from .stacks import TRANSPORTS, Frame, Source, Stacks, is_in_client, own_frames
 
+LINK_MODULE = f"{__package__}.link"
+CONNECTION_HOLDERS = ("cursor", "connection", "dbapi_connection")
+"""The attributes in which the wrappers of Django and SQLAlchemy keep psycopg2's own objects."""
+
 
 class _Stack(NamedTuple):
     """The current frames of a thread, or of a task that is suspended in that thread."""
 
     frames: list[Frame]
     thread: int
+    has_connection: bool = False
+    """Whether it is known to be using the very connection of the request."""
 
 
 class Senders:
@@ -89,7 +96,9 @@ class Senders:
         """Return the origin of the request that has come from `port`. This runs in a thread of its own."""
         if recorded := self._last_writers.get(port):
             return recorded
-        origins = list(filter(None, map(_origin_of, _possible_senders(list(self._current_stacks(port))))))
+        stacks = list(self._current_stacks(port))
+        on_connection = [stack for stack in stacks if stack.has_connection]
+        origins = list(filter(None, map(_origin_of, on_connection or _possible_senders(stacks))))
         is_unambiguous = len({origin.site for origin in origins}) == 1
         return origins[0] if is_unambiguous else Origin()
 
@@ -99,11 +108,16 @@ class Senders:
         Those that are known to use another connection than that of `port` are left out.
         """
         for thread, innermost in sys._current_frames().items():
+            if innermost.f_globals.get("__name__") == LINK_MODULE:  # The test is waiting for a pair of HTTP requests.
+                continue
             stack = list(traceback.walk_stack(innermost))
             for candidate in [stack, *map(_awaiting_frames, _tasks_of(stack))]:
                 frames = self._stacks.describe_stack(candidate)
-                if own_frames(frames) and _libpq_port(frame for frame, _ in candidate) in (None, port):
-                    yield _Stack(frames, thread)
+                if not own_frames(frames):
+                    continue
+                libpq_port = _libpq_port(frame for frame, _ in candidate)
+                if libpq_port in (None, port):
+                    yield _Stack(frames, thread, libpq_port == port or port in _psycopg2_ports(candidate[0][0]))
 
 
 def _possible_senders(stacks: list[_Stack]) -> list[_Stack]:
@@ -161,9 +175,35 @@ def _libpq_port(frames: Iterable[FrameType]) -> int | None:
             with suppress(Exception):  # This is no method of a connection, or that has been closed.
                 connection = frame.f_locals["self"]
                 descriptor = connection.pgconn.socket if hasattr(connection, "pgconn") else connection._fileno
-                with closing(_socket.socket(fileno=os.dup(descriptor))) as duplicate:
-                    return int(duplicate.getsockname()[1])
+                return _local_port(descriptor)
     return None
+
+
+def _psycopg2_ports(innermost: FrameType) -> set[int]:
+    """Return the ports of the connections that a frame has at hand. psycopg2 has no frames, so this is its caller's."""
+    ports = set()
+    if "psycopg2" in sys.modules:
+        for value in list(innermost.f_locals.values()):
+            for candidate in (value, *(inspect.getattr_static(value, name, None) for name in CONNECTION_HOLDERS)):
+                with suppress(Exception):  # The connection may have been closed.
+                    if (connection := _psycopg2_connection(candidate, value)) is not None:
+                        ports.add(_local_port(connection.fileno()))
+    return ports
+
+
+def _psycopg2_connection(candidate: Any, holder: object) -> Any:
+    """Return the connection that `candidate` is or belongs to, or None. It may be the slot of an attribute."""
+    extensions = sys.modules["psycopg2.extensions"]
+    if type(candidate) is MemberDescriptorType:
+        candidate = candidate.__get__(holder)
+    if issubclass(type(candidate), extensions.cursor):
+        return candidate.connection
+    return candidate if issubclass(type(candidate), extensions.connection) else None
+
+
+def _local_port(descriptor: int) -> int:
+    with closing(_socket.socket(fileno=os.dup(descriptor))) as duplicate:
+        return int(duplicate.getsockname()[1])
 
 
 def _run_uvloop(self: Any) -> None:

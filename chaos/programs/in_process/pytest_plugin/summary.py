@@ -4,7 +4,7 @@ Each test ends with a `CaseResult`. This module adds them up, in the process tha
 the results of all workers of xdist.
 
     verdict     when                                                                       exit code
-    violation   A test has a finding, or fails in a replay.                                1
+    violation   A finding, a warning with --tenfold-strict, or a failure in a replay.      1
     ok          At least one plan was judged, and every test passed and could be repeated. 0
     unknown     Otherwise.                                                                 2, or 1 if a test failed
 
@@ -53,7 +53,16 @@ class Summary:
         """Whether pytest has left tests out, as it does after a failure with -x."""
         self.adapters = sorted({name for document in documents for name in document.get("adapters", ())})
         self.statuses = Counter(result.status for result in results)
-        self.findings = _merge_findings(results)
+        self.findings = _merge_entries((result, entry) for result in results for entry in result.findings)
+        warnings = _merge_entries((result, entry) for result in results for entry in result.warnings)
+        found_defects = {finding["defect"] for finding in self.findings}
+        self.warnings = [warning for warning in warnings if warning["defect"] not in found_defects]
+        self.harmless_races = [{"test": result.test, **race} for result in results for race in result.harmless_races]
+        self.routes = {route for result in results for route in result.routes}
+        """Those of the HTTP requests that write."""
+        raced = {route for result in results for route, is_judged in result.routes.items() if is_judged}
+        self.unraced_routes = sorted(self.routes - raced)
+        self.unjudged_races = _unjudged_races(results)
         self.accepted = {key: text for result in results for key, text in result.accepted.items()}
         self.excused = [{"test": result.test, **excuse} for result in results for excuse in result.excused]
         self.half_done = [{"test": result.test, "text": text} for result in results for text in result.half_done]
@@ -87,7 +96,7 @@ class Summary:
 
     @property
     def verdict(self) -> Verdict:
-        if self.findings or self.statuses[CaseStatus.REPRODUCED]:
+        if self._has_failed_a_test or self.statuses[CaseStatus.REPRODUCED]:
             return Verdict.VIOLATION
         if not self._judged or self._has_unexplored_test:
             return Verdict.UNKNOWN
@@ -96,9 +105,14 @@ class Summary:
         return Verdict.OK
 
     @property
+    def _has_failed_a_test(self) -> bool:
+        """Whether a finding has failed its test, or a warning has with --tenfold-strict."""
+        return bool(self.findings) or any(result.failure for result in self.results)
+
+    @property
     def _has_unexplored_test(self) -> bool:
         # A finding fails its test too, so a failure means a broken test only if there are no findings.
-        has_broken_test = self._has_failures and not self.findings
+        has_broken_test = self._has_failures and not self._has_failed_a_test
         return has_broken_test or bool(self.statuses[CaseStatus.UNREPEATABLE])
 
     @property
@@ -109,6 +123,10 @@ class Summary:
         if set(self.statuses) == {CaseStatus.NO_REQUESTS}:
             return "no test reached the cluster; use the variables of `tenfold env`, or --tenfold-isolate"
         clauses = self._describe_plans()
+        if self.warnings:
+            clauses.append(format_count(len(self.warnings), "warning"))
+        if self.unjudged_races:
+            clauses.append(f"the races of {format_count(len(self.unjudged_races), 'route')} were not judged")
         if self.half_done:
             clauses.append(f"faults at {format_count(len(self.half_done), 'site')} left work half done")
         if self.has_budget_ended:
@@ -139,7 +157,7 @@ class Summary:
         if hiding_count := sum(result.hides_commits for result in self.results):
             notes.append(
                 f"in {format_count(hiding_count, 'test')}, the test's own transaction hides the commit, so a lost "
-                "reply to it was not tried; let some tests commit, as Django's TransactionTestCase does"
+                "reply to it was not tried; let some tests commit, since Tenfold restores the data after each run"
             )
         return notes
 
@@ -155,9 +173,15 @@ class Summary:
                 "judged": self._judged,
                 "sites": len(self.sites),
                 "sites_tried": len(self.sites) - len(self.undisturbed_sites),
+                "routes": len(self.routes),
+                "routes_raced": len(self.routes) - len(self.unraced_routes),
             },
             "undisturbed": self.undisturbed_sites,
             "findings": self.findings,
+            "warnings": self.warnings,
+            "harmless_races": self.harmless_races,
+            "unjudged_races": self.unjudged_races,
+            "unraced_routes": self.unraced_routes,
             "accepted": self.accepted,
             "excused": self.excused,
             "half_done": self.half_done,
@@ -169,18 +193,29 @@ class Summary:
         self.path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
 
 
-def _merge_findings(results: list[CaseResult]) -> list[dict[str, Any]]:
-    """Return one finding for each defect.
+def _merge_entries(entries: Iterable[tuple[CaseResult, dict[str, Any]]]) -> list[dict[str, Any]]:
+    """Return one finding or warning for each defect.
 
     An explorer has already merged those of its own tests. Marked tests and the workers of xdist each report their own.
     """
     merged: dict[str, dict[str, Any]] = {}
-    for result in results:
-        for finding in result.findings:
-            first = merged.setdefault(finding["defect"], {"test": result.test, **finding})
-            first["ids"] = sorted({*first["ids"], *finding["ids"]})
-            first["also_in"] = sorted({*first["also_in"], *finding["also_in"], result.test} - {first["test"]})
+    for result, entry in entries:
+        first = merged.setdefault(entry["defect"], {"test": result.test, **entry})
+        first["ids"] = sorted({*first["ids"], *entry["ids"]})
+        first["routes"] = sorted({*first["routes"], *entry["routes"]})
+        first["also_in"] = sorted({*first["also_in"], *entry["also_in"], result.test} - {first["test"]})
     return list(merged.values())
+
+
+def _unjudged_races(results: list[CaseResult]) -> dict[str, str]:
+    """Return, by route, why its races were not judged. A route counts as judged if any test had no trouble with it."""
+    judged = {
+        route
+        for result in results
+        for route, is_judged in result.routes.items()
+        if is_judged and route not in result.unjudged_races
+    }
+    return {route: text for result in results for route, text in result.unjudged_races.items() if route not in judged}
 
 
 def format_count(number: int, noun: str) -> str:

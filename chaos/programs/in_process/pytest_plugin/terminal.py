@@ -35,10 +35,11 @@ CONTROL_CHARACTERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f
 ENTRIES_MAX = 12
 """Of each list, so that the section fits on about one screen. report.json has the rest."""
 COMMON_ERRORS_MAX = 3
+ROUTES_SHOWN = 3
 
 
 def section_lines(summary: Summary) -> list[str]:
-    lines = [*_test_lines(summary), *_remark_lines(summary), *_coverage_lines(summary)]
+    lines = [*_test_lines(summary), *_remark_lines(summary), *_race_lines(summary), *_coverage_lines(summary)]
     is_premature_ok = summary.verdict is Verdict.OK and not summary.has_ended_first_round
     if not is_premature_ok:
         lines.append(f"verdict: {summary.verdict.value}: {summary.reason}")
@@ -96,6 +97,29 @@ def _remark_lines(summary: Summary) -> list[str]:
     if counts:
         lines.append(f"excused: {', '.join(f'{count:,} by {rule}' for rule, count in counts.most_common())}")
     return lines
+
+
+def _race_lines(summary: Summary) -> list[str]:
+    """Return the warnings, and what is known about the routes that write."""
+    lines = []
+    for number, warning in enumerate(summary.warnings, 1):
+        ids, command = " ".join(warning["ids"]), warning["replay_command"]
+        lines.append(f"warning {number}: {warning['headline']} Id {ids}; replay with {command}")
+    if summary.harmless_races:
+        lines.append(f"note: the report lists {format_count(len(summary.harmless_races), 'harmless race')}")
+    routes_by_reason: dict[str, list[str]] = {}  # One fixture or setting usually concerns all routes.
+    for route, reason in summary.unjudged_races.items():
+        routes_by_reason.setdefault(reason, []).append(route)
+    lines += _limited([f"not judged: {_list_routes(routes)}: {reason}" for reason, routes in routes_by_reason.items()])
+    if summary.routes:
+        raced_count = len(summary.routes) - len(summary.unraced_routes)
+        lines.append(f"races: judged in {raced_count:,} of {format_count(len(summary.routes), 'route')} with writes")
+    return lines
+
+
+def _list_routes(routes: list[str]) -> str:
+    shown = ", ".join(routes[:ROUTES_SHOWN])
+    return f"{shown} and {len(routes) - ROUTES_SHOWN:,} more" if len(routes) > ROUTES_SHOWN else shown
 
 
 def _coverage_lines(summary: Summary) -> list[str]:

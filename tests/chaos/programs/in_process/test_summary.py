@@ -46,3 +46,18 @@ def test_a_finished_first_round_is_ok_and_says_what_the_budget_left(tmp_path):
 @pytest.mark.parametrize(("complete", "verdict"), [(True, Verdict.OK), (False, Verdict.UNKNOWN)])
 def test_a_search_that_must_be_complete_is_unknown_if_any_plan_is_left(tmp_path, complete, verdict):
     assert summarize(tmp_path, requires_complete=True, complete=complete).verdict is verdict
+
+
+def test_a_route_is_listed_as_not_judged_unless_another_test_has_judged_it(tmp_path):
+    routes = dict.fromkeys(["POST /a", "POST /b"], False)
+    results = [
+        CaseResult("on_sqlite", CaseStatus.SPARED, routes=routes, unjudged_races=dict.fromkeys(routes, "SQLite")),
+        CaseResult("on_postgres", CaseStatus.EXPLORED, planned=1, tried=1, judged=1, routes={"POST /a": True}),
+    ]
+    published = [json.dumps({"result": asdict(result)}) for result in results]
+    summary = Summary(published, tmp_path, has_failures=False, has_stopped_early=False, requires_complete=False)
+    assert section_lines(summary)[2:-1] == [
+        "not judged: POST /b: SQLite",
+        "races: judged in 1 of 2 routes with writes",
+        "verdict: ok: nothing was found in 1 of 1 plan; the races of 1 route were not judged",
+    ]

@@ -1,0 +1,232 @@
+"""The HTTP requests of one run of a test, in pytest's process. The explorer's half is pytest_explore/http_source.py.
+
+An adapter *submits* each request of the test's body before the application sees it. Usually the explorer answers that
+it is an *ordinary* one, which then runs on the test's own thread, as it would without Tenfold. At the request that a
+plan names, the explorer asks for a *pair* of copies instead. Each runs in a thread or a task of its own, and so gets
+its own database connection. The rest of the test says nothing about the race, so its body is then stopped.
+
+    pytest                            explorer
+    HttpSubmitted(POST /redeem)  -->
+    starts a thread for A        <--  SendHttp(1)     The gate holds A before its UPDATE.
+    starts a thread for B        <--  SendHttp(2)
+    HttpEnded(2, status=200)     -->                  The gate releases A.
+    HttpEnded(1, status=200)     -->
+    raises PairSent in the test  <--  StopBody
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
+
+from ..link import ExplorerLink
+from ..messages import HttpEnded, HttpSubmitted, RaceObstacle, SendHttp
+
+SERVER_ERROR = 500
+"""What a real server answers if an exception comes out of the application."""
+BODY_BYTES_MAX = 1 << 20
+"""A larger body is not passed to the explorer, which keeps every request of a suite in memory."""
+
+Response = TypeVar("Response")
+SendCopy = Callable[["HttpSubmitted | None"], int]
+"""Runs a copy of the submitted request to its end, or else the given request of another run. Returns the status."""
+SendAsyncCopy = Callable[["HttpSubmitted | None"], Awaitable[int]]
+
+_is_within_request = ContextVar("is_within_request", default=False)
+
+
+class PairSent(BaseException):
+    """Stops the body of a test. It is no `Exception`, so that the test's own handlers let it pass."""
+
+
+@dataclass
+class WebContext:
+    """What all adapters share."""
+
+    postgres_port: int | None = None
+    """That of the cluster."""
+    run: HttpRun | None = None
+    """That of the test which is running, if it is explored."""
+    advice: list[str] = field(default_factory=list)
+    """About libraries that could not be patched."""
+
+    def take_advice(self) -> list[str]:
+        advice, self.advice = self.advice, []
+        return advice
+
+    def run_for_request(self) -> HttpRun | None:
+        """Return the run to which an adapter must submit the request that it has met, or None to let that pass."""
+        return self.run if self.run is not None and self.run.takes_request() else None
+
+
+Patches = Mapping[str, Callable[[Any, WebContext], None]]
+"""The function that patches each module."""
+
+
+def describe_call(
+    method: str, target: str, headers: Collection[tuple[str, str]], body: bytes, route: str, *, is_portable: bool
+) -> HttpSubmitted:
+    is_small = len(body) <= BODY_BYTES_MAX
+    text = body.decode("latin-1") if is_small else ""
+    return HttpSubmitted(method, target, list(headers), text, route, is_portable and is_small)
+
+
+class HttpRun:
+    """`commits` says whether Django's TestCase is to commit in this run."""
+
+    def __init__(self, link: ExplorerLink, *, commits: bool) -> None:
+        self.commits = commits
+        self.can_commit = False
+        """Whether the test has run within a transaction of Django's TestCase that a rerun could do without."""
+        self.obstacles: set[RaceObstacle] = set()
+        self.is_request_running = False
+        self.adapter_state: dict[str, Any] = {}
+        """What each adapter remembers for this run, by the name of its module."""
+        self._link = link
+        self._pid = os.getpid()
+        self._test_thread: int | None = None  # None unless the body may submit requests
+        self._body_resources: ExitStack | None = None  # None outside the body
+        self._contexts_for_body: list[Callable[[], AbstractContextManager[None]]] = []
+        self._sending = threading.Lock()
+        self._has_pair_ended = False
+
+    @contextmanager
+    def body(self) -> Iterator[None]:
+        """Take the requests that this thread sends during the block."""
+        self._test_thread = threading.get_ident()
+        try:
+            with ExitStack() as self._body_resources:
+                for create_context in self._contexts_for_body:
+                    self._body_resources.enter_context(create_context())
+                yield
+        finally:
+            self._test_thread = None
+            self._body_resources = None
+
+    def enter_for_body(self, create_context: Callable[[], AbstractContextManager[None]]) -> None:
+        """Have a context entered until the body ends: at once if that is running, and otherwise when it begins."""
+        if self._body_resources is None:
+            self._contexts_for_body.append(create_context)
+        elif threading.get_ident() == self._test_thread:
+            self._body_resources.enter_context(create_context())
+
+    def takes_request(self) -> bool:
+        """Return whether a request that begins here and now is to be submitted."""
+        is_nested = _is_within_request.get()  # The application calls itself, which is part of the outer request.
+        if self._test_thread is None or is_nested or os.getpid() != self._pid:
+            return False
+        if self.is_request_running or threading.get_ident() != self._test_thread:
+            # The explorer attributes store requests to HTTP requests by their time, which this would confuse.
+            self.obstacles.add(RaceObstacle.CONCURRENT_REQUESTS)
+            return False
+        if _has_green_threads():
+            self.obstacles.add(RaceObstacle.GREEN_THREADS)
+        return True
+
+    def submit(
+        self, call: HttpSubmitted, send: Callable[[], Response], status_of: Callable[[Response], int], copy: SendCopy
+    ) -> Response:
+        """Run a request with `send`, and return its response. Raises PairSent if the plan replaces it by a pair."""
+        number = self.begin(call, copy)
+        status = SERVER_ERROR
+        try:
+            response = send()
+            status = status_of(response)
+            return response
+        finally:
+            self.end(number, status)
+
+    def begin(self, call: HttpSubmitted, copy: SendCopy) -> int:
+        """Submit a request, and return its number if it is an ordinary one. Otherwise raise PairSent."""
+        command = self._submit(call)
+        if isinstance(command, SendHttp) and command.is_ordinary:
+            return command.number
+        try:
+            while isinstance(command, SendHttp):
+                # A daemon, because two requests may wait for each other for ever.
+                threading.Thread(target=self._send_in_thread, args=(command, copy), daemon=True).start()
+                command = self._link.exchange(None)
+        finally:
+            self._end_pair()
+        raise PairSent
+
+    def end(self, number: int, status: int) -> None:
+        """Report the end of an ordinary request."""
+        _is_within_request.set(False)
+        self.is_request_running = False
+        self._link.exchange(HttpEnded(number, status))
+
+    async def begin_async(self, call: HttpSubmitted, copy: SendAsyncCopy) -> int:
+        """Like `begin`. The copies are tasks of the test's event loop, to which the application's pools are bound."""
+        import asyncio  # Importing it earlier would import ssl before gevent can patch it.
+
+        command = self._submit(call)
+        if isinstance(command, SendHttp) and command.is_ordinary:
+            return command.number
+        tasks = []
+        try:
+            while isinstance(command, SendHttp):
+                tasks.append(asyncio.ensure_future(self._send_in_task(command, copy)))
+                command = await asyncio.get_running_loop().run_in_executor(None, self._link.exchange, None)
+        finally:
+            self._end_pair()
+            for task in tasks:
+                task.cancel()
+        raise PairSent
+
+    def _submit(self, call: HttpSubmitted) -> Any:
+        """Return the explorer's first command for a request."""
+        self.is_request_running = True
+        _is_within_request.set(True)
+        return self._link.exchange(call)
+
+    def _send_in_thread(self, command: SendHttp, copy: SendCopy) -> None:
+        _is_within_request.set(True)
+        status = SERVER_ERROR
+        # A test client passes on what the application raises. Even a mock's `pytest.fail` must not end the thread.
+        with suppress(BaseException):
+            status = copy(command.recorded)
+        with suppress(Exception):
+            _close_django_connections()
+        self._report_end(HttpEnded(command.number, status))
+
+    async def _send_in_task(self, command: SendHttp, copy: SendAsyncCopy) -> None:
+        status = SERVER_ERROR
+        try:
+            with suppress(Exception):
+                status = await copy(command.recorded)
+        finally:
+            self._report_end(HttpEnded(command.number, status))
+
+    def _report_end(self, message: HttpEnded) -> None:
+        """The explorer may have given up on a pair that hangs. A late message would then confuse a later exchange."""
+        with self._sending:
+            if not self._has_pair_ended:
+                self._link.send(message)
+
+    def _end_pair(self) -> None:
+        with self._sending:
+            self._has_pair_ended = True
+        _is_within_request.set(False)
+        self.is_request_running = False
+        self._test_thread = None
+
+
+def _close_django_connections() -> None:
+    """Django opens a connection for each thread, and its test client keeps it open after the request."""
+    if database := sys.modules.get("django.db"):
+        database.connections.close_all()
+
+
+def _has_green_threads() -> bool:
+    """Return whether a new thread would be a greenlet, which cannot run while the test waits for the explorer."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        return True
+    return eventlet is not None and bool(eventlet.is_monkey_patched("thread"))

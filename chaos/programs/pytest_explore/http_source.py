@@ -1,0 +1,139 @@
+"""Connect the HTTP requests of a test to the `Front`, which decides how each is sent.
+
+This is the explorer's half of in_process/pytest_plugin/web/http_run.py, which shows the exchange. pytest's process has
+the application, so "sending" a request means telling that process to run it, and waiting for its `HttpEnded`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tenfold.chaos.programs.explore.starting_data import shift_sequences
+from tenfold.chaos.programs.gating.driver import Driver
+from tenfold.chaos.programs.gating.front import Front
+from tenfold.chaos.programs.gating.http_requests import HttpCall, HttpRequest
+from tenfold.chaos.programs.gating.pacing import Pacing
+from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
+    Continue,
+    HttpEnded,
+    HttpSubmitted,
+    SendHttp,
+    StopBody,
+)
+from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess
+from tenfold.chaos.programs.pytest_explore.recording import PROCESS
+from tenfold.client.client import Client
+from tenfold.client.dump import Record, dump
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+FOLLOW_UP_S = 0.03
+"""A thread that a request has started sends its first store request within this time, unless it sleeps."""
+BACKGROUND_WORK_S_MAX = 10.0
+"""Bounds the wait for a worker that never rests."""
+
+
+class PytestSource:
+    """The `HttpSource` of one run. `has_background_work` says that a worker sent requests in the ordinary run."""
+
+    def __init__(
+        self,
+        process: PytestProcess,
+        cluster: LocalCluster,
+        client: Client,
+        driver: Driver,
+        plan: Plan,
+        pacing: Pacing,
+        *,
+        has_background_work: bool,
+    ) -> None:
+        self._process = process
+        self._cluster = cluster
+        self._client = client
+        self._driver = driver
+        self._has_background_work = has_background_work
+        self._front = Front(driver, self, plan, pacing)
+        self._statuses: dict[int, asyncio.Future[int]] = {}  # of the running requests, by their numbers
+        self._submission: asyncio.Task[None] | None = None
+
+    # -- pytest's messages ---------------------------------------------------------------------------------------------
+
+    async def on_submitted(self, message: HttpSubmitted) -> None:
+        """Begin to handle a request. That goes on in a task, since it needs pytest's further messages."""
+        await self.close()
+        self._submission = asyncio.create_task(self._submit(message))
+
+    def on_ended(self, message: HttpEnded) -> None:
+        status = self._statuses.get(message.number)
+        if status is not None and not status.done():  # Otherwise its pair has been abandoned.
+            status.set_result(message.status)
+
+    @property
+    def is_sending_pair(self) -> bool:
+        return self._driver.trace.pair is not None and self._submission is not None and not self._submission.done()
+
+    async def abandon_pair(self) -> None:
+        """Stop waiting for two requests that hang, and let the test end."""
+        await self.close()
+        self._process.send(StopBody())
+
+    async def close(self) -> None:
+        """Stop handling the current request, if there is one. Raises the error with which that has failed."""
+        submission, self._submission = self._submission, None
+        if submission is not None:
+            submission.cancel()
+            (result,) = await asyncio.gather(submission, return_exceptions=True)
+            if isinstance(result, Exception):
+                raise result
+
+    async def _submit(self, message: HttpSubmitted) -> None:
+        call = HttpCall(
+            message.method,
+            message.target,
+            tuple(message.headers),
+            message.body.encode("latin-1"),
+            servers=(PROCESS,),
+            route=message.route,
+            is_portable=message.is_portable,
+        )
+        try:
+            answered = await self._front.submit(call)
+        except TenfoldError:  # The data could not be read. The pair then has no result, and its plan is not judged.
+            answered = None
+        except Exception:
+            self._process.send(StopBody())  # pytest must not wait for ever. `close` raises the error.
+            raise
+        self._process.send(StopBody() if answered is None else Continue())
+
+    # -- what the front needs ------------------------------------------------------------------------------------------
+
+    async def send(self, http: HttpRequest) -> int:
+        status: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._statuses[http.number] = status
+        recorded = None if http.is_live else _message_of(http.call)
+        self._process.send(SendHttp(http.number, is_ordinary=http.lane is None, recorded=recorded))
+        try:
+            return await status
+        finally:
+            del self._statuses[http.number]
+
+    async def settle(self) -> None:
+        """Wait for background work. Waiting for silence takes a second, so it is done only on signs of any."""
+        request_count = len(self._process.origins)
+        await asyncio.sleep(FOLLOW_UP_S)
+        if self._has_background_work or len(self._process.origins) > request_count:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._driver.wait_until_quiet(), BACKGROUND_WORK_S_MAX)
+
+    async def shift_sequences(self) -> None:
+        await shift_sequences(self._cluster)
+
+    async def read_data(self) -> list[Record]:
+        return list(await dump(self._client))
+
+
+def _message_of(call: HttpCall) -> HttpSubmitted:
+    body = call.body.decode("latin-1")
+    return HttpSubmitted(call.method, call.target, list(call.headers), body, call.route, call.is_portable)

@@ -1,0 +1,101 @@
+"""Say why the HTTP requests of a test cannot be raced, and what to change. Nothing here does I/O.
+
+Two requests can overlap only if each has a connection of its own to a store behind the gate, and if both see the
+test's data. Where that is not so, finding nothing would prove nothing. Such a test gets no races, and its routes are
+listed as *not judged*, with one of the sentences below.
+"""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+
+from tenfold.chaos.programs.explore.races.examiner import NEVER_OVERLAPPED, SHARED_TRANSACTION
+from tenfold.chaos.programs.explore.races.planner import SAFE_METHODS
+from tenfold.chaos.programs.explore.vocabulary import is_commit
+from tenfold.chaos.programs.gating.http_requests import HttpRequest
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import RaceObstacle
+from tenfold.chaos.programs.pytest_explore.recording import Recording
+
+OWN_CONNECTIONS = (
+    "let each request open its own session from the engine or pool, and let fixtures commit instead of rolling back; "
+    "Tenfold restores the data after each run"
+)
+FIXTURE_TRANSACTION = (
+    f"a fixture keeps the test in one transaction on one connection, which both requests would share; {OWN_CONNECTIONS}"
+)
+NEEDS_TRANSACTION = (
+    "the test passes only within the transaction of Django's TestCase, whose data a second request cannot see; add a "
+    "test of this route that passes as a TransactionTestCase"
+)
+COPY_TAKES_OTHER_PATH = (
+    "a copy of the request, in a thread of its own, did not get to the usual writes; commit the data of the fixtures, "
+    "and pass the login in the request and not in a variable of the test's thread"
+)
+ADVICE = MappingProxyType(
+    {
+        RaceObstacle.SQLITE_IN_DJANGO: (
+            "Django's settings name SQLite, whose statements Tenfold cannot hold; in the tests' DATABASES, set ENGINE "
+            'to "django.db.backends.postgresql" and NAME to any name, and leave HOST empty'
+        ),
+        RaceObstacle.SQLITE_IN_SQLALCHEMY: (
+            "the engine of SQLAlchemy uses SQLite, whose statements Tenfold cannot hold; in the tests, create it from "
+            'os.environ["DATABASE_URL"]'
+        ),
+        RaceObstacle.SQLITE: (
+            "the request uses SQLite, whose statements Tenfold cannot hold; in the tests, connect to the Postgres of "
+            'os.environ["DATABASE_URL"]'
+        ),
+        RaceObstacle.CONCURRENT_REQUESTS: (
+            "the test sends HTTP requests from several threads or tasks; add a test that sends this one by itself"
+        ),
+        RaceObstacle.STREAMED_REQUEST: (
+            "the test streams the body of a request, which cannot be copied; add a test that passes it as bytes"
+        ),
+        RaceObstacle.GREEN_THREADS: (
+            "gevent or eventlet has replaced the threads in which two requests would run; use `tenfold chaos explore "
+            "--serve`"
+        ),
+        RaceObstacle.OTHER_EVENT_LOOP: "two requests can run only in asyncio; run the test with that backend",
+    }
+)
+"""If a test has several obstacles, the first of these is named."""
+
+
+def obstacle_of(clean: Recording, *, ignores_transaction: bool) -> str | None:
+    """Return what keeps the HTTP requests of a test from being raced, or None. `clean` is a run without faults."""
+    for obstacle, advice in ADVICE.items():
+        if obstacle in clean.ending.race_obstacles:
+            return advice
+    if ignores_transaction:
+        return None
+    store_requests = [request for http in clean.trace.http for request in http.requests]
+    if clean.ending.can_commit and any(request.message.protocol == "postgres" for request in store_requests):
+        return NEEDS_TRANSACTION
+    is_enclosed = any(request.message.id in clean.enclosed for request in store_requests)
+    return FIXTURE_TRANSACTION if is_enclosed or any(map(_leaves_writes_uncommitted, clean.trace.http)) else None
+
+
+def _leaves_writes_uncommitted(http: HttpRequest) -> bool:
+    """A client sends BEGIN only with its first statement, so the transaction of a fixture may begin in a request."""
+    has_written = any(request.message.is_write and request.message.in_transaction for request in http.requests)
+    return has_written and bool(http.open_transactions) and not any(map(is_commit, http.requests))
+
+
+def routes_that_may_write(clean: Recording) -> list[str]:
+    """Return the routes that an obstacle keeps from being raced. No write to SQLite is seen, so methods count."""
+    routes = []
+    for http in clean.trace.http:
+        has_written = any(request.message.is_write for request in http.requests)
+        was_accepted = http.status is not None and http.status < 400
+        if has_written or (was_accepted and http.call.method not in SAFE_METHODS):
+            routes.append(http.route)
+    return list(dict.fromkeys(routes))
+
+
+def with_advice(reason: str) -> str:
+    """Add what a suite can change to the reason for which a race that has run was not judged."""
+    if reason == SHARED_TRANSACTION:
+        return f"{reason}; {OWN_CONNECTIONS}"
+    if reason == NEVER_OVERLAPPED:
+        return f"{reason}; if a fixture gives them one connection or session, {OWN_CONNECTIONS}"
+    return reason

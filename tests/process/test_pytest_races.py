@@ -1,0 +1,88 @@
+"""Races between HTTP requests under `pytest --tenfold-explore`. tests/compatibility/suites has the other frameworks."""
+
+import json
+
+import pytest
+
+from tests.process.pytest_project.project import Project
+
+APP = """import os, flask, redis
+
+app = flask.Flask("shop")
+store = redis.Redis.from_url(os.environ["REDIS_URL"])
+
+@app.post("/redeem/<code>")
+def redeem(code):
+    if store.get(code):
+        return "", 409
+    store.set(code, 1)
+    store.incrby("balance", 10)
+    return "", 201
+
+@app.post("/claim/<code>")
+def claim(code):
+    if not store.set(code, 1, nx=True):
+        return "", 409
+    store.incrby("points", 10)
+    return "", 201
+
+@app.post("/fee/<user>")
+def charge_fee(user):
+    store.set(user, int(store.get(user)) - flask.request.json["cents"])
+    return ""
+
+@app.post("/bonus/<user>")
+def pay_bonus(user):
+    store.incrby(user, flask.request.json["cents"])
+    return ""
+"""
+TESTS = """from app import app, store
+
+def test_redeem():
+    assert app.test_client().post("/redeem/spring").status_code == 201
+
+def test_claim():
+    assert app.test_client().post("/claim/spring").status_code == 201
+
+def test_fee_and_bonus():
+    store.set("ann", 100)
+    app.test_client().post("/fee/ann", json={"cents": 1})
+    app.test_client().post("/bonus/ann", json={"cents": 10})
+"""
+
+
+@pytest.fixture
+def project(tmp_path):
+    project = Project(tmp_path)
+    project.write(TESTS)
+    (tmp_path / "app.py").write_text(APP)
+    return project
+
+
+def explore(project, *options):
+    output = project.run("--tenfold-explore", *options)
+    assert "Tenfold exploration" in output, output
+    return json.loads(next(project.root.glob("build/chaos/*/report.json")).read_text()), output
+
+
+@pytest.mark.long
+def test_one_request_of_an_ordinary_test_shows_its_race_and_a_guarded_one_passes(project):
+    report, output = explore(project, "--tenfold-faults=double-submit", "-k", "redeem or claim")
+    assert [finding["routes"] for finding in report["findings"]] == [["POST /redeem/<code>"]], output
+    steps = report["findings"][0]["steps"]
+    assert "app.py:8" in steps[0] and "app.py:11" in steps[-1], output
+    assert report["coverage"]["routes_raced"] == 2
+    assert "1 failed, 1 passed" in output
+
+
+@pytest.mark.extended
+def test_a_later_request_overlaps_an_earlier_one_and_the_finding_replays(project):
+    report, output = explore(project, "--tenfold-faults=overlap", "-k", "fee_and_bonus")
+    assert [finding["routes"] for finding in report["findings"]] == [["POST /bonus/<user>", "POST /fee/<user>"]], output
+    replay = f"--tenfold-replay={report['findings'][0]['replay']}"
+    output = project.run(replay)
+    assert project.exit_code == 1 and "Lost update in POST /fee/<user>" in output, output
+
+    (project.root / "app.py").write_text(APP.replace("store.set(user, int(store.get(user)) - ", "store.decrby(user, "))
+    output = project.run(replay)
+    assert project.exit_code == 2 and "explore again" in output, output
