@@ -93,7 +93,7 @@ def test_the_default_command_becomes_healthy_and_serves(shell):
 
 
 def test_an_exploration_of_a_mounted_project_finds_the_bug_of_the_readme(shell, tmp_path):
-    example = documented("README.md", "tenfold chaos explore")
+    example = documented("README.md", "tenfold chaos explore -- python deposit.py")
     output = shell('docker run --rm -v "$PWD:/project" -w /project tenfold bash -c "$1"', example, exit_code=1)
     assert 'is "200" instead of "100"' in output
     assert (tmp_path / "project/build/chaos/explore-deposit/report.html").is_file()

@@ -33,6 +33,7 @@ EXTENDED_PAGES = frozenset(
         *("access", "backup", "blobs", "chaos", "edge", "faults", "firewall", "graph", "items", "operations"),
         "chaos-test",
         *("postgres", "pytest", "queues", "search", "search-mappings", "simulator", "streams", "test-your-program"),
+        "test-your-web-service",
     )
 )
 """Pages with slow examples, whose commands also have tests of their own."""

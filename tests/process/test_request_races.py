@@ -1,0 +1,77 @@
+"""`tenfold chaos explore --serve` with a real server, a real client and a real node."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.process.test_explore import chaos
+
+SERVER = """\
+import os, redis
+from flask import Flask, request
+
+app = Flask(__name__)
+store = redis.Redis.from_url(os.environ["REDIS_URL"])
+
+@app.post("/redeem/<code>")
+def redeem(code):
+    assert request.headers["Cookie"] == "user=ann" and request.data == b"body"
+    if os.environ.get("FIXED"):
+        if not store.set(f"used:{code}", 1, nx=True):
+            return "used", 409
+    elif store.get(f"used:{code}"):
+        return "used", 409
+    else:
+        store.set(f"used:{code}", 1)
+    return {"balance": store.incrby("balance", 10)}
+
+@app.post("/claim")
+def claim():
+    if store.get("claimed"):
+        return "claimed", 409
+    store.set("claimed", 1)
+    return "ok"
+
+app.run(port=int(os.environ["PORT"]), threaded=False)
+"""
+CLIENT = """\
+import http.client, os, sys
+for path in sys.argv[1:]:
+    connection = http.client.HTTPConnection(os.environ["APP_URL"].removeprefix("http://"))
+    connection.request("POST", path, b"body", {"Cookie": "user=ann"})
+    connection.getresponse()
+"""
+
+
+@pytest.fixture
+def explore(tmp_path):
+    (tmp_path / "server.py").write_text(SERVER)
+    (tmp_path / "client.py").write_text(CLIENT)
+
+    def explore(options, *paths):
+        serve = ("--serve", f"{sys.executable} server.py")
+        return chaos(tmp_path, "explore", *serve, *options.split(), "--", sys.executable, "-S", "client.py", *paths)
+
+    return explore
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_a_server_with_one_worker_has_a_finding_and_a_warning_that_replay(explore, tmp_path):
+    result = explore("--faults double-submit --jobs 2", "/redeem/C1", "/claim")
+    (finding,), (warning,) = result["findings"], result["warnings"]
+    assert (finding["cause"], finding["routes"]) == ("check-then-act", ["POST /redeem/{id}"])
+    assert (warning.keys(), warning["routes"]) == (finding.keys(), ["POST /claim"])
+    assert "user=ann" not in Path(result["report"]).read_text() + Path(finding["replay"]).read_text()
+    assert chaos(tmp_path, "replay", finding["replay"])["findings"][0]["ids"] == finding["ids"]
+    replayed = chaos(tmp_path, "replay", warning["replay"])
+    assert (replayed["verdict"], replayed["warnings"][0]["ids"]) == ("ok", warning["ids"])
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_a_correct_server_passes_also_when_a_fault_makes_it_answer_with_an_error(explore):
+    result = explore("--env FIXED=1 --faults double-submit,error,crash", "/redeem/C1")
+    assert (result["verdict"], result["warnings"]) == ("ok", [])
+    assert result["coverage"]["gave_up"] and not result["coverage"]["not_judged"]
