@@ -6,7 +6,7 @@ import pytest
 
 from tests.process.pytest_project.project import Project
 
-APP = """import os, flask, redis
+APP = """import os, flask, redis, threading
 
 app = flask.Flask("shop")
 store = redis.Redis.from_url(os.environ["REDIS_URL"])
@@ -35,8 +35,17 @@ def charge_fee(user):
 def pay_bonus(user):
     store.incrby(user, flask.request.json["cents"])
     return ""
+
+login = threading.local()
+
+@app.put("/name")
+def rename():
+    if not vars(login):
+        return "", 401
+    store.rpush("names", "ann")
+    return ""
 """
-TESTS = """from app import app, store
+TESTS = """from app import app, login, store
 
 def test_redeem():
     assert app.test_client().post("/redeem/spring").status_code == 201
@@ -48,6 +57,10 @@ def test_fee_and_bonus():
     store.set("ann", 100)
     app.test_client().post("/fee/ann", json={"cents": 1})
     app.test_client().post("/bonus/ann", json={"cents": 10})
+
+def test_login_of_thread():
+    login.user = "ann"
+    assert app.test_client().put("/name").status_code == 200
 """
 
 
@@ -81,8 +94,14 @@ def test_a_later_request_overlaps_an_earlier_one_and_the_finding_replays(project
     assert [finding["routes"] for finding in report["findings"]] == [["POST /bonus/<user>", "POST /fee/<user>"]], output
     replay = f"--tenfold-replay={report['findings'][0]['replay']}"
     output = project.run(replay)
-    assert project.exit_code == 1 and "Lost update in POST /fee/<user>" in output, output
+    assert project.exit_code == 1 and 'is "99" instead of "109"' in output, output
 
     (project.root / "app.py").write_text(APP.replace("store.set(user, int(store.get(user)) - ", "store.decrby(user, "))
     output = project.run(replay)
     assert project.exit_code == 2 and "explore again" in output, output
+
+
+@pytest.mark.extended
+def test_copies_that_lack_the_tests_login_are_not_judged(project):
+    report, output = explore(project, "--tenfold-faults=double-submit,resend", "-k", "login_of_thread")
+    assert (report["verdict"], list(report["unjudged_races"])) == ("unknown", ["PUT /name"]), output

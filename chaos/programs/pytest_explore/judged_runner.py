@@ -24,7 +24,7 @@ from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.pacing import Pacing
-from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.chaos.programs.gating.plan import GateFault, Lane, Plan
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed
 from tenfold.chaos.programs.pytest_explore.excuses import (
     DelayControl,
@@ -116,6 +116,8 @@ class JudgedRunner(CaseRunner):
         has_failed_before_pair = attempt.run.trace.pair is None and not attempt.has_passed
         if has_failed_before_pair and attempt.had_old_fixtures:
             attempt = await self.attempt(plan, pacing, is_fresh=True)
+        if _has_resent_in_vain(attempt.run):
+            attempt.run.trace.pair = None  # The plan then counts as not reached.
         self._recent_runs.setdefault(plan, attempt.run)
         return attempt.run
 
@@ -229,6 +231,17 @@ class JudgedRunner(CaseRunner):
         """Return how the data of a run with a fault differs from `dumps`, apart from what the services allow."""
         knowledge = Knowledge(CleanTraces([self._clean[-1].run.trace]), Baseline(dumps, now_s=time.time()))
         return assess(Run(run.plan, run.trace, data=run.data), knowledge, Criteria(strict=True)).damage
+
+
+def _has_resent_in_vain(run: Run) -> bool:
+    """Return whether the first request of a `resend` wrote nothing, although it does in a clean run.
+
+    A copy runs in another thread, where it may lack the test's login. Two refusals would pass, and prove nothing.
+    """
+    pair = run.trace.pair
+    if pair is None or run.plan[-1].action.kind != GateFault.RESEND or Lane.A not in pair.requests:
+        return False
+    return not any(request.message.is_write for request in pair.requests[Lane.A].requests)
 
 
 def _failure_of(failed: Attempt, test: str) -> Failure:

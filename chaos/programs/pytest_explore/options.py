@@ -48,7 +48,9 @@ class Options:
 
     def replay_command(self, path: Path) -> list[str]:
         """Return the command that replays the finding in the file at `path`."""
-        return [*self.pytest_command, f"--tenfold-replay={path}"]
+        # The replay of a race reports its finding again, with a new file.
+        words = [word for word in self.pytest_command if not word.startswith("--tenfold-replay=")]
+        return [*words, f"--tenfold-replay={path}"]
 
 
 def parse_options(start: Start) -> Options:

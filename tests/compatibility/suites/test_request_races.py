@@ -14,7 +14,7 @@ from tests.compatibility.suites.test_environments import create_environment
 pytestmark = pytest.mark.compatibility
 
 HERE = Path(__file__).parent
-FRAMEWORKS = ("flask", "webtest", "fastapi", "httpx", "sqlalchemy", "pytest-asyncio", "psycopg2-binary")
+FRAMEWORKS = ("flask", "webtest", "fastapi", "httpx", "httpx2", "sqlalchemy", "pytest-asyncio", "psycopg2-binary")
 DJANGO = ("pytest-django", "djangorestframework")
 
 

@@ -118,7 +118,7 @@ class ExploreHooks:
         if not command:
             return
         # Postgres starts at its first connection, which on a busy host takes longer than a setup may wait.
-        if any(map(importlib.util.find_spec, DRIVERS["postgres"])) and not self.runner.has_open_request:
+        if self._may_use_postgres(command) and not self.runner.has_open_request:
             self._link.exchange(WarmUp(["postgres"]))
         with self._cluster_variables():
             process = subprocess.run(
@@ -128,6 +128,13 @@ class ExploreHooks:
             output = process.stdout.decode(errors="replace")[-SETUP_OUTPUT_CHARACTERS_MAX:]
             hint = describe_tried_ports(self._adapters.tried_ports()) if self._adapters else ""
             raise pytest.UsageError(f"the setup `{command}` exited with code {process.returncode}:\n{output}{hint}")
+
+    def _may_use_postgres(self, setup: str) -> bool:
+        """Guess, since a Postgres that runs in vain slows every restore down."""
+        if self._launch.python != sys.executable:  # Tenfold's own environment always has a driver.
+            return any(map(importlib.util.find_spec, DRIVERS["postgres"]))
+        scripts = [Path(word) for word in setup.split() if word.endswith((".py", ".sh")) and os.path.isfile(word)]
+        return "DATABASE_URL" in setup or any(b"DATABASE_URL" in script.read_bytes() for script in scripts)
 
     @contextmanager
     def _cluster_variables(self) -> Iterator[None]:

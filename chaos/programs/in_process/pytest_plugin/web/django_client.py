@@ -29,16 +29,20 @@ def _patch_client(module: Any, context: WebContext) -> None:
         run = context.run_for_request()
         if run is None:
             return original(handler, environ)
-        request = take_request(environ)
+        request = take_request(environ, run)
         login = {name: vars(handler)[name] for name in FORCED_LOGIN if vars(handler).get(name) is not None}
         attachments = Attachments(login)
 
         def send_copy(recorded: HttpSubmitted | None) -> int:
             own_handler = copy.copy(handler)
-            try:
-                vars(own_handler).update(dict.fromkeys(login) if recorded else attachments.new_copies())
-            except RowDeleted:
-                return UNAUTHORIZED
+            if recorded is not None:  # Its headers have its own login.
+                attachments.note_other_request()
+                vars(own_handler).update(dict.fromkeys(login))
+            else:
+                try:
+                    vars(own_handler).update(attachments.new_copies())
+                except RowDeleted:
+                    return UNAUTHORIZED
             response = original(own_handler, request.new_environ(recorded))
             if response.streaming:
                 for _ in response:

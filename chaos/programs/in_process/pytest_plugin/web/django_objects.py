@@ -8,12 +8,13 @@ gets an object of its own, and the second one reloads it, which gives it what a 
 from __future__ import annotations
 
 import copy
-import itertools
 import sys
 from collections.abc import Mapping
 from typing import Any
 
+from ..messages import RaceObstacle
 from .environ import Environ, WsgiRequest
+from .http_run import HttpRun
 
 UNAUTHORIZED = 401
 """The status of a copy whose user the first request has deleted."""
@@ -23,27 +24,35 @@ class RowDeleted(Exception):
     """An attached object no longer exists in the database."""
 
 
-def take_request(environ: Environ) -> WsgiRequest:
+def take_request(environ: Environ, run: HttpRun) -> WsgiRequest:
     """Return a request that can be copied. Django's payload can be read only once, so `environ` gets a new one."""
     payload_class = sys.modules["django.test.client"].FakePayload
+    payload: Any = environ.get("wsgi.input")
     body = b""
-    if (payload := environ.get("wsgi.input")) is not None:
+    if type(payload) is payload_class:
         body = payload.read()
         environ["wsgi.input"] = payload_class(body)
+    elif payload is not None:  # The test has its own stream, perhaps one that fails when it is read.
+        run.obstacles.add(RaceObstacle.STREAMED_REQUEST)
     return WsgiRequest(dict(environ), body, payload_class)
 
 
 class Attachments:
-    """The objects that a test has attached to a request, by name. Copies must be made before the original runs."""
+    """The objects that a test has attached to a request, by name."""
 
     def __init__(self, objects: Mapping[str, Any]) -> None:
         self._objects = objects
-        self._copy_numbers = itertools.count()
+        self._has_request_begun = False
+
+    def note_other_request(self) -> None:
+        """Note that the other request of a pair has begun, which is no copy. It may change these rows too."""
+        self._has_request_begun = True
 
     def new_copies(self) -> dict[str, Any]:
         """Return the objects for one more copy of the request. Raises RowDeleted."""
-        is_first = next(self._copy_numbers) == 0
-        return {name: _copy_of(value, reloads=not is_first) for name, value in self._objects.items()}
+        # The first request keeps what the test has set on an object without saving it.
+        reloads, self._has_request_begun = self._has_request_begun, True
+        return {name: _copy_of(value, reloads=reloads) for name, value in self._objects.items()}
 
 
 def _copy_of(value: Any, *, reloads: bool) -> Any:

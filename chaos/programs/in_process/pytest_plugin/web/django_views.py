@@ -27,7 +27,7 @@ from .http_run import SERVER_ERROR, HttpRun, Patches, WebContext
 
 NOT_FOUND = 404
 OWN_ATTRIBUTES = ("environ", "META", "_stream", "_read_started")
-"""Those of a request that each copy gets anew. The test may have changed or added any other."""
+"""Those of a request that each copy creates for itself. The test may have changed or added any other."""
 
 
 class _Call(NamedTuple):
@@ -211,7 +211,7 @@ def _patch_factory(module: Any, context: WebContext) -> None:
         run = context.run
         if run is None or run.is_request_running:
             return original(factory, **environ)
-        source = take_request(environ)
+        source = take_request(environ, run)
         created = original(factory, **environ)
         _watcher_of(run).note_request(created, source)
         return created
