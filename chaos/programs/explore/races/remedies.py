@@ -41,7 +41,8 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
             "The store already rejects the second write. Handle that error, and answer as if the check had seen the "
             "other request's change."
         )
-    if any(request.is_refused and request.conflicts_with(rival) for request in between):
+    # Only the rival's own statement is a lost claim. Another, such as a purge of expired rows, often changes nothing.
+    if any(request.is_refused and request.point.shape == rival.point.shape for request in between):
         return "An earlier write of this request already changed nothing. Check its result, and stop there."
     if not read.message.may_block and any(request.message.may_block or request.holdings for request in between):
         return "The lock is taken only after the read. Take it first, or read again once it is held."

@@ -75,6 +75,20 @@ def test_a_lock_outside_a_transaction_is_not_advised_again():
     )
 
 
+@pytest.mark.parametrize("is_conditional", [True, False])
+def test_a_write_without_effect_is_blamed_only_if_it_lost_to_the_other_request(is_conditional):
+    async def redeem(db, code):
+        if (await db.read("coupons", code))["used"]:
+            return 409
+        await db.remove("coupons", "expired")
+        await db.change("coupons", code, where={"used": False} if is_conditional else None, used=True)
+        await db.add("credits", {"code": code})
+        return 200
+
+    remedy = only(explore_web([redeem], ["POST /redeem/C1"], COUPON).findings).remedy
+    assert ("Check its result" in remedy, "WHERE clause" in remedy) == (is_conditional, not is_conditional)
+
+
 def test_a_request_that_rightly_creates_a_record_each_time_passes():
     async def orders(db):
         await db.read("coupons", "C1")
