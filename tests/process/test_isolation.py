@@ -149,3 +149,37 @@ def test_an_isolated_command_ends_on_a_signal_and_leaves_nothing(tmp_path):
     script = f"TMPDIR=$PWD {start} & until [ -e started ]; do sleep 0.1; done; kill $!; wait $!"
     run = run_on_host(tmp_path, f"sh -c {shlex.quote(script)}")
     assert run.exit_code == 1 and "interrupted" in run.output and not list(tmp_path.glob("tenfold-*")), run.output
+
+
+@pytest.mark.extended
+def test_against_reaches_the_named_database_and_a_fixed_address_reaches_nothing(tmp_path):
+    finding = {
+        "setup": 'redis-cli flushall; redis-cli -u "$REDIS_URL" del visits',
+        "command": 'redis-cli -u "$REDIS_URL" incr visits || redis-cli -u "$REDIS_URL" incr visits',
+        "check": 'test "$(redis-cli -u "$REDIS_URL" get visits)" = 1',
+        "plan": [
+            {"fault": "lose-reply", "process": "command", "protocol": "redis", "op": "INCR", "resource": "visits"}
+        ],
+    }
+    (tmp_path / "finding.yaml").write_text(json.dumps(finding))
+    script = """
+        redis-server --save '' >/dev/null &
+        until redis-cli set precious kept 2>/dev/null; do sleep 0.1; done
+        tenfold chaos replay finding.yaml --against redis=redis://127.0.0.1:6379/5
+        redis-cli get precious; kill $!
+    """
+    output = run_on_host(tmp_path, script).output
+    assert "confirmed on Redis" in output and output.endswith("kept\n"), output
+
+
+@pytest.mark.extended
+def test_a_fallback_on_the_standard_port_of_aws_is_reached_only_through_the_cluster(tmp_path):
+    (tmp_path / "app.py").write_text(
+        "import boto3, contextlib\n"
+        "boto3.client('s3', endpoint_url='http://localhost:4566').create_bucket(Bucket='invoices')\n"
+        "with contextlib.suppress(Exception): boto3.client('ssm').get_parameter(Name='colour')\n"
+    )
+    command = "tenfold chaos test --nodes 1 --faults none --aws-fallback http://localhost:4566 -- python app.py"
+    run = run_on_host(tmp_path, command, ["127.0.0.1:4566"])
+    received = run.received["127.0.0.1:4566"]
+    assert run.exit_code == 0 and "colour" in received and "invoices" not in received, run

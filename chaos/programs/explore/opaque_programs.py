@@ -86,12 +86,17 @@ def _find_in_script(script: str, launch: Launch) -> str | None:
     except ValueError:  # A quote is not closed.
         return "sh"
     for words in commands:
-        if any(word.startswith(LOOKUP_VARIABLES) or word.startswith("<") or "`" in word for word in words):
+        if any(map(_hides_inputs, words)):
             return "sh"
         words = list(dropwhile(lambda word: word in SHELL_KEYWORDS or ASSIGNMENT.match(word), words))
         if words and (program := find_opaque_program_in_words(words, launch)):
             return program
     return None
+
+
+def _hides_inputs(word: str) -> bool:
+    """Return whether a shell word changes what is found, redirects the input, or has a command in backticks."""
+    return word.startswith(LOOKUP_VARIABLES) or word.lstrip(SEPARATOR_CHARACTERS).startswith("<") or "`" in word
 
 
 def _split_script(script: str) -> Iterator[list[str]]:

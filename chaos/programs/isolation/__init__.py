@@ -10,7 +10,7 @@ cluster, moves into a network namespace that has only loopback:
 1. `guard` looks for host servers (`host_servers`), and decides whether a namespace is needed and possible.
 2. The command replaces its process with `enter.py`, which creates the namespace and starts the command again in it.
    The process id, the terminal and the user stay the same, so signals and exit codes need no forwarding.
-3. The second start finds a `Namespace` in its environment, and goes on. Its cluster serves the standard ports.
+3. The second start finds a `Namespace` in its environment, and continues. Its cluster serves the standard ports.
 
 The only ways out lead to the servers that the user has named, such as a dependency's upstream. `relay.py` serves them.
 """

@@ -151,7 +151,7 @@ def _threads_and_descriptors() -> tuple[set[str], set[str]]:
 
 def _installed_from_folders() -> set[str]:
     """Return the top-level modules that were installed from a local folder or file (PEP 610), as a program's are."""
-    names = set()
+    names: set[str] = set()
     for entry in sys.path:
         for origin in glob(os.path.join(escape(entry), "*.dist-info", "direct_url.json")):
             with suppress(OSError, ValueError, KeyError), open(origin) as description:

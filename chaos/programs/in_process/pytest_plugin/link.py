@@ -1,5 +1,12 @@
 """Start the explorer's process from pytest's, and talk to it.
 
+The *explorer* owns the cluster and decides what to run. There are two connections to it, with the lines of `messages`:
+
+- On the *control* connection, the test's thread sends a request such as `Case`, and waits for the answer.
+- On the *probe* connection, the explorer asks while a test is running, and a thread of this module answers. For
+  example, when the test's SET waits at the gate, a `Probe` asks which line has sent it, and the `Observer` looks at the
+  stacks. An `Interrupt` on this connection ends a test that hangs.
+
 Tests replace sockets and threads, as gevent does, so this uses bare file descriptors and a thread of the system.
 """
 
@@ -28,10 +35,13 @@ EXPLORER_MODULE = "tenfold.chaos.programs.pytest_explore.explorer"
 INTERRUPT_SIGNAL = signal.SIGRTMIN + 3
 """Job queues and pytest-timeout already use SIGALRM."""
 LOG_BYTES_MAX = 4000
+"""How much of the end of the explorer's output is shown if it fails."""
 READ_BYTES = 1 << 16
 
 
 class _Connection:
+    """Sends and receives whole messages. It blocks."""
+
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
         self._buffer = bytearray()
@@ -42,7 +52,7 @@ class _Connection:
             data = data[write(self.descriptor, data) :]
 
     def receive(self) -> Any:
-        """Raises EOFError."""
+        """Return the next message. Raises EOFError if the explorer has closed the connection."""
         while (end := self._buffer.find(b"\n")) < 0:
             data = read(self.descriptor, READ_BYTES)
             if not data:
@@ -72,9 +82,10 @@ class ExplorerLink:
                 stdout=self._log,
                 stderr=self._log,
                 pass_fds=descriptors,
-                start_new_session=True,
+                start_new_session=True,  # Ctrl-C reaches only pytest, which still needs the explorer's results.
             )
         self._control, self._probe = _Connection(own_control.detach()), _Connection(own_probe.detach())
+        # gevent, or a default timeout for sockets, would have made them non-blocking.
         os.set_blocking(self._control.descriptor, True)
         os.set_blocking(self._probe.descriptor, True)
         with suppress(ValueError):  # Only the main thread can be interrupted.
@@ -103,17 +114,19 @@ class ExplorerLink:
             self._control.send(message)
 
     def _interrupt(self, *_: object) -> None:
+        """Stop the running test. If it has just ended, the signal must not break the exchange that reports that."""
         if not self._is_waiting:
             raise TimedOut
 
     def _answer_probes(self) -> None:
+        """Serve the probe connection until it closes. This is the extra thread."""
         with suppress(EOFError, OSError):
             while True:
                 message = self._probe.receive()
                 observer = self.observer
                 if isinstance(message, Probe):
                     self._probe.send(observer.note_request(message) if observer else Origin(number=message.number))
-                elif signal.getsignal(INTERRUPT_SIGNAL) == self._interrupt:
+                elif signal.getsignal(INTERRUPT_SIGNAL) == self._interrupt:  # A test may have replaced the handler.
                     signal.pthread_kill(self._main_thread, INTERRUPT_SIGNAL)
         os.close(self._probe.descriptor)
 
@@ -126,5 +139,6 @@ class ExplorerLink:
 
 
 def _unpatched(name: str) -> Any:
+    """Return a function of `_thread` as it was before gevent. A greenlet could not run while a test blocks."""
     monkey = sys.modules.get("gevent.monkey")
     return monkey.get_original("_thread", name) if monkey else getattr(_thread, name)
