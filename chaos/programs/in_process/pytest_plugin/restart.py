@@ -40,7 +40,7 @@ def restart(config: pytest.Config, prefix: Sequence[str]) -> NoReturn:
     sys.stderr.flush()
     os.chdir(config.invocation_params.dir)
     environment = dict(entry.partition(b"=")[::2] for entry in _read_own("environ") if entry.find(b"=") > 0)
-    _interpreter, *words = _read_own("cmdline")
+    _interpreter, *words = map(os.fsdecode, _read_own("cmdline"))
     hold_interrupts()
     os.execve(prefix[0], [*prefix, sys.executable, *words], environment)
 
