@@ -66,7 +66,7 @@ class Rivals:
 
     def _conflicts_of(self, request: Request) -> Iterator[Request]:
         message = request.message
-        keys = [*message.keys, _Bucket.UNKNOWN_KEYS] if message.keys else [_Bucket.ALL_CALLS]
+        keys: list[str | _Bucket] = [*message.keys, _Bucket.UNKNOWN_KEYS] if message.keys else [_Bucket.ALL_CALLS]
         for key in keys:
             for other in self._calls.get((message.protocol, key), ()):
                 if other is not request and request.conflicts_with(other):
