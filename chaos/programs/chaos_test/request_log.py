@@ -18,10 +18,10 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.dependencies.http_messages import Reply
+from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.serving.exchange import Exchange, NoReply
 
 ACKNOWLEDGED_FILE = "acknowledged.jsonl"
-SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 ERROR_BODY_BYTES_MAX = 4096
 MESSAGE_KEYS = ("message", "detail", "error")
 MESSAGE_CHARACTERS_MAX = 100

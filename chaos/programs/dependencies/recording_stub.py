@@ -8,9 +8,9 @@ from pathlib import Path
 from tenfold.chaos.programs.dependencies.dependency import Dependency
 from tenfold.chaos.programs.dependencies.http_messages import Call, Reply
 from tenfold.chaos.programs.dependencies.http_proxy import HttpProxy
+from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.client.dump import Record
 
-SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 IDEMPOTENT_METHODS = ("PUT", "DELETE")
 
 

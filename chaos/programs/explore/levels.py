@@ -1,4 +1,7 @@
-"""How much attention an entry of a report deserves. docs/request-races.md says which outcome has which level."""
+"""How much attention an entry of a report deserves.
+
+Any fault can lead to a finding. The lower levels grade races between HTTP requests, as docs/request-races.md lists.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,6 @@ class Level(StrEnum):
     FINDING = "finding"
     """Data is wrong. The terminal has it in full, and the exit code is 1."""
     WARNING = "warning"
-    """Users see something wrong, but the data is right. It has one line, and fails only a strict search."""
+    """Users see something wrong, but the data is right. It has one line, and fails only with --strict."""
     NOTE = "note"
-    """It differs harmlessly. The terminal has only a count."""
+    """The data differs harmlessly from the baseline. The terminal has only a count."""

@@ -3,16 +3,18 @@
 An *event* tells the scheduler what has happened, and a *command* is what it wants done. `driver.py` produces the events
 and carries out the commands. A *gate* is the place in a node or proxy where a request waits for a decision.
 
-    events                              commands, and the events that answer them
-    Started                             Decide     none, or `Replied` once the request has run
-    Arrived, Replied, Died, Tick        Kill       Killed
-    Settling                            Expire     Expired
-    Ended                               Restart    none
-    HttpBegan, HttpEnded
+Most events come unasked: `Started`, `Arrived`, `Died`, `Tick`, `Settling`, `Ended`, `HttpBegan` and `HttpEnded`. The
+others answer a command:
 
-All but the last two are plain values, in which numbers stand for gates and senders. A run can therefore be recorded as
-a list of events, and replayed without any process. tests/chaos/programs/explore/transcripts has such recordings, which
-contain the names of these classes and fields.
+    command    its answer
+    Decide     `Replied`, once the request has run
+    Kill       `Killed`
+    Expire     `Expired`
+    Restart    none
+
+Apart from the two HTTP events, all are plain values, in which numbers stand for gates and senders. A run can therefore
+be recorded as a list of events, and replayed without any process. tests/chaos/programs/explore/transcripts has such
+recordings, which contain the names of these classes and fields.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
 
 
 class Sender(NamedTuple):
-    """One execution of the command or of a replica. A restart is a new sender with the same name."""
+    """One run of the user's main program or of one of its processes. A restart is a new sender with the same name."""
 
     number: int
     name: str
@@ -39,7 +41,7 @@ class Sender(NamedTuple):
 
 @dataclass(frozen=True)
 class Started:
-    """The program has been started. The setup before it may have taken long, which is no idleness."""
+    """The program has been started. Idleness is measured from here, so that a long setup does not count."""
 
 
 @dataclass(frozen=True)

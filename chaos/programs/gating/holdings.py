@@ -26,12 +26,14 @@ AfterExpiry = Callable[[bool], None]
 
 
 class Acquisitions:
-    """The acquisitions of each sender."""
+    """The acquisitions of each sender, which is one run of an actor. `Pending` pairs each with its gate and sender."""
 
     def __init__(self) -> None:
         self._by_sender: dict[Sender, deque[Pending]] = {}
         self.abandoned: dict[Sender, list[Pending]] = {}
-        """Those from before a fault. The sender's error handling may never release what they obtained."""
+        """Those from before a fault. The sender's error handling may never release what they obtained.
+
+        The scheduler removes an entry when it has that expired."""
 
     def add(self, acquisition: Pending) -> None:
         if acquisition.sender not in self._by_sender:
@@ -39,6 +41,7 @@ class Acquisitions:
         self._by_sender[acquisition.sender].append(acquisition)
 
     def has_any(self, sender: Sender) -> bool:
+        """Return whether a sender has acquired anything. It may have released it since."""
         return sender in self._by_sender
 
     def take_all(self, sender: Sender) -> list[Pending]:
@@ -59,7 +62,8 @@ class Expiry:
 
     actor: str
     position: int
-    """Its index among the events of the trace. Others may take what expires before the gate has answered."""
+    """Where the trace will show it. That is fixed at its start, so that it precedes the request of a client that takes
+    the freed lock or message before the gate has answered."""
     on_done: AfterExpiry | None
     unanswered: set[int] = field(default_factory=set)
     """The numbers of its commands that have no answer yet."""
@@ -79,7 +83,7 @@ class Expiries:
         return bool(self._by_command)
 
     def begin(self, expiry: Expiry, acquisitions: Sequence[Pending]) -> list[Expire]:
-        """Return the commands that end what the acquisitions obtained."""
+        """Return the commands that end what the acquisitions obtained. Without any, no answer would end the expiry."""
         ids_by_gate: dict[int, list[int]] = defaultdict(list)
         for acquisition in acquisitions:
             ids_by_gate[acquisition.gate].append(acquisition.id)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+"""The methods that are meant to change nothing (RFC 9110, section 9.2.1)."""
 API_VERSION = re.compile(r"v\d{1,2}")
 ID_PLACEHOLDER = "{id}"
 

@@ -1,5 +1,7 @@
 """Tell whether a call that failed openly has done only a part of its work. Nothing here does I/O.
 
+A call *fails openly* if it tells its caller of the failure, by an exception or by its result.
+
 Without faults, a call takes the data from one state to another. A call that fails may leave it in either, but not in
 between. If `transfer()` debits Alice, gets an error as it credits Bob, and raises that error, it is honest, and has
 still lost money.
@@ -54,7 +56,7 @@ class InterruptedCall:
         """Whether the step is one call with several writes, and the final data is still as that call left it."""
         if not self.step or self._has_later_step_written or self._has_several_calls:
             return False
-        # A transaction is one of the usual writes, as its commit, but each of its statements can be interrupted.
+        # `_usual_writes` has only the commit of a transaction. Its statements count too, since a fault can part them.
         statements = lasting_writes(self._clean.requests_of(self.step))
         has_several_writes = len(self._usual_writes) > 1 or len(statements) > 1
         has_begun_to_write = any(request.message.is_write for request in self._run.requests_of(self.step))
@@ -92,14 +94,17 @@ class InterruptedCall:
         return bool(written) and not usual <= written
 
     def find_hidden_leftovers(self) -> Leftovers | None:
-        """Return what the call would have left without the fixture's transaction, or None if that is unknown."""
+        """Return what the call would have left without the fixture's transaction.
+
+        None means that the trace cannot tell. A call that did all or nothing gives an empty `Leftovers` instead.
+        """
         clean, trace = self._clean, self._run.trace
         usual_hit = clean.trace.request_at(self._hit.point)
         if usual_hit is None or len(trace.hits) > 1:
             return None
         # After an error, the fixture's transaction refuses the writes with which a handler would have cleaned up.
-        later_calls = (request for request in trace.requests_after(self._hit) if request.point != self._hit.point)
-        if any(request.message.is_write for request in later_calls):
+        later_requests = (request for request in trace.requests_after(self._hit) if request.point != self._hit.point)
+        if any(request.message.is_write for request in later_requests):
             return None
 
         # Ids grow with time. So cut the clean run at the hit request, and see which writes are committed by then.
@@ -114,7 +119,7 @@ class InterruptedCall:
             return None
         return Leftovers(
             f"{describe_request(done[-1])} would last without {describe_request(undone[0])}, "
-            "unless the application has a transaction for which the test's own stands in"
+            "unless the application wraps both in a transaction that this test does not show"
         )
 
     def _id_of_commit(self, write: Request) -> int:

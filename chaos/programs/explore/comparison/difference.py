@@ -49,7 +49,9 @@ class Difference:
     is_reordering: bool = False
     """Whether a list has the right entries in another order."""
     is_identical_copy: bool = False
-    """Whether another record of the run has this very content, and nothing else of its group differs."""
+    """Whether another record of the run has this very key and content, and nothing else of its group differs.
+
+    A copy under a new key is only `Change.DOUBLED`."""
     has_random_value: bool = False
     """Whether such records have a field that is new in each run, such as an id."""
     is_unreferenced: bool = False

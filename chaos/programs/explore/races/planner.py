@@ -1,8 +1,13 @@
 """Derive the races between HTTP requests from a clean trace. Nothing here does I/O or reads a clock.
 
-Each HTTP request that writes is held before each of its writes and locks, while a copy of it runs (`double-submit`), or
-a later request that touches the same data (`overlap`). The races that web applications have had seldom need a second
-hold or a third request.
+A race is between two HTTP requests, A and B. A is one of the client's requests that writes, and B depends on the fault:
+
+- `double-submit`: B is a copy of A. It runs while A is held before one of its writes or locks.
+- `overlap`: the same, but B is a later request of the client that touches the same data.
+- `resend`: B is a copy that is sent after A has ended.
+
+For a POST that sends SELECT and then UPDATE, the first plan holds the UPDATE while a copy of the POST runs. The races
+that web applications have had seldom need a second hold or a third request, so no plan has either.
 
 Requests with the same route, status and kinds of write form a class, of which only the first runs by default.
 """
@@ -17,24 +22,28 @@ from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.plan import Action, GateFault, Lane, Pairing, PlannedFault, Point
+from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.runtime.selection import Selection
 
-# These ranks compare with the costs in explore/planner.py, whose best is 0.
+# Lower ranks run first. Those of the other faults begin at 0, so the likeliest races precede all of them.
 AFTER_READ = -2
 """The write follows a read, which the hold makes stale. Most races are of this kind."""
 AFTER_WRITE = 0
 """The request is held halfway through its writes, which shows deadlocks and partial results."""
 AT_START = 2
 """The request has sent nothing yet, so the result is a serial one unless the application keeps state in memory."""
-OTHER_REQUEST = 1
-"""An overlap needs twice as many serial runs as a copy does."""
+OVERLAP_SURCHARGE = 1
+"""Is added to the rank of an overlap. Its baselines are A, B and both orders, which is twice the runs of a copy."""
 
 PARTNERS_MAX = 4
-"""Each request is overlapped with this many later ones, of different classes. A login conflicts with all of them."""
+"""Each request is overlapped with this many later ones, of different classes.
+
+Without a limit, a login would be paired with every request, since they all read the session that it writes."""
+HELD_ITERATIONS_MAX = 2
+"""Of a write in a loop, this many iterations are held: the first in round 1 of the search, the second in round 2."""
 LOOKAHEAD_MAX = 50
 """A request that lies further ahead mostly depends on those in between."""
-SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 IDEMPOTENT_METHODS = ("PUT", "DELETE")
 
 
@@ -45,18 +54,9 @@ def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candid
     for position, http in enumerate(requests):
         if not _writes(http):
             continue
-        partners = _partners(http, requests[position + 1 : position + 1 + LOOKAHEAD_MAX])
-        for candidate in (
-            *_holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, _class_of(http)),
-            *_resends(http),
-            *(
-                candidate
-                for partner in islice(partners, PARTNERS_MAX)
-                for candidate in _holds(
-                    GateFault.OVERLAP, Pairing(http.point, partner.point), http, (_class_of(http), _class_of(partner))
-                )
-            ),
-        ):
+        later_requests = requests[position + 1 : position + 1 + LOOKAHEAD_MAX]
+        double_submits = _holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, _class_of(http))
+        for candidate in (*double_submits, *_resends(http), *_overlaps(http, later_requests)):
             assert candidate.request is not None
             if selection.includes(candidate.plan[0], candidate.request):
                 candidate.round = Round.REST if candidate.class_id in known_classes else candidate.round
@@ -65,13 +65,24 @@ def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candid
 
 
 def reversed_overlaps(parent: Candidate, alone: HttpRequest) -> Iterator[Candidate]:
-    """Yield the overlaps that hold B, from a run of B `alone`. In a clean run it came after A, and may have lost."""
+    """Yield the overlaps that hold B instead of A, from the trace of B running `alone`.
+
+    The clean run does not show B's writes if B was refused there, because A had come first.
+    """
     pairing = parent.plan[0].pairing
     assert pairing is not None
     reverse = pairing._replace(order=(Lane.B, Lane.A))
     for candidate in _holds(GateFault.OVERLAP, reverse, alone, (pairing.routes, Lane.B, _class_of(alone))):
-        candidate.round = min(max(candidate.round, parent.round), Round.SECOND)
+        # It follows its parent, but is not left for --thorough, since the parent has already paid for the baselines.
+        not_before_parent = max(candidate.round, parent.round)
+        candidate.round = min(not_before_parent, Round.SECOND)
         yield candidate
+
+
+def _overlaps(http: HttpRequest, later_requests: Sequence[HttpRequest]) -> Iterator[Candidate]:
+    for partner in islice(_partners(http, later_requests), PARTNERS_MAX):
+        both_classes = (_class_of(http), _class_of(partner))
+        yield from _holds(GateFault.OVERLAP, Pairing(http.point, partner.point), http, both_classes)
 
 
 def _writes(http: HttpRequest) -> list[Request]:
@@ -86,17 +97,23 @@ def _class_of(http: HttpRequest) -> Hashable:
 
 
 def _holds(kind: GateFault, pairing: Pairing, held: HttpRequest, context: Hashable) -> Iterator[Candidate]:
-    """Yield a plan for each write and lock of `held`. Of a loop, the first two rounds are held."""
+    """Yield a plan for each write and lock of `held`. `context` is what the plans of one class have in common."""
     previous = None
     for point, request in held.requests_by_point().items():
-        is_empty_commit = vocabulary.is_commit(request) and request.is_miss
+        is_empty_commit = vocabulary.is_commit(request) and request.is_miss  # Its transaction wrote nothing.
         is_write_or_lock = request.changes_data or request.message.may_block
-        if is_write_or_lock and not is_empty_commit and point.occurrence <= Round.SECOND:
-            rank = AT_START if previous is None else AFTER_WRITE if previous.message.is_write else AFTER_READ
-            rank += OTHER_REQUEST if kind is GateFault.OVERLAP else 0
+        if is_write_or_lock and not is_empty_commit and point.occurrence <= HELD_ITERATIONS_MAX:
+            rank = _rank_after(previous) + (OVERLAP_SURCHARGE if kind is GateFault.OVERLAP else 0)
             class_id = digest((kind.value, context, point))
             yield Candidate(_plan(kind, point, pairing), class_id, Round(point.occurrence), rank, request)
         previous = request
+
+
+def _rank_after(previous: Request | None) -> int:
+    """Return the rank of a hold, from the store request that the HTTP request has sent just before it."""
+    if previous is None:
+        return AT_START
+    return AFTER_WRITE if previous.message.is_write else AFTER_READ
 
 
 def _resends(http: HttpRequest) -> Iterator[Candidate]:
@@ -117,8 +134,10 @@ def _partners(http: HttpRequest, later: Sequence[HttpRequest]) -> Iterator[HttpR
     for other in later:
         # A request that was refused only because it came second has no write in the clean run.
         may_write = bool(_writes(other)) or other.call.method not in SAFE_METHODS
-        is_other_call = other.call.is_portable and not other.call.has_same_arguments(http.call)
-        if may_write and is_other_call and _class_of(other) not in known_classes and _conflict(http, other):
+        can_be_sent_early = other.call.is_portable
+        is_copy = other.call.has_same_arguments(http.call)
+        is_usable = may_write and can_be_sent_early and not is_copy
+        if is_usable and _class_of(other) not in known_classes and _conflict(http, other):
             known_classes.add(_class_of(other))
             yield other
 

@@ -350,6 +350,7 @@ class Return:
     is_application: bool
     first_request: int
     after_request: int
+    """It returned after the request with this number, which is therefore the last one that it can have sent."""
     step: int
     value: Value
     detail: str = ""
