@@ -78,6 +78,10 @@ def _compare_latency(name: str, share: float, limit_s: float, measured: Measurem
     latency_s = measured.latency_s(share)
     result = _result(is_met=latency_s <= limit_s)
     comparison = Comparison(measured.server, name, format_seconds(limit_s), result, format_duration(latency_s))
+    best_case_s = percentile((record.latency_s - record.lateness_s for record in measured.records), share)
+    if best_case_s <= limit_s < latency_s:
+        reason = f"it was {comparison.observed}, but over the limit only because this host sent requests late"
+        return comparison._replace(result=Result.NOT_MEASURED, observed=reason)
     # A request that was given up would have taken longer, by an unknown time.
     worst_case_s = percentile((inf if record.has_timed_out else record.latency_s for record in measured.records), share)
     if worst_case_s > limit_s:

@@ -39,6 +39,8 @@ class HttpRecord(NamedTuple):
     """0 if there was no reply."""
     error: str = ""
     """How it failed, if it got no reply or a status from 500 on. A 4xx is the server's valid answer."""
+    lateness_s: float = 0.0
+    """How long after its start it was sent. This part of its latency is not the server's doing."""
 
     @property
     def latency_s(self) -> float:
@@ -59,34 +61,35 @@ class RequestLog:
     def __init__(self, scratch: Path) -> None:
         self.records: list[HttpRecord] = []
         self.acknowledged_count = 0
-        self._in_flight: set[Exchange] = set()
+        self._lateness_s: dict[Exchange, float] = {}  # of the requests in flight
         self._path = scratch / ACKNOWLEDGED_FILE
 
     def create_file(self) -> None:
         self._path.touch()
 
     def on_begin(self, exchange: Exchange) -> None:
-        self._in_flight.add(exchange)
+        self._lateness_s[exchange] = time.time() - exchange.start_s
 
     def on_end(self, exchange: Exchange) -> None:
-        if exchange not in self._in_flight:  # It began before this log was attached.
-            return
-        self._in_flight.remove(exchange)
-        self._add(exchange)
+        if exchange in self._lateness_s:  # Otherwise it began before this log was attached.
+            self._add(exchange, self._lateness_s.pop(exchange))
 
     async def finish(self, timeout_s: float) -> None:
         """Wait for the requests in flight, whose clients may have left. Those that remain count as timed out."""
         deadline_s = time.monotonic() + timeout_s
-        while self._in_flight and time.monotonic() < deadline_s:
+        while self._lateness_s and time.monotonic() < deadline_s:
             await asyncio.sleep(POLL_S)
-        while self._in_flight:
-            self._add(replace(self._in_flight.pop(), end_s=time.time(), failure=NoReply.CANCELLED))
+        while self._lateness_s:
+            exchange, lateness_s = self._lateness_s.popitem()
+            self._add(replace(exchange, end_s=time.time(), failure=NoReply.CANCELLED), lateness_s)
 
-    def _add(self, exchange: Exchange) -> None:
+    def _add(self, exchange: Exchange, lateness_s: float) -> None:
         assert exchange.end_s is not None
         reply = exchange.reply
         error = str(exchange.failure) if reply is None else _describe_error(reply)
-        record = HttpRecord(exchange.process, exchange.route, exchange.start_s, exchange.end_s, exchange.status, error)
+        record = HttpRecord(
+            exchange.process, exchange.route, exchange.start_s, exchange.end_s, exchange.status, error, lateness_s
+        )
         self.records.append(record)
         if reply is not None and reply.status < HTTPStatus.BAD_REQUEST and exchange.call.method not in SAFE_METHODS:
             self._write_acknowledged(exchange, reply)

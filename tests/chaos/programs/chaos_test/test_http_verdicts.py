@@ -65,6 +65,7 @@ def outcome(records, expected=EXPECTED, faults=None, shortfall=None, services=("
 
 
 TIMED_OUT = [HttpRecord("web", "GET /", 6, 7, 0, NoReply.CANCELLED)] * 5
+LATE = HttpRecord("web", "GET /", 6, 10, 200)
 NO_FAILOVER = {"faults": [kill("n2")], "primaries": FAILOVER[:1]}
 
 
@@ -81,6 +82,8 @@ NO_FAILOVER = {"faults": [kill("n2")], "primaries": FAILOVER[:1]}
         (outcome(requests(9, failing=(5, 99)), None), "unknown", "not seen to recover before the load ended"),
         (outcome(requests(failing=(5, 9)), None), "ok", "do not count without `expect`"),
         (outcome(requests() + TIMED_OUT), "unknown", "p99 of web could not be measured: too many requests timed"),
+        (outcome(requests() + [LATE._replace(lateness_s=1.5)] * 5), "unknown", "sent requests late"),
+        (outcome(requests() + [LATE._replace(lateness_s=0.5)] * 5), "violation", "for p99 with 4.0 s"),
         (outcome(requests(4)), "unknown", "no request during any fault"),
         (outcome(requests(), faults=[]), "unknown", "recovery of web could not be measured: there was no fault"),
         (outcome([]), "unknown", "no HTTP request was sent"),

@@ -80,6 +80,7 @@ async def test_a_late_generator_says_so_and_counts_its_lateness(tmp_path):
         await load.run()
     assert "could not offer 100 requests a second" in load.offer.shortfall
     assert median(record.latency_s for record in log.records) > 0.2
+    assert median(record.lateness_s for record in log.records) > 0.2
 
 
 async def test_the_generator_does_not_use_up_the_descriptors(tmp_path, monkeypatch):
