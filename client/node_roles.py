@@ -64,10 +64,10 @@ async def find_node(cluster: ClusterHandle, role: str) -> str:
     return _most_common((leaders[shard] for shard in shards if shard in leaders), f"a shard of {role}")
 
 
-def _most_common(leaders: Iterable[str], what: str) -> str:
+def _most_common(leaders: Iterable[str], subject: str) -> str:
     counts = Counter(leaders)
     if not counts:
-        raise TenfoldError(Code.UNAVAILABLE, f"no node leads {what} now; name a node from `tenfold status`")
+        raise TenfoldError(Code.UNAVAILABLE, f"no node leads {subject} now; name a node from `tenfold status`")
     return max(sorted(counts), key=counts.__getitem__)
 
 

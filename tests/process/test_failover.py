@@ -19,7 +19,7 @@ REDIS_SERVER = """
 import os, redis
 from flask import Flask
 app, database = Flask(__name__), redis.Redis.from_url(os.environ["REDIS_URL"])
-app.get("/read")(lambda: database.get("key") or "nothing")
+app.get("/read", endpoint="read")(lambda: database.get("key") or "nothing")
 app.get("/plain")(lambda: "no store")
 app.run(port=int(os.environ["PORT"]))
 """
@@ -58,7 +58,7 @@ async def test_a_role_names_the_leader_of_its_data(cluster):
             await client.items.table("users").put({"id": "ann"})
 
             async def commit_indexes():
-                shards = [shard for status in await handle.status() for shard in status.reply.shards]
+                shards = [shard for status in await handle.status() for shard in status.reply.replicas]
                 return [max(shard.commit_index for shard in shards if shard.shard == number) for number in (1, 2, 3)]
 
             writes = {
@@ -109,6 +109,20 @@ def test_the_other_replica_serves_while_one_is_killed(cluster, tmp_path):
     )
     assert [(fault["target"], fault["disturbed"]) for fault in result["faults"]] == [("web.1", ["web.1"])]
     assert not result["failures"] and result["http"]["requests"] == 20, result
+
+
+@pytest.mark.extended
+def test_the_load_goes_on_after_its_server_has_exited(cluster, tmp_path):
+    command = (
+        f"python -S {ECHO_SERVER} & until test -s $TENFOLD_SCRATCH/acknowledged.jsonl; do sleep 0.02; done; kill $!"
+    )
+    result = chaos_test(
+        tmp_path,
+        cluster,
+        f"processes: {{web: {{command: '{command}', serves: APP_URL}}}}\n"
+        "load: {rate: 10, requests: [POST /]}\nduration: 3s\nexpect: {errors: 20%}\n",
+    )
+    assert result["http"]["requests"] == 30 and result["verdict"] != "ok", result
 
 
 @pytest.mark.extended

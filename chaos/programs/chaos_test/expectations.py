@@ -95,5 +95,5 @@ def _compare_recovery(limit_s: float, measured: Measurement) -> Comparison:
     observed = format_duration(recovery_s) if measured.has_recovered else f"at least {format_duration(recovery_s)}"
     comparison = Comparison(measured.server, "recovery", format_seconds(limit_s), result, observed)
     if not measured.has_recovered:
-        return _unless_broken(comparison, "the requests ended before it was seen to recover; let them go on longer")
+        return _unless_broken(comparison, "the requests ended before it was seen to recover; lengthen the `duration`")
     return comparison

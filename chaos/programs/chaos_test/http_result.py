@@ -96,6 +96,10 @@ class HttpResult:
             early_errors = sum(map(measured.is_before_faults, measured.errors))
             if early_errors and self.fault_periods:
                 yield f"{format_count(early_errors, 'request')} to {measured.server} failed before the first fault"
+            early = [outage for outage in measured.outages if all(map(measured.is_before_faults, outage.requests))]
+            if early and self.fault_periods:
+                length = format_duration(sum(outage.end_s - outage.start_s for outage in early))
+                yield f"{length} of the outages of {measured.server} came before the first fault"
             if self.fault_periods and measured.was_falling_behind:
                 yield f"{measured.server} got slower and slower before the first fault; it may be overloaded"
             for route, records in busiest_routes(measured):

@@ -1,6 +1,6 @@
 """Work out which of the program's services each fault disturbed.
 
-A fault of a node can miss the program entirely: it may kill a Postgres standby that nobody reads from. Such a run must
+A fault of a node can miss the program entirely: it may kill a Postgres standby that no client uses. Such a run must
 not pass for a failover. A service that the program used counts as *disturbed* only on one of these observations:
 
 - The node was the Postgres primary.

@@ -11,8 +11,8 @@ recover* runs from the start of a fault to the end of the last outage that began
     outages         |------------------|      |-|
     recovery     |------------------------------|
 
-The server has recovered only if good requests show it. They must go on for a second after the last outage, and include
-each route that suffered in it. This module is pure, and its times are Unix times.
+The server has recovered only if good requests show it. They must continue for a second after the last outage, and
+include each route that suffered in it. This module is pure, and its times are Unix times.
 """
 
 from __future__ import annotations

@@ -215,7 +215,8 @@ class _Run:
 
         The program has finished once the main command, if there is one, has succeeded and all replicas have ended. With
         `until: command`, only the replicas of processes with `wait`, which must exit by themselves, need to have ended.
-        A server need not end either if the command was its only client.
+        A server need not end either if the command was its only client. A load continues even if its server has exited,
+        because those requests fail.
         """
         if any(replica.is_broken for replica in self._program.replicas):
             return True
@@ -224,7 +225,9 @@ class _Run:
         awaited = self._program.replicas
         if self._experiment.until is StopCondition.COMMAND:
             awaited = [replica for replica in awaited if replica.process.wait]
-        elif self._program.command is not None and self._experiment.load is None:
+        elif self._experiment.load is not None:
+            return False
+        elif self._program.command is not None:
             awaited = [replica for replica in awaited if replica.process.wait or not replica.process.serves]
         return all(replica.has_ended for replica in awaited)
 

@@ -149,7 +149,10 @@ def test_a_server_with_one_working_route_is_only_partly_down():
 def test_trouble_before_the_first_fault_is_pointed_out():
     overloaded = [record._replace(end_s=1.2 * record.start_s) for record in requests()]
     assert "slower and slower before the first fault" in next(outcome(overloaded).http.notes())
-    assert [*outcome(requests(failing=(1, 1.2))).http.notes()] == ["2 requests to web failed before the first fault"]
+    assert [*outcome(requests(failing=(1, 1.2))).http.notes()] == [
+        "2 requests to web failed before the first fault",
+        "110 ms of the outages of web came before the first fault",
+    ]
     assert [*outcome(requests(stalled=(5, 9))).http.notes()] == []
 
 
