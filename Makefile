@@ -27,7 +27,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --pro
 # Shortens pip's output to its progress lines.
 BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
 
-.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -121,6 +121,9 @@ java-tools:
 	$(call require,javac,default-jdk-headless)
 	$(call require,mvn,maven)
 
+node-tools:
+	$(call require,npm,npm)
+
 # From version 1.21, Go fetches the newer toolchain that a module asks for.
 go-tools:
 	$(call require,go,golang-go)
@@ -139,13 +142,25 @@ $(LANGUAGES)/%/go/.built: tests/languages/%/go/go.mod $$(call sources,$$*/go,*.g
 	@go build -C $(<D) -p 1 -tags disable_grpc_modules -o $(CURDIR)/$(@D)/ ./...
 	@touch $@
 
+$(LANGUAGES)/%/node/.built: tests/languages/%/node/package.json | node-tools
+	@echo "setup: the packages of tests/languages/$*/node"
+	@mkdir -p $(@D) && cp $< $(@D)/
+	@npm install --prefix $(@D) --silent --ignore-scripts --no-audit --no-fund
+	@touch $@
+
+# Their dependencies are in $(VENV) already.
+$(LANGUAGES)/%/python/.built: tests/languages/%/python/requirements.txt
+	@echo "setup: the packages of tests/languages/$*/python"
+	@$(BIN)/pip --disable-pip-version-check install --quiet --no-deps --upgrade --target $(@D) -r $<
+	@touch $@
+
 $(LANGUAGES)/%/.built: $(LANGUAGES)/%/classpath $$(call sources,$$*,*.java) | java-tools
 	@echo "setup: compiling tests/languages/$*"
 	@rm -rf $(@D)/classes
 	@javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -cp "$$(cat $<)" -d $(@D)/classes $(filter %.java,$^)
 	@touch $@
 
-build-java-go: $(call built,java/pom.xml) $(call built,go/go.mod)
+build-java-go: $(call built,java/pom.xml) $(call built,go/go.mod) $(call built,node/package.json) $(call built,python/requirements.txt)
 	$(ONLY_EXISTS)
 
 build-real-servers: $(call built,server/pom.xml) $(call built,java/pom.xml)

@@ -1,9 +1,10 @@
 """The commands of the Java and Go programs that `make test-java-go` and `make test-real-servers` have built.
 
-Each protocol has a folder here, which holds its tests and up to three projects:
+`runners` tests a page of the manual. Each protocol has a folder here too, which holds its tests and these projects:
 
 - `java`: a `pom.xml` that only lists dependencies, and classes beside it. They can use `QuickStart`.
 - `go`: a module with one folder for each program. They can import `quickstart`.
+- `node` and `python`: a `package.json` or a `requirements.txt`, whose packages are installed, and programs beside it.
 - `server`: like `java`, for a real server. The tests that start it are marked `real_server`.
 """
 
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from tests.compatibility.across_kill import TIMEOUT_S, started
 
+SOURCES = Path(__file__).resolve().parent
 BUILD = Path(__file__).resolve().parents[2] / "build/languages"
 
 # These programs are short-lived, and share a small machine with a cluster.
