@@ -1,7 +1,7 @@
 """The plain facts of a failed run, for a finding whose cause is unknown. They interpret nothing.
 
-They are the writes of one wrong record with their answers, the read before each, and the faults, in the order in which
-they took effect. The writes of a clean run follow:
+They are the writes of one wrong record and of the data that its writers read, with their answers, the read before each,
+and the faults, in the order in which they took effect. The writes of a clean run follow:
 
     1. Worker.2 sends SET plan free (OK).
     2. Worker.1 sends SET plan gold (OK), and it arrives late.
@@ -58,19 +58,19 @@ def choose_record(records: Sequence[WrongRecord]) -> WrongRecord:
 
 
 def history_of(record: WrongRecord) -> list[Step]:
-    """Return the attempts to write a record in the failed run, the read before each, and the faults."""
+    """Return the attempts to write a record or its sources in the failed run, the read before each, and the faults."""
     run = record.run
     timeline = run.timeline
-    writes = _nearest(list(filter(record.is_written_by, timeline.requests)), run.hit, timeline)
+    writes = _nearest(list(filter(record.depends_on, timeline.requests)), run.hit, timeline)
     requests = {*writes, *(read for write in writes for read in run.reads_behind(write)[:1])}
     requests = {*_nearest(list(requests), run.hit, timeline), *run.trace.hits.values()}
     return [_fact(request, timeline) for request in sorted(requests, key=timeline.position)]
 
 
 def usual_history_of(record: WrongRecord) -> list[Step]:
-    """Return the writes of a record in the clean run."""
+    """Return the writes of a record and its sources in the clean run."""
     run = record.run
-    writes = _nearest(record.usual_writes, run.usual_hit or run.hit, run.usual)
+    writes = _nearest(list(filter(record.depends_on, run.usual.writes)), run.usual_hit or run.hit, run.usual)
     return [_fact(write, run.usual) for write in sorted(writes, key=run.usual.position)]
 
 

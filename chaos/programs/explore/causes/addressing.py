@@ -16,7 +16,7 @@ from functools import lru_cache
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
-from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request
 from tenfold.client.dump import Record
 
 WHERE = re.compile(r"(?i) WHERE ")
@@ -26,7 +26,7 @@ EQUALITY = re.compile(r"""(\w+)"? ?= ?(?:'([^'<]*)'|(\d+)\b)""")
 """A column and its text or number. The trace prints a binary value as '<16 bytes>', which identifies nothing."""
 KEY_SEPARATOR = re.compile(r"[:/]")
 KEY_WORD = re.compile(r"[\w*]+")
-STATEMENTS_CACHED = 4096
+STATEMENTS_CACHED = 2 * EVENTS_MAX
 
 Mask = Callable[[str], str]
 

@@ -77,9 +77,9 @@ def unretried_conflict(record: WrongRecord) -> Explanation | None:
 def _find_abandoned_work(record: WrongRecord, is_refusal: Callable[[Request], bool]) -> tuple[Request, Request] | None:
     """Return a refused request that was not sent again, and a missing write of the same transaction."""
     run = record.run
-    if record.is_only_extra:
+    if record.is_only_extra or not record.missing_writes:
         return None
-    for refused in filter(is_refusal, run.timeline.requests):
+    for refused in filter(is_refusal, run.near_fault):
         shape = refused.point.shape
         has_retry = any(later.point == refused.point for later in run.timeline.after(refused))
         if has_retry or run.has_extra_calls(shape):

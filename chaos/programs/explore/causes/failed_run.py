@@ -7,8 +7,9 @@ the actor, so this module tells the senders of one actor apart by a hold: what o
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cached_property
+from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.causes import steps
@@ -20,6 +21,15 @@ from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request,
 
 EARLIER_REQUESTS_MAX = 50
 """A write seldom rests on a request that lies further back, and the bound keeps a long trace cheap."""
+NEAR_REQUESTS_MAX = 200
+"""What a fault provokes comes soon after it. This bound is for rules that pass over the trace for each request."""
+
+
+class Place(NamedTuple):
+    """The tables, keys or queues that a request names."""
+
+    protocol: str
+    resources: tuple[str, ...]
 
 
 class FailedRun:
@@ -33,6 +43,7 @@ class FailedRun:
         self.has_stopped_early = run.data is None or run.gave_up is not None
         """Whether the program did not reach its end, as when a test fails at its first assertion."""
         self._overtaking = set(self.overtaking)
+        self._event_positions = {event: position for position, event in enumerate(run.trace.events)}
 
     # -- the fault -----------------------------------------------------------------------------------------------------
 
@@ -57,8 +68,17 @@ class FailedRun:
     @cached_property
     def late_writes(self) -> list[Request]:
         """The lasting writes of all senders that became visible from the start of the fault onwards."""
-        start = self.timeline.position(self.overtaking[0] if self.overtaking else self.hit)
+        start = self._start_of_fault
         return [write for write in self.timeline.writes if self.timeline.visible_at(write) >= start]
+
+    @cached_property
+    def near_fault(self) -> Sequence[Request]:
+        """The first requests of all senders from the start of the fault onwards."""
+        return self.timeline.requests[self._start_of_fault :][:NEAR_REQUESTS_MAX]
+
+    @property
+    def _start_of_fault(self) -> int:
+        return self.timeline.position(self.overtaking[0] if self.overtaking else self.hit)
 
     def overtakes(self, request: Request) -> bool:
         return request in self._overtaking
@@ -109,7 +129,7 @@ class FailedRun:
 
     def _events_before(self, request: Request) -> Iterator[Request | Incident]:
         events = self.trace.events
-        return reversed(events[: events.index(request)] if request in events else events)
+        return reversed(events[: self._event_positions.get(request, len(events))])
 
     def _is_of_other_task(self, earlier: Request, later: Request) -> bool:
         """Return whether the hold shows that two requests of one actor have different senders."""
@@ -158,6 +178,14 @@ class FailedRun:
         """Return whether a request writes the program's data, as opposed to managing a lock or a received job."""
         is_data = self.clean.is_application_write(request) and not vocabulary.is_commit(request)
         return is_data and not self.is_job_bookkeeping(request)
+
+    @cached_property
+    def application_writes(self) -> dict[Place, list[Request]]:
+        """Those of the failed run and of the latest clean one, whether or not they succeeded."""
+        writes: dict[Place, list[Request]] = {}
+        for write in filter(self.is_application_write, (*self.timeline.requests, *self.clean.latest.requests)):
+            writes.setdefault(Place(write.message.protocol, tuple(write.message.resources)), []).append(write)
+        return writes
 
     def is_job_bookkeeping(self, request: Request) -> bool:
         """Return whether a consumer sends a request to the keys of its own queue."""

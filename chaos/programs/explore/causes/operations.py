@@ -87,6 +87,8 @@ def replaces_value(request: Request) -> bool:
     """Return whether a write stores a value without regard to the one that is there."""
     if accumulates(request) or sets_expiry(request):
         return False
+    if request.message.operation == "index":  # Without an id, Elasticsearch adds a document.
+        return bool(request.message.keys)
     return vocabulary.is_insertion(request) or _commands_of(request) <= REPLACEMENTS | UPDATES | EXPIRIES
 
 

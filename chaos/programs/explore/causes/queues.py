@@ -121,13 +121,15 @@ def _premature_read(write: Request, receipt: Request, run: FailedRun) -> Request
 )
 def duplicate_job_id(record: WrongRecord) -> Explanation | None:
     run = record.run
+    if not record.missing_writes or not any(request.holdings for request in run.usual.requests):
+        return None
     first_by_id: dict[tuple[str, str], Request] = {}
     for send in filter(run.is_application_write, run.timeline.writes):
         job_id = send.result
         if not JOB_ID.fullmatch(job_id) or send.attempt > 1:  # A retry is meant to be dropped.
             continue
         first = first_by_id.setdefault((send.point.shape.resource, job_id), send)
-        if first is send:
+        if first is send or send not in run.near_fault:
             continue
         deliveries = _deliveries_of(job_id, send, run.timeline.requests)
         if not deliveries or len(deliveries) >= len(_deliveries_of(job_id, send, run.usual.requests)):

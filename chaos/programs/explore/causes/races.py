@@ -132,9 +132,8 @@ def lost_update(record: WrongRecord) -> Explanation | None:
         if not record.is_written_by(write) or not _overwrites(write, rival) or not overlaps(read, write):
             continue
         # Two clients that both find nothing and both create the record have checked and then acted.
-        has_extra_record = any(entry.is_whole_record and entry.is_surplus for entry in record.differences)
         has_lost_entry = any(not entry.is_whole_record and entry.is_shortfall for entry in record.differences)
-        if has_extra_record or (read.is_miss and not has_lost_entry):
+        if record.is_surplus_record or (read.is_miss and not has_lost_entry):
             continue
         if write in run.trace.retries.get(run.fault, ()):
             steps = [reads(read), run.fault_step(), sends(rival), sends(write, " again, which overwrites that change")]
@@ -166,15 +165,18 @@ def check_then_act(record: WrongRecord) -> Explanation | None:
         is_rival_extra = rival.point.shape in extra_shapes and was_checked_too
         if not (did_the_same or is_rival_extra or write.point.shape in extra_shapes):
             continue
-        answers = (
-            own for own in run.reads_behind(write) if run.timeline.position(own) > run.timeline.visible_at(rival)
-        )
-        if refusal := next((own for own in answers if own.is_refused and overlaps(own, rival)), None):
+        if refusal := _refusal_behind(write, rival, run):
             steps = [sends(rival), sends(refusal, ", which changes nothing"), sends(write, " all the same")]
             return Explanation(write, [reads(read), *steps], remedy=IGNORED_REFUSAL_REMEDY)
         steps = [reads(read), sends(rival), sends(write, ", although what it read is no longer true")]
         return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
     return None
+
+
+def _refusal_behind(write: Request, rival: Request, run: FailedRun) -> Request | None:
+    """Return an earlier write of the same sender that the store refused because of the rival's."""
+    refusals = (own for own in run.reads_behind(write) if own.is_refused and overlaps(own, rival))
+    return next((own for own in refusals if run.timeline.position(own) > run.timeline.visible_at(rival)), None)
 
 
 def _is_same(first: Request, second: Request) -> bool:
@@ -193,11 +195,8 @@ def stale_overwrite(record: WrongRecord) -> Explanation | None:
     if len(record.writes) < 2 or record.is_only_extra:
         return None
     *_, newer, late = record.writes
-    if (
-        not operations.replaces_value(late)
-        or not _overwrites(late, newer)
-        or late.message.digest == newer.message.digest
-    ):
+    has_other_value = late.message.digest != newer.message.digest
+    if not (has_other_value and operations.replaces_value(late) and overlaps(late, newer)):
         return None
     for source in run.earlier_requests(late):
         if source.point.shape == late.point.shape and source.point != late.point:
@@ -221,9 +220,10 @@ def inconsistent_read(record: WrongRecord) -> Explanation | None:
     run = record.run
     timeline = run.timeline
     for write in [write for write in run.late_writes if record.is_written_by(write)][:WRITES_MAX]:
+        own_reads = run.reads_behind(write)
         for seen, unseen in _neighbouring_writes(run, other_than=write.actor):
             new_read, old_read = None, None
-            for read in run.reads_behind(write):
+            for read in own_reads:
                 position = timeline.position(read)
                 if overlaps(read, seen) and not overlaps(read, unseen) and position > timeline.visible_at(seen):
                     new_read = read

@@ -204,10 +204,9 @@ def _is_harmful(repetition: Repetition, record: WrongRecord) -> bool:
         return operations.accumulates(second) or not is_equal
     if record.is_only_lacking:
         return False
-    has_extra_record = any(entry.is_whole_record and entry.is_surplus for entry in record.differences)
     stores_same_value = operations.replaces_value(second) and is_equal
     # Equal content under a fresh random key is a second record.
-    return not stores_same_value or (has_extra_record and first.message.digest != second.message.digest)
+    return not stores_same_value or (record.is_surplus_record and first.message.digest != second.message.digest)
 
 
 CAUSES = (non_idempotent_retry, non_idempotent_consumer)

@@ -24,7 +24,7 @@ from functools import cached_property, partial
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes import addressing, operations
-from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
+from tenfold.chaos.programs.explore.causes.failed_run import FailedRun, Place
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.comparison import Change, Difference
 from tenfold.chaos.programs.gating.ids_and_times import mask_times
@@ -33,8 +33,10 @@ from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request
 from tenfold.client.dump import Record
 
 RECORDS_MAX = 12
-"""Further wrong records almost always repeat the first ones, and each costs several passes over the trace."""
-SOURCES_MAX = 50
+"""Further wrong records almost always repeat the first ones."""
+EXAMINED_REQUESTS_MAX = 6000
+"""Each record costs several passes over the trace, so a long trace has fewer of its records examined."""
+SOURCES_MAX = 20
 
 
 @dataclass(frozen=True)
@@ -53,6 +55,11 @@ class WrongRecord:
     @property
     def has_surplus(self) -> bool:
         return any(difference.is_surplus for difference in self.differences)
+
+    @property
+    def is_surplus_record(self) -> bool:
+        """Whether a clean run lacks the whole record, rather than only some of its content."""
+        return any(difference.is_whole_record and difference.is_surplus for difference in self.differences)
 
     @property
     def has_shortfall(self) -> bool:
@@ -85,7 +92,12 @@ class WrongRecord:
 
     def is_written_by(self, request: Request) -> bool:
         """Return whether a request is a write of the application to this record. It need not have succeeded."""
-        return self.is_addressed_by(request) and self.run.is_application_write(request) and self._may_set_field(request)
+        return request in self._attempts
+
+    @cached_property
+    def _attempts(self) -> set[Request]:
+        writes = (write for group in self.run.application_writes.values() for write in group)
+        return {write for write in writes if self.is_addressed_by(write) and self._may_set_field(write)}
 
     def _may_set_field(self, write: Request) -> bool:
         """Return False for an UPDATE that sets only columns which are right."""
@@ -132,12 +144,17 @@ class WrongRecord:
 
     def depends_on(self, write: Request) -> bool:
         """Return whether a request is a write of the application to this record, or to one of its sources."""
-        if self.is_written_by(write):
-            return True
-        feeds_source = any(
-            addressing.overlaps(write, source) or _is_forwarded(write, source) for source in self.sources
-        )
-        return feeds_source and self.run.is_application_write(write)
+        return self.is_written_by(write) or write in self._source_writes
+
+    @cached_property
+    def _source_writes(self) -> set[Request]:
+        writes = set()
+        for place, group in self.run.application_writes.items():
+            sources = [source for source in self.sources if _may_feed(place, source)]
+            for write in group if sources else ():
+                if any(addressing.overlaps(write, source) or _is_forwarded(place, source) for source in sources):
+                    writes.add(write)
+        return writes
 
     # -- compared with the clean run -----------------------------------------------------------------------------------
 
@@ -164,9 +181,17 @@ class WrongRecord:
         return list(filter(self.depends_on, timeline.writes))
 
 
-def _is_forwarded(write: Request, source: Request) -> bool:
+def _may_feed(place: Place, source: Request) -> bool:
+    """Return False if no write to a place can concern a source. This spares comparing each of them."""
+    if place.protocol != source.message.protocol:
+        return _is_forwarded(place, source)
+    names = source.message.resources
+    return not place.resources or not names or any(name in place.resources for name in names)
+
+
+def _is_forwarded(place: Place, source: Request) -> bool:
     """Return whether a message may reach a receipt through a subscription, which no request names."""
-    return write.message.protocol == "sns" and source.message.protocol == "sqs"
+    return place.protocol == "sns" and source.message.protocol == "sqs"
 
 
 def _unmatched(writes: Sequence[Request], others: Sequence[Request]) -> list[Request]:
@@ -201,8 +226,9 @@ def find_wrong_records(run: FailedRun, damage: Iterable[Difference]) -> list[Wro
     groups = list(by_record.values())
     first_of_place = {differences[0].place: differences for differences in reversed(groups)}
     groups.sort(key=lambda differences: first_of_place[differences[0].place] is not differences)
+    count = min(RECORDS_MAX, 1 + EXAMINED_REQUESTS_MAX // (1 + len(run.timeline.requests)))
     records = [
-        WrongRecord(run, differences, _matcher_for(differences[0].record, run)) for differences in groups[:RECORDS_MAX]
+        WrongRecord(run, differences, _matcher_for(differences[0].record, run)) for differences in groups[:count]
     ]
     written = [record for record in records if record.writes or record.usual_writes]
     return written or [WrongRecord(run, (), lambda _request: True)]

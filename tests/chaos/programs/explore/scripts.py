@@ -33,6 +33,7 @@ TABLE = re.compile(r"(?:FROM|INTO|UPDATE) (\w+)")
 PROTOCOLS = {
     "postgres": ("SELECT", "INSERT", "UPDATE", "DELETE", "COMMIT"),
     "sqs": ("SendMessage", "ReceiveMessage", "DeleteMessage"),
+    "elasticsearch": ("index",),
     "mail": ("POST",),
 }
 READS = ("SELECT", "GET", "LRANGE")
@@ -54,7 +55,7 @@ def message_of(line):
         protocol=protocol,
         operation=operation,
         resources=resources,
-        keys=resources if protocol == "redis" else [],
+        keys=resources if protocol in ("redis", "elasticsearch") else [],
         shape=without_literals(summary) if is_sql else " ".join([operation, *options]),
         summary=summary,
         digest=summary.encode(),

@@ -6,6 +6,9 @@ The traces of the first tests are those of real programs, without their librarie
 import pytest
 
 from tenfold.chaos.programs.explore.causes.catalog import CAUSES
+from tenfold.chaos.programs.explore.page import Replay, finding_section
+from tenfold.chaos.programs.explore.reports import _finding_lines
+from tenfold.client.dump import Record
 from tests.chaos.programs.explore.scripts import finding_of, key, mail, row
 
 
@@ -226,12 +229,14 @@ def test_an_update_is_lost_only_on_its_own_row(rival_row, condition, cause, advi
     assert (finding.cause.key, advice in finding.remedy) == (cause, True)
 
 
-def test_two_clients_write_a_copy_in_the_other_order():
-    update, copy = "web.{} UPDATE products SET cents = {}\n", "web.{} SET price {}"
+@pytest.mark.parametrize(("operation", "service"), [("SET", "redis"), ("index", "elasticsearch")])
+def test_two_clients_write_a_copy_in_the_other_order(operation, service):
+    update, copy = "web.{} UPDATE products SET cents = {}\n", f"web.{{}} {operation} price {{}}"
     second = f"{update.format(2, 15)}{copy.format(2, 15)}\n"
     clean = f"{update.format(1, 19)}{copy.format(1, 19)}\n{second}"
     failed = f"{update.format(1, 19)}web.1 delayed\n{second}{copy.format(1, 19)} ! race"
-    assert finding_of(clean, failed, [key("price", 15)], [key("price", 19)]).cause.key == "stale-overwrite"
+    expected, actual = ([Record(service, "", "price", cents)] for cents in (15, 19))
+    assert finding_of(clean, failed, expected, actual).cause.key == "stale-overwrite"
 
 
 @pytest.mark.parametrize(("release", "cause"), [("worker.2 DEL lock -> 1\n", "foreign-unlock"), ("", "lock-outlived")])
@@ -362,3 +367,18 @@ def test_without_a_cause_the_writes_of_the_wrong_record_stand_beside_those_of_a_
     assert finding.cause.key == "unknown"
     assert finding.story == ["Web.2 sends SET plan free (OK).", "Web.1 sends SET plan gold (OK), and it arrives late."]
     assert finding.clean_story == ["Web.1 sends SET plan gold (OK).", "Web.2 sends SET plan free (OK)."]
+
+
+def test_the_facts_include_the_writes_to_what_the_writer_reads():
+    poll, copy, order = "copier SELECT id FROM orders\n", "copier POST /send 1", "web INSERT INTO orders VALUES (2)\n"
+    clean = f"{poll}{copy}\n{order}{poll}copier POST /send 2"
+    finding = finding_of(clean, f"{poll}copier delayed\n{order}{copy} ! race", [mail("1"), mail("2")], [mail("1")])
+    assert (finding.cause.key, finding.story[1]) == ("unknown", "Web sends INSERT INTO orders VALUES (2) (ok).")
+
+
+def test_reports_show_the_clean_run_and_the_errors_of_a_store(tmp_path):
+    retry = "api@2 T SELECT * FROM accounts WHERE id = 'bob' FOR UPDATE -> SELECT 1\napi@2 COMMIT"
+    finding, replay = finding_of(TRANSFERS, DEADLOCK + retry, *BALANCES), Replay(tmp_path, "")
+    for text in ("\n".join(_finding_lines(finding, replay)), str(finding_section("Finding 1", finding, replay))):
+        assert "postgres answers 40P01" in text
+        assert "SET cents = 750" in text
