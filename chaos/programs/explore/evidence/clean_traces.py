@@ -27,6 +27,7 @@ class CleanTraces:
     def __init__(self, traces: Sequence[Trace]) -> None:
         self.traces = traces
         self.latest = traces[-1]
+        self._words: dict[Shape, list[set[str]]] = {}  # for each clean run; a long loop asks for them at every call
         self.calls: dict[Shape, list[Request]] = {}
         """The calls of each shape, from the last clean run that has it. A very long trace does not keep them all."""
         for trace in traces:
@@ -87,7 +88,9 @@ class CleanTraces:
         shape = request.point.shape
         if shape not in self.calls:
             return True
-        usual_words, *others = (words_of(trace.shapes[shape].kept) for trace in self.traces if shape in trace.shapes)
+        if shape not in self._words:
+            self._words[shape] = [words_of(trace.shapes[shape].kept) for trace in self.traces if shape in trace.shapes]
+        usual_words, *others = self._words[shape]
         has_random_words = any(words != usual_words for words in others)
         if has_random_words:
             return False  # A new word then shows nothing.
