@@ -49,7 +49,7 @@ def test_planted_bugs_fail_their_tests_with_their_lines_and_nothing_else_does(pr
     tests = results(output)
     bugs = {
         "deposit": "update_item",
-        "exactly": 'incr("visits")',
+        "weakly": 'incr("visits")',
         "subtest": "rpush",
         "async": 'incr("votes")',
         "postgres": "INSERT",
@@ -64,13 +64,13 @@ def test_planted_bugs_fail_their_tests_with_their_lines_and_nothing_else_does(pr
     assert {name: test["status"] for name, test in tests.items() if test["status"] != "explored"} == {
         "offline": "no_requests",
         "rename[b]": "shared",
+        "exactly": "shared",
         "global_state": "unrepeatable",
         "opted_out": "excluded",
         "own_faults": "excluded",
     }
     assert tests["offline"]["runs"] == tests["rename[b]"]["runs"] == 1
     assert [tests[name]["gave_up"] for name in ("spared_setup", "status", "thread")] == [1, 1, 1]
-    assert "the test passes after lose-reply" in tests["weakly"]["notes"][0]
     assert project.left_behind() == []
 
     (finding,) = tests["deposit"]["findings"]
@@ -81,6 +81,15 @@ def test_planted_bugs_fail_their_tests_with_their_lines_and_nothing_else_does(pr
     (project.root / "accepted.txt").write_text(" ".join(finding["ids"]))
     output = project.run(*EXPLORE, "-k", "deposit", "--tenfold-accepted=accepted.txt")
     assert project.exit_code == 0 and f"accepted {finding['ids'][0]}" in output, output
+
+
+@pytest.mark.long
+def test_a_doubled_write_that_no_assertion_sees_is_a_finding_and_replays(project):
+    tests = results(project.run(*EXPLORE, "-k", "weakly or rename"))
+    (finding,) = tests["weakly"]["findings"]
+    assert 'visits is "2" instead of "1", and the test passes' in finding["summary"]
+    assert (finding["cause"], tests["rename[a]"]["findings"]) == ("non-idempotent-retry", [])
+    assert "1 failed in" in project.run("--tenfold-replay", finding["replay"])
 
 
 @pytest.mark.extended

@@ -24,7 +24,7 @@ from tenfold.chaos.programs.explore.reports import Report
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.explore.sentences import describe_failure
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Origin
-from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS
+from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS, PASSES_ANYWAY
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.replay_file import write_replay
 
@@ -116,7 +116,15 @@ class CaseReport:
         replays = []
         for number, entry in enumerate(entries, 1):
             path = directory / f"{level}-{number}.yaml"
-            write_replay(path, self.case, entry.plan, standard_ports=self.options.standard_ports, commits=self.commits)
+            failure = entry.evidence.run.failure
+            write_replay(
+                path,
+                self.case,
+                entry.plan,
+                standard_ports=self.options.standard_ports,
+                commits=self.commits,
+                test_passes=failure is not None and failure.reason == PASSES_ANYWAY,
+            )
             replays.append(Replay(path, shlex.join(self.options.replay_command(path))))
         return replays
 
@@ -130,7 +138,7 @@ class CaseReport:
             if callers := self.origin_of(finding).callers:
                 lines += ["", f"The request of finding {number} was sent from:"]
                 lines += [f"  {site.path}:{site.line} in {site.function}" for site in reversed(callers)]
-            for failed_test in finding.evidence.run.commands:  # A race has none, since its test is stopped.
+            for failed_test in finding.evidence.run.commands:  # There is none for a race, or if the test passes.
                 # The runner has appended the exception's message, which the traceback already ends with.
                 lines += ["", f"The failure of finding {number}:", failed_test.output.rpartition("\n")[0]]
         return "\n".join(lines)

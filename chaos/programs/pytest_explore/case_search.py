@@ -173,17 +173,18 @@ class CaseSearch:
         await self._search.start()
 
     async def replay(self, plan: Plan) -> CaseResult:
-        """Run a race between HTTP requests and its serial orders, instead of searching."""
+        """Run one plan with the runs that it is compared with, instead of searching."""
         self._is_started = True
         assessment = await self._search.replay(plan)
-        if assessment is not None:
+        if assessment is not None and is_request_race(plan):
             self.routes.note_results(plan, {assessment.result})
         self.sites = {}
         result = self.finish(counted_calls=set())
         if not result.judged and result.status is not CaseStatus.UNREPEATABLE:
             result.status = CaseStatus.UNREPEATABLE
+            subject = "race" if is_request_race(plan) else "plan"
             result.reason = (
-                f"the race could not be judged ({describe_plan(plan)}); if the code has changed, explore again"
+                f"the {subject} could not be judged ({describe_plan(plan)}); if the code has changed, explore again"
             )
         return result
 

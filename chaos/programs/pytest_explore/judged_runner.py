@@ -10,6 +10,8 @@ asked in order, and some need a further attempt:
 
 For example, `transfer()` gets an error at its second write and raises it. The test fails, but that is excused. The data
 is neither that before the call nor that after it, so the summary says "half done".
+
+A write that was applied twice and left a surplus is a violation in any case, even if the test passes or is excused.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from tenfold.chaos.programs.explore.evidence import CleanTraces, count_write_cal
 from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
 from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.surplus import find_surplus
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Plan
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed
@@ -39,6 +42,7 @@ from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pa
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
 HANGS = "the test hangs"
+PASSES_ANYWAY = "the test passes without noticing that"
 PAUSE_MARGIN = 1.2
 """The control of a hold waits a little longer, so that it also fails a test that the hold failed narrowly."""
 FRESH_RETRIES_MAX = 3
@@ -107,6 +111,9 @@ class JudgedRunner(CaseRunner):
             await self._judge(attempt, pacing)
         elif not plan:
             self._clean[1:] = [attempt]
+        elif self._find_surplus(attempt.run):
+            passed = ProcessRun(PROCESS, self._case.node_id, attempt.start_s, attempt.end_s, "exited", 0)
+            attempt.run.violation = Failure(passed, PASSES_ANYWAY)
         self._recent_runs.setdefault(plan, attempt.run)
         return attempt.run
 
@@ -168,6 +175,9 @@ class JudgedRunner(CaseRunner):
         excuse = None
         if run.trace.hits:  # Only a fault can excuse a failure.
             excuse = self._find_excuse(failed) or await self._excuse_delay(failed, pacing)
+        if excuse is not None and (surplus := self._find_surplus(run)):
+            excuse = None
+            failure = Failure(failure.run, f"a write is applied twice ({surplus.text}), and {failure.reason}")
         if excuse is None:
             run.violation = failure
             if count_write_calls(run.trace).total() < count_write_calls(self._clean[-1].run.trace).total():
@@ -181,6 +191,19 @@ class JudgedRunner(CaseRunner):
         run.data = None
         run.gave_up = failure
         run.excuses.append(excuse)
+
+    def _find_surplus(self, run: Run) -> Difference | None:
+        """Return what a write that was applied twice has left in the final data, unless a rule excuses that."""
+        dumps = self.clean_dumps
+        if run.data is None or len(dumps) < OBSERVED_RUNS or not run.trace.hits:
+            return None
+        clean = CleanTraces([attempt.run.trace for attempt in self._clean])
+        baseline = Baseline(dumps, now_s=time.time())
+        surplus = {difference.text for difference in find_surplus(run.trace, run.data, clean, baseline)}
+        if not surplus:
+            return None
+        damage = assess(Run(run.plan, run.trace, data=run.data), Knowledge(clean, baseline), Criteria()).damage
+        return next((difference for difference in damage if difference.text in surplus), None)
 
     # -- holds ---------------------------------------------------------------------------------------------------------
 

@@ -22,17 +22,24 @@ class ReplayFile(NamedTuple):
     standard_ports: bool
     commits: bool = False
     """Whether Django's TestCase is to leave out its transactions."""
+    test_passes: bool = False
+    """Whether the test does not notice the damage, so that a replay must compare the data."""
 
 
-def write_replay(path: Path, case: Case, plan: Plan, *, standard_ports: bool, commits: bool) -> None:
+def write_replay(
+    path: Path, case: Case, plan: Plan, *, standard_ports: bool, commits: bool, test_passes: bool = False
+) -> None:
     test = f"{os.path.relpath(case.path, path.parent)}::{case.node_id.partition('::')[2]}"
     document: dict[str, object] = {
         "test": test,
         "standard_ports": standard_ports,
         "plan": list(map(planned_fault_document, plan)),
     }
-    if commits:  # Earlier releases refuse this key, and can replay every file without it.
+    # Earlier releases refuse these keys, and can replay every file without them.
+    if commits:
         document["commits"] = True
+    if test_passes:
+        document["test_passes"] = True
     path.write_text(yaml.safe_dump(document, sort_keys=False), encoding="utf-8")
 
 
@@ -41,11 +48,12 @@ def read_replay(path: Path) -> ReplayFile:
     document = read_yaml(path)
     if not {"test", "plan"} <= document.entries().keys():
         raise document.error("needs the keys `test` and `plan`; replay a program's finding with `tenfold chaos replay`")
-    fields = document.fields("a test's finding", ("test", "plan", "standard_ports", "commits"))
+    fields = document.fields("a test's finding", ("test", "plan", "standard_ports", "commits", "test_passes"))
     plan = tuple(read_planned_fault(entry, [PROCESS]) for entry in fields["plan"].items())
     if not plan or any(fault.action.kind in CRASHES for fault in plan):
         raise fields["plan"].error("needs at least one fault, and cannot crash a test")
     file, _, name = fields["test"].text().partition("::")
     standard_ports = "standard_ports" in fields and fields["standard_ports"].boolean()
     commits = "commits" in fields and fields["commits"].boolean()
-    return ReplayFile(f"{os.path.abspath(path.parent / file)}::{name}", plan, standard_ports, commits)
+    test_passes = "test_passes" in fields and fields["test_passes"].boolean()
+    return ReplayFile(f"{os.path.abspath(path.parent / file)}::{name}", plan, standard_ports, commits, test_passes)

@@ -79,7 +79,9 @@ class SuiteSearch:
     async def run_once(self, case: Case) -> CaseResult | None:
         """Give a test its ordinary run. Return its result, or None if it has plans."""
         if replay := self._options.replay:
-            return await (self._replay_race if is_request_race(replay.plan) else self._replay)(case, replay)
+            if is_request_race(replay.plan) or replay.test_passes:
+                return await self._replay_and_compare(case, replay)
+            return await self._replay(case, replay)
         start_s = time.monotonic()
         runner = JudgedRunner(case, self._resources)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
@@ -103,8 +105,8 @@ class SuiteSearch:
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
         return CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)), self._logs)
 
-    async def _replay_race(self, case: Case, replay: ReplayFile) -> CaseResult:
-        """A race does not fail its test by itself. The test runs as usual, and then the race is judged again."""
+    async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
+        """Replay a finding that does not fail its test. The test runs as usual, and then the plan is judged again."""
         runner = JudgedRunner(case, self._resources)
         runner.set_commits(replay.commits)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
