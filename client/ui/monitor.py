@@ -156,6 +156,7 @@ class Monitor:
             shards=sample.shards,
             faults=faults,
             operations=summarize_operations(self._recent_samples),
+            postgres=sample.postgres,
         )
         sequence = self._sequence + 1  # The caller publishes this sample under that number.
         self._points.append((sequence, create_point(sample, self._snapshot)))

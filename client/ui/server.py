@@ -34,7 +34,7 @@ from tenfold.cluster.explain.moves import explain_moves
 from tenfold.cluster.explain.shard import explain_shard
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
-from tenfold.cluster.ring.ring import HASH_SPACE, routing_key, shard_of
+from tenfold.cluster.ring.ring import HASH_SPACE, positions_of, routing_key, shard_of
 
 STATIC_DIRECTORY = Path(__file__).parent / "static"
 CONTENT_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
@@ -91,6 +91,7 @@ class Dashboard:
         app.router.add_get("/api/state", self._get_state)
         app.router.add_get("/api/requests", self._get_requests)
         app.router.add_get("/api/locate", self._locate_key)
+        app.router.add_get("/api/positions", self._get_positions)
         app.router.add_get("/api/services/{service}", self._get_service_page)
         app.router.add_get("/api/shard", self._explain_shard)
         app.router.add_get("/api/moves", self._explain_moves)
@@ -148,6 +149,11 @@ class Dashboard:
                 "tag": hashed_part.decode() if hashed_part != key else "",
             }
         )
+
+    async def _get_positions(self, request: web.Request) -> web.Response:
+        """Return each node's positions on the hash ring, from 0 to 1."""
+        nodes = [sample.node for sample in self.monitor.sample.nodes]
+        return _json_response({node: [position / HASH_SPACE for position in positions_of(node)] for node in nodes})
 
     async def _get_service_page(self, request: web.Request) -> web.Response:
         """Return the page of the service that the path names. The query selects an entry, a prefix and a cursor."""

@@ -18,7 +18,7 @@ from tenfold.cluster.faults.handles import ActiveFault
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.telemetry.events import Event
-from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample, ShardSample, Traffic
+from tenfold.cluster.telemetry.samples import NodeSample, NodeState, PostgresSample, Sample, ShardSample, Traffic
 
 
 class NodeStatus(StrEnum):
@@ -71,13 +71,15 @@ class Point(msgspec.Struct, frozen=True):
     """One sample on the charts' time axis.
 
     `time_s` is a Unix time, and `protocols` is the traffic of each protocol. `leaders` has the leader of each shard, or
-    "" where there is none. `faults` has a label for each fault that was in effect.
+    "" where there is none. `faults` has a label for each fault that was in effect. `broken_connections` counts those to
+    Postgres that a failover has broken since the previous point.
     """
 
     time_s: float
     protocols: tuple[Traffic, ...]
     leaders: list[str]
     faults: list[str]
+    broken_connections: int
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -90,6 +92,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     shards: Sequence[ShardSample] = ()
     faults: Sequence[FaultView] = ()
     operations: Sequence[Traffic] = ()
+    postgres: PostgresSample = PostgresSample()
 
 
 class Update(msgspec.Struct, frozen=True):
@@ -156,9 +159,15 @@ def describe_fault(connection: Connection, fault: ActiveFault) -> FaultView:
 def create_point(sample: Sample, snapshot: Snapshot) -> Point:
     """Return a sample's point. A node that is down or paused counts as a fault, whoever caused that."""
     stopped = [node for node in snapshot.nodes if node.status in (NodeStatus.DOWN, NodeStatus.PAUSED)]
+    if any(node.membership for node in sample.nodes):  # Without a shard map, the members are unknown.
+        # `node add` lists a new node a moment before its process exists. It has not failed.
+        stopped = [node for node in stopped if node.sample.membership]
     faults = [f"{node.name} {node.status}" for node in stopped]
+    if sample.postgres.has_lost_primary:
+        faults.append("no Postgres primary")
     faults += [f"{fault.kind} {fault.target}" for fault in snapshot.faults]
-    return Point(sample.time_s, sample.protocols, [shard.leader for shard in sample.shards], faults)
+    leaders = [shard.leader for shard in sample.shards]
+    return Point(sample.time_s, sample.protocols, leaders, faults, sample.postgres.broken_connections)
 
 
 def summarize_operations(samples: Sequence[Sample]) -> list[Traffic]:

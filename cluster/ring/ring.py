@@ -74,6 +74,11 @@ def _ceil_div(dividend: int, divisor: int) -> int:
     return -(-dividend // divisor)
 
 
+def positions_of(node: str, virtual_nodes: int = DEFAULT.virtual_nodes) -> list[int]:
+    """Return the positions of a node's virtual nodes. They depend only on its name."""
+    return [xxh3_64_intdigest(f"{node}#{number}".encode()) for number in range(virtual_nodes)]
+
+
 class Ring:
     """A hash ring of virtual nodes that computes the preference lists of `shards` data shards.
 
@@ -88,7 +93,7 @@ class Ring:
         self.shards = shards
         # The tag keeps a zone called "n1" apart from the implicit zone of node n1.
         self._zone = {node: ("zone", zone) if zone else ("node", node) for node, zone in zones.items()}
-        points = [(xxh3_64_intdigest(f"{node}#{i}".encode()), node) for node in zones for i in range(virtual_nodes)]
+        points = [(position, node) for node in zones for position in positions_of(node, virtual_nodes)]
         self._points = sorted(points)
         self._lists: dict[int, list[list[str]]] = {}
 

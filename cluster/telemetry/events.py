@@ -12,6 +12,7 @@ class Category(StrEnum):
     """What an event is about. A node keeps each log line that has one of these as its `category`."""
 
     ELECTION = "election"
+    FAILOVER = "failover"
     SNAPSHOT = "snapshot"
     MEMBERSHIP = "membership"
     STORAGE = "storage"
@@ -27,6 +28,9 @@ NODE_DOWN = "node down"
 NODE_UNRESPONSIVE = "node unresponsive"
 NODE_BACK = "node back"
 NODE_RESTARTED = "node restarted"
+POSTGRES_PRIMARY_LOST = "postgres primary lost"
+POSTGRES_FAILED_OVER = "postgres failed over"
+POSTGRES_PRIMARY_BACK = "postgres primary back"
 
 SENTENCES = {
     LEADER_ELECTED: "{node} became the leader of shard {shard} in term {term}",
@@ -49,6 +53,9 @@ SENTENCES = {
     NODE_UNRESPONSIVE: "{node} does not respond",
     NODE_BACK: "{node} responds again",
     NODE_RESTARTED: "{node} has restarted",
+    POSTGRES_PRIMARY_LOST: "Postgres lost its primary on {node}, which broke {connections} (open at the last poll)",
+    POSTGRES_FAILED_OVER: "Postgres failed over from {previous} to {node}",
+    POSTGRES_PRIMARY_BACK: "{node} is the Postgres primary again",
 }
 
 

@@ -17,6 +17,7 @@ from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.telemetry import events
 from tenfold.cluster.telemetry.events import Category, Event, create_event
+from tenfold.cluster.telemetry.postgres import PrimaryTracker
 from tenfold.cluster.telemetry.samples import NodeSample, NodeState, Sample
 from tenfold.cluster.telemetry.shards import sample_shards
 from tenfold.cluster.telemetry.traffic import TrafficTotals
@@ -65,6 +66,7 @@ class Sampler:
         self._dial = dial
         self._nodes: dict[str, _PolledNode] = {}
         self._member_changes: set[str] = set()
+        self._primary_tracker = PrimaryTracker()
 
     async def __aenter__(self) -> Self:
         return self
@@ -91,7 +93,10 @@ class Sampler:
         nodes = list(self._nodes.values())
         events_by_node = await asyncio.gather(*(self._poll(node, traffic) for node in nodes))
         new_events = [event for node_events in events_by_node for event in node_events if self._note_if_new(event)]
-        statuses = [node.reply.status for node in nodes if node.reply and node.state is NodeState.UP]
+        replies = {node.name: node.reply for node in nodes if node.reply and node.state is NodeState.UP}
+        unresponsive = [node.name for node in nodes if node.state is NodeState.UNRESPONSIVE]
+        postgres, failover_events = self._primary_tracker.update(time.time(), replies, unresponsive)
+        statuses = [reply.status for reply in replies.values()]
         return Sample(
             time_s=time_s,
             epoch=self.shard_map.epoch,
@@ -99,7 +104,8 @@ class Sampler:
             shards=sample_shards(self.shard_map, statuses),
             protocols=traffic.by_protocol(),
             operations=traffic.by_operation(),
-            events=tuple(sorted(new_events, key=lambda event: event.time_s)),
+            events=tuple(sorted([*new_events, *failover_events], key=lambda event: event.time_s)),
+            postgres=postgres,
         )
 
     def _note_if_new(self, event: Event) -> bool:

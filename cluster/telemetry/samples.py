@@ -75,6 +75,15 @@ class Traffic(msgspec.Struct, frozen=True):
     p99_s: float
 
 
+class PostgresSample(msgspec.Struct, frozen=True):
+    """The Postgres primary. `primary` is empty if Postgres has not started, or if it has lost its primary."""
+
+    primary: str = ""
+    has_lost_primary: bool = False
+    broken_connections: int = 0
+    """The connections that the loss of a primary has broken since the previous sample."""
+
+
 class Sample(msgspec.Struct, frozen=True):
     """The cluster at the Unix time `time_s`, and what happened since the previous sample.
 
@@ -88,3 +97,4 @@ class Sample(msgspec.Struct, frozen=True):
     protocols: tuple[Traffic, ...]
     operations: tuple[Traffic, ...]
     events: tuple[Event, ...]
+    postgres: PostgresSample = PostgresSample()

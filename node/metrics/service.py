@@ -21,6 +21,7 @@ class TelemetryService:
     shard_map: Callable[[], meta_pb2.ShardMap]
     requests: RequestCounters
     events: RecentEvents
+    postgres: Callable[[], telemetry_pb2.PostgresStatus | None]
 
     async def read(self, request: telemetry_pb2.TelemetryRequest, context: object) -> telemetry_pb2.TelemetryReply:
         """Return the node's status and counters, with the events and the shard map that the caller lacks.
@@ -36,4 +37,5 @@ class TelemetryService:
             map=self.shard_map() if status.epoch > request.above_epoch else None,
             operations=self.requests.to_messages(),
             events=self.events.after(after_event),
+            postgres=self.postgres(),
         )

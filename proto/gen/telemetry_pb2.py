@@ -26,7 +26,7 @@ from tenfold.proto.gen import meta_pb2 as tenfold_dot_proto_dot_gen_dot_meta__pb
 from tenfold.proto.gen import node_pb2 as tenfold_dot_proto_dot_gen_dot_node__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!tenfold/proto/gen/telemetry.proto\x12\ntenfold.v1\x1a\x1ctenfold/proto/gen/meta.proto\x1a\x1ctenfold/proto/gen/node.proto\",\n\tDurations\x12\x0e\n\x06\x63ounts\x18\x01 \x03(\x04\x12\x0f\n\x07total_s\x18\x02 \x01(\x01\"n\n\x0fOperationCounts\x12\x10\n\x08protocol\x18\x01 \x01(\t\x12\x11\n\toperation\x18\x02 \x01(\t\x12\x0e\n\x06\x65rrors\x18\x03 \x01(\x04\x12&\n\x07latency\x18\x04 \x01(\x0b\x32\x15.tenfold.v1.Durations\"\xad\x01\n\tNodeEvent\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0e\n\x06time_s\x18\x02 \x01(\x01\x12\x10\n\x08\x63\x61tegory\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x31\n\x06\x66ields\x18\x05 \x03(\x0b\x32!.tenfold.v1.NodeEvent.FieldsEntry\x1a-\n\x0b\x46ieldsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"Q\n\x10TelemetryRequest\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\x12\x13\n\x0b\x61\x66ter_event\x18\x02 \x01(\x04\x12\x13\n\x0b\x61\x62ove_epoch\x18\x03 \x01(\x04\"\xb4\x01\n\x0eTelemetryReply\x12\'\n\x06status\x18\x01 \x01(\x0b\x32\x17.tenfold.v1.StatusReply\x12!\n\x03map\x18\x02 \x01(\x0b\x32\x14.tenfold.v1.ShardMap\x12/\n\noperations\x18\x03 \x03(\x0b\x32\x1b.tenfold.v1.OperationCounts\x12%\n\x06\x65vents\x18\x04 \x03(\x0b\x32\x15.tenfold.v1.NodeEvent2M\n\tTelemetry\x12@\n\x04Read\x12\x1c.tenfold.v1.TelemetryRequest\x1a\x1a.tenfold.v1.TelemetryReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!tenfold/proto/gen/telemetry.proto\x12\ntenfold.v1\x1a\x1ctenfold/proto/gen/meta.proto\x1a\x1ctenfold/proto/gen/node.proto\",\n\tDurations\x12\x0e\n\x06\x63ounts\x18\x01 \x03(\x04\x12\x0f\n\x07total_s\x18\x02 \x01(\x01\"n\n\x0fOperationCounts\x12\x10\n\x08protocol\x18\x01 \x01(\t\x12\x11\n\toperation\x18\x02 \x01(\t\x12\x0e\n\x06\x65rrors\x18\x03 \x01(\x04\x12&\n\x07latency\x18\x04 \x01(\x0b\x32\x15.tenfold.v1.Durations\"\xad\x01\n\tNodeEvent\x12\x0e\n\x06number\x18\x01 \x01(\x04\x12\x0e\n\x06time_s\x18\x02 \x01(\x01\x12\x10\n\x08\x63\x61tegory\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x31\n\x06\x66ields\x18\x05 \x03(\x0b\x32!.tenfold.v1.NodeEvent.FieldsEntry\x1a-\n\x0b\x46ieldsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"H\n\x0ePostgresStatus\x12\x0e\n\x06tenure\x18\x01 \x01(\x04\x12\x11\n\thas_lease\x18\x02 \x01(\x08\x12\x13\n\x0b\x63onnections\x18\x03 \x01(\r\"Q\n\x10TelemetryRequest\x12\x13\n\x0bincarnation\x18\x01 \x01(\x04\x12\x13\n\x0b\x61\x66ter_event\x18\x02 \x01(\x04\x12\x13\n\x0b\x61\x62ove_epoch\x18\x03 \x01(\x04\"\xe2\x01\n\x0eTelemetryReply\x12\'\n\x06status\x18\x01 \x01(\x0b\x32\x17.tenfold.v1.StatusReply\x12!\n\x03map\x18\x02 \x01(\x0b\x32\x14.tenfold.v1.ShardMap\x12/\n\noperations\x18\x03 \x03(\x0b\x32\x1b.tenfold.v1.OperationCounts\x12%\n\x06\x65vents\x18\x04 \x03(\x0b\x32\x15.tenfold.v1.NodeEvent\x12,\n\x08postgres\x18\x05 \x01(\x0b\x32\x1a.tenfold.v1.PostgresStatus2M\n\tTelemetry\x12@\n\x04Read\x12\x1c.tenfold.v1.TelemetryRequest\x1a\x1a.tenfold.v1.TelemetryReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,10 +43,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_NODEEVENT']._serialized_end=441
   _globals['_NODEEVENT_FIELDSENTRY']._serialized_start=396
   _globals['_NODEEVENT_FIELDSENTRY']._serialized_end=441
-  _globals['_TELEMETRYREQUEST']._serialized_start=443
-  _globals['_TELEMETRYREQUEST']._serialized_end=524
-  _globals['_TELEMETRYREPLY']._serialized_start=527
-  _globals['_TELEMETRYREPLY']._serialized_end=707
-  _globals['_TELEMETRY']._serialized_start=709
-  _globals['_TELEMETRY']._serialized_end=786
+  _globals['_POSTGRESSTATUS']._serialized_start=443
+  _globals['_POSTGRESSTATUS']._serialized_end=515
+  _globals['_TELEMETRYREQUEST']._serialized_start=517
+  _globals['_TELEMETRYREQUEST']._serialized_end=598
+  _globals['_TELEMETRYREPLY']._serialized_start=601
+  _globals['_TELEMETRYREPLY']._serialized_end=827
+  _globals['_TELEMETRY']._serialized_start=829
+  _globals['_TELEMETRY']._serialized_end=906
 # @@protoc_insertion_point(module_scope)

@@ -137,6 +137,36 @@ class NodeEvent(_message.Message):
 Global___NodeEvent: _TypeAlias = NodeEvent  # noqa: Y015
 
 @_typing.final
+class PostgresStatus(_message.Message):
+    """The node's part in serving Postgres. All fields are zero until that has started."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENURE_FIELD_NUMBER: _builtins.int
+    HAS_LEASE_FIELD_NUMBER: _builtins.int
+    CONNECTIONS_FIELD_NUMBER: _builtins.int
+    tenure: _builtins.int
+    """0 unless its server is the primary; counts how often it has become that in this process"""
+    has_lease: _builtins.bool
+    """the primary that it knows is certainly the only one"""
+    connections: _builtins.int
+    """the clients that this node itself forwards to the primary"""
+    def __init__(
+        self,
+        *,
+        tenure: _builtins.int = ...,
+        has_lease: _builtins.bool = ...,
+        connections: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["connections", b"connections", "has_lease", b"has_lease", "tenure", b"tenure"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PostgresStatus: _TypeAlias = PostgresStatus  # noqa: Y015
+
+@_typing.final
 class TelemetryRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -171,6 +201,7 @@ class TelemetryReply(_message.Message):
     MAP_FIELD_NUMBER: _builtins.int
     OPERATIONS_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
+    POSTGRES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def status(self) -> _node_pb2.StatusReply: ...
     @_builtins.property
@@ -183,6 +214,8 @@ class TelemetryReply(_message.Message):
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeEvent]:
         """oldest first; a node keeps only its most recent events"""
 
+    @_builtins.property
+    def postgres(self) -> Global___PostgresStatus: ...
     def __init__(
         self,
         *,
@@ -190,10 +223,11 @@ class TelemetryReply(_message.Message):
         map: _meta_pb2.ShardMap | None = ...,
         operations: _abc.Iterable[Global___OperationCounts] | None = ...,
         events: _abc.Iterable[Global___NodeEvent] | None = ...,
+        postgres: Global___PostgresStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "status", b"status"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map", "postgres", b"postgres", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "map", b"map", "operations", b"operations", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "map", b"map", "operations", b"operations", "postgres", b"postgres", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -98,10 +98,13 @@ async def moves(cluster: ClusterHandle, output: Output) -> None:
     """
     from tenfold.cluster.explain.explainer import take_sample
     from tenfold.cluster.explain.moves import explain_moves
+    from tenfold.cluster.ring.placement import MoveReason
 
     sample = await take_sample(cluster)
     arrivals = await explain_moves(sample, cluster.dial, sample.events)
     text = "\n\n".join(map(_format_arrival, arrivals)) or "No running node remembers a move. Try `tenfold node add`."
+    if any(move.reason == MoveReason.REBALANCE for arrival in arrivals for move in arrival.moves):
+        text += "\n\n`tenfold ring --positions` lists the nodes that follow each shard on the ring."
     output.result({"nodes": msgspec.to_builtins(arrivals)}, text)
 
 

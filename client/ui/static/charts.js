@@ -151,7 +151,7 @@ function readoutRow(label, value) {
  *
  * Options: `label` (for screen readers), `formatTime`, `empty` (shown without data), `bandLegend` and `markLegend`.
  * Data: `start`, `end`, `bands: [{start, end, label, tone}]` and `marks: [{time, label, tone}]`. A band whose end is
- * null lasts to the end of the chart.
+ * null lasts to the end of the chart. An `empty` in the data replaces the option.
  */
 class Chart {
   constructor(container, options) {
@@ -276,7 +276,7 @@ class Chart {
   drawEmpty() {
     const { left, right, top, bottom } = this.box;
     const position = { x: (left + right) / 2, y: (top + bottom) / 2, "text-anchor": "middle" };
-    return svg("text", { class: "chart-empty", ...position }, this.options.empty);
+    return svg("text", { class: "chart-empty", ...position }, this.data.empty ?? this.options.empty);
   }
 
   annotationKeys() {

@@ -4,6 +4,7 @@ import { nodeTone, shardName } from "./health.js";
 import { latestTime, store } from "./store.js";
 
 export const NO_LEADER = { label: "no leader", tone: "bad", dashed: true };
+const ELECTIONS = ["leader elected", "postgres failed over", "postgres primary back"];
 
 /** Every protocol has its own colour, whichever others are in use. */
 export function protocolTone(protocol) {
@@ -38,7 +39,7 @@ function spansOf(points, labelsOf) {
 export function timeAxis(windowS) {
   const end = latestTime();
   const start = end - windowS;
-  const elections = store.events.filter((event) => event.name === "leader elected" && event.time_s >= start);
+  const elections = store.events.filter((event) => ELECTIONS.includes(event.name) && event.time_s >= start);
   return {
     start,
     end,
@@ -60,6 +61,17 @@ export function protocolSeries(start, field, idleValue) {
       return [point.time_s, traffic ? traffic[field] : idleValue];
     }),
   }));
+}
+
+/** Return the series of the connections to Postgres that failovers have broken, per second. */
+export function brokenConnectionsSeries(start) {
+  const points = pointsSince(start);
+  const ratePerS = (point, previous) => (previous ? point.broken_connections / (point.time_s - previous.time_s) : 0);
+  return {
+    label: "broken Postgres connections",
+    tone: "bad",
+    points: points.map((point, index) => [point.time_s, ratePerS(point, points[index - 1])]),
+  };
 }
 
 /** Return a lane for each shard, with a span for each leader and for each time without one. */

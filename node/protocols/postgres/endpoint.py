@@ -101,6 +101,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.now = node.ports.clock.monotonic
     proxy.network = node.faults.network
     node.faults.on_change.append(proxy.end_unreachable_sessions)
+    node.postgres_status = proxy.status
     return proxy
 
 

@@ -32,6 +32,7 @@ from tenfold.node.engines.postgres.superuser import query
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.network import faultless_network
 from tenfold.node.protocols.postgres.handoff import RemoteSession
+from tenfold.proto.gen.telemetry_pb2 import PostgresStatus
 
 StartupParameters = dict[bytes, bytes]
 
@@ -128,6 +129,7 @@ class Proxy:
         self.connection_attempts: set[asyncio.Timeout] = set()
         """The timeouts of attempts to reach a server. A new primary expires them, as the old one may hang."""
         self._local_server = local_server
+        self._local_tenures = 0  # how often this node's server has become the primary
         self._role_lookups = asyncio.Semaphore(ROLE_LOOKUPS_MAX)
         self._barriers: dict[str, Barrier] = {}
         self._last_error = ""
@@ -141,6 +143,11 @@ class Proxy:
     def has_valid_lease(self) -> bool:
         """Whether `primary` is certainly the only primary now."""
         return self.now() <= self.lease_valid_until
+
+    def status(self) -> PostgresStatus:
+        """Return what the dashboard needs to show a failover and the connections that it broke."""
+        tenure = self._local_tenures if self.has_local_primary else 0
+        return PostgresStatus(tenure=tenure, has_lease=self.has_valid_lease, connections=len(self.sessions))
 
     def can_reach(self, server: str) -> bool:
         """Return False if an injected network partition separates this node from a server."""
@@ -177,6 +184,8 @@ class Proxy:
         if primary == self.primary:
             return
         self.primary = primary
+        if self.has_local_primary:
+            self._local_tenures += 1
         for session in list(self.sessions):
             session.dismiss()
         for remote_session in list(self.remote_sessions):

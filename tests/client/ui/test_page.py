@@ -1,11 +1,13 @@
 """The dashboard in headless Chromium, beside a real cluster. Each test leaves the cluster healthy."""
 
 import re
+from contextlib import closing
 
+import psycopg
 import pytest
 from playwright.sync_api import expect
 
-from tenfold import SyncClient
+from tenfold import LocalCluster, SyncClient
 from tests.browser import browser, page  # noqa: F401  # They are fixtures.
 from tests.client.ui.dashboard_world import MARKUP, make_dead_letter, parse_command, running_dashboard
 from tests.process.command import LIMIT_S, run_json, wait_until
@@ -216,6 +218,33 @@ def test_the_page_works_without_a_majority_and_across_a_restart(ui, dashboard, c
     expect(ui.get_by_role("cell", name="still here")).to_be_visible()
 
 
+def test_the_ring_shows_the_positions_that_the_command_line_lists(ui, dashboard):
+    expect(ui.locator(".ring-positions")).to_have_count(3)
+    ui.get_by_label("Find a key").fill("greeting")
+    shard = dashboard.get("locate", key="greeting")["shard"]
+    listed = run_json(dashboard.directory, "ring", "--positions")["shards"][shard - 1]["clockwise"]
+    expect(ui.locator(".clockwise text")).to_have_text([point["node"] for point in listed])
+
+
+@pytest.mark.extended
+def test_a_postgres_failover_is_shown_with_the_connections_that_it_broke(ui, dashboard):
+    url = LocalCluster.at(dashboard.directory).env()["DATABASE_URL"]
+    with closing(psycopg.connect(url)) as first, closing(psycopg.connect(url)):
+        card = ui.locator(".node", has_text="Postgres primary")
+        primary = card.locator("h2").inner_text()
+        sequence = dashboard.get("state", after=0)["sequence"]
+        dashboard.get("state", after=sequence + 1, until=lambda update: update["sequence"] > sequence + 1)
+        press(ui, f"Kill {primary}")
+        open_view(ui, "Traffic")
+        errors = ui.get_by_role("region", name="Errors per second")
+        expect(errors).to_contain_text(f"Postgres lost its primary on {primary}, which broke 2 connections")
+        expect(errors).to_contain_text(f"Postgres failed over from {primary} to n")
+        expect(errors.locator(".chart-legend")).to_contain_text("broken Postgres connections")
+        expect(errors).not_to_contain_text("No errors")
+        with pytest.raises(psycopg.OperationalError):
+            first.execute("select 1")
+
+
 @pytest.mark.extended
 def test_replicas_move_to_an_added_node(ui, client):
     """This test comes last, because the others expect three nodes."""
@@ -230,6 +259,8 @@ def test_replicas_move_to_an_added_node(ui, client):
     moves = ui.get_by_role("region", name="Moved to n4").get_by_role("listitem")
     expect(moves).to_have_count(2)
     expect(moves.first).to_contain_text(f"had {SHARDS} replicas, and n4 had 0")
+    named_nodes = re.search(r"first meets (.*), so", moves.first.inner_text())[1].split(", ")
+    expect(moves.first.locator(".clockwise text")).to_contain_text(named_nodes)
     key = moves.first.locator(".keys code").first.inner_text()
     assert MARKUP in key and ui.locator("#app img").count() == 0
     ui.get_by_label("Find a key").fill(key)

@@ -34,7 +34,9 @@ class ScriptedNode:
 
     def restart(self):
         self.status.incarnation += 1
-        self.service = TelemetryService(self.copy_status, lambda: SHARD_MAP, RequestCounters(), RecentEvents())
+        self.service = TelemetryService(
+            self.copy_status, lambda: SHARD_MAP, RequestCounters(), RecentEvents(), lambda: None
+        )
 
     def copy_status(self):
         return StatusReply.FromString(self.status.SerializeToString())

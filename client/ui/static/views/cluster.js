@@ -3,6 +3,7 @@
 import { actionButton, card, emptyState, eventList, nodeName, statusBadge } from "../components.js";
 import { plural, shardName, workingLeader } from "../health.js";
 import { keyField, lookup } from "../lookup.js";
+import { clockwiseStrip } from "../positions.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
 import { replicaGrid } from "./grid.js";
@@ -17,8 +18,9 @@ function nodeFacts(node) {
   if (node.status !== "up") return [`holds ${plural(replicas, "shard")}`, node.trouble || "no reply"];
   const led = shards.filter((shard) => workingLeader(shard) === node.name).length;
   const { resident_bytes: memoryBytes, cpu_cores: cores } = node.sample;
+  const postgres = store.cluster.postgres.primary === node.name ? " · Postgres primary" : "";
   return [
-    `leads ${led} of ${plural(replicas, "shard")}`,
+    `leads ${led} of ${plural(replicas, "shard")}${postgres}`,
     `${Math.round(memoryBytes / 2 ** 20)} MiB · ${Math.round(cores * 100)}% CPU`,
   ];
 }
@@ -87,11 +89,15 @@ function lookupResult() {
 }
 
 function ringCard() {
+  const nameOf = (node) => node.name;
   return card(
     { title: "Hash ring", className: "ring-card" },
     keyField("Type a key to see where it lives"),
     h("p", { class: "lookup", role: "status", "aria-label": "Location of the key" }, lookupResult()),
     hashRing(lookup.location),
+    lookup.location
+      ? clockwiseStrip(lookup.location.shard, store.cluster.nodes.map(nameOf))
+      : h("p", { class: "muted" }, "The ticks are the nodes' positions. A shard prefers those that follow its start."),
   );
 }
 
@@ -101,6 +107,8 @@ export function clusterView() {
   const events = store.events.filter((event) => !ROUTINE_EVENTS.includes(event.name)).slice(-EVENTS_SHOWN);
   return [
     store.cluster.is_local && nodes.every((node) => node.status === "down") && stoppedBanner(),
+    store.cluster.postgres.has_lost_primary &&
+      h("p", { class: "banner tone-bad" }, "Postgres has no primary. Its connections broke, and new ones wait."),
     h("ul", { class: "nodes", "aria-label": "Nodes" }, nodes.map(nodeCard), addNode),
     shards.length
       ? h("div", { class: "placement" }, ringCard(), replicaGrid(lookup.location?.shard))

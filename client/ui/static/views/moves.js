@@ -5,6 +5,7 @@ import { actionButton, badge, card, commandLine, emptyState, nodeName, shardLink
 import { createFeed, feedError } from "../feed.js";
 import { METADATA_SHARD, nodeTone, plural, shardName } from "../health.js";
 import { keyField, lookup } from "../lookup.js";
+import { clockwiseStrip } from "../positions.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
 
@@ -57,6 +58,11 @@ function keysOf({ shard, keys }) {
   return [count, examples.length > 0 && [keys.count > examples.length ? ", such as" : ":", examples]];
 }
 
+/** Draw the nodes that a move's reason names, if it is the ring. Nodes that joined later had no say in it. */
+function positionsNamedBy({ shard, why }) {
+  return why.includes("Clockwise") && clockwiseStrip(shard, why.split(/[ ,.]+/));
+}
+
 function moveItem(move, node) {
   const hashes = move.hashes.map((hash) => hash.slice(0, HASH_DIGITS_SHOWN)).join(" to ");
   return h(
@@ -70,7 +76,7 @@ function moveItem(move, node) {
       badge(...STATE_BADGES[move.state]),
     ),
     h("p", { class: "keys" }, keysOf(move)),
-    h("p", {}, h("b", {}, "Why: "), move.why),
+    h("div", {}, h("p", {}, h("b", {}, "Why: "), move.why), positionsNamedBy(move)),
   );
 }
 

@@ -1,12 +1,15 @@
 // Draws the hash ring: an arc for each shard in the colour of its leader, with thin arcs for its followers inside.
+// The ticks outside are the positions of the nodes.
 
 import { toneClass } from "../charts.js";
 import { METADATA_SHARD, nodeTone, plural, shardName, workingLeader } from "../health.js";
+import { nodePositions } from "../positions.js";
 import { h } from "../render.js";
 import { store } from "../store.js";
 
 const VIEW_RADIUS = 170;
-const LABEL_RADIUS = 153;
+const LABEL_RADIUS = 160;
+const TICK_RADII = [142, 149];
 const OUTER_RADIUS = 138;
 const INNER_RADIUS = 106;
 const FOLLOWER_SPACING = 7;
@@ -64,6 +67,13 @@ function shardArc(shard, shardCount, isSelected) {
   );
 }
 
+function positionTicks([node, turns]) {
+  const [inner, outer] = TICK_RADII;
+  const d = turns.map((turn) => `M${pointAt(turn, inner)}L${pointAt(turn, outer)}`).join("");
+  const title = h("title", {}, `A position of ${node}`);
+  return h("path", { key: node, class: `ring-positions ${toneClass(nodeTone(node))}`, d }, title);
+}
+
 /** A needle that points at a key's hash. It is rotated, so that it swings when the key changes. */
 function needle(location) {
   return h(
@@ -86,6 +96,7 @@ export function hashRing(location) {
     "svg",
     { class: "ring", viewBox, role: "img", "aria-label": description },
     shards.map((shard) => shardArc(shard, shards.length, shard.shard === location?.shard)),
+    h("g", {}, Object.entries(nodePositions()).map(positionTicks)),
     h("text", { y: -8, class: "ring-title" }, title),
     h("text", { y: 14, class: "ring-number" }, subtitle),
     location && needle(location),

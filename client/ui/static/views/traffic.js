@@ -5,7 +5,14 @@ import { LaneChart, TimeChart, formatClock, formatDuration, formatNumber, toneCl
 import { badge, card, chart, emptyState, eventList, segmented, table } from "../components.js";
 import { h } from "../render.js";
 import { redraw, store } from "../store.js";
-import { NO_LEADER, leaderLanes, protocolSeries, protocolTone, timeAxis } from "../timeline.js";
+import {
+  NO_LEADER,
+  brokenConnectionsSeries,
+  leaderLanes,
+  protocolSeries,
+  protocolTone,
+  timeAxis,
+} from "../timeline.js";
 
 const WINDOWS = [
   [60, "1 min"],
@@ -19,6 +26,7 @@ const QUANTILES = [
 const CATEGORIES = [
   ["", "All"],
   ["election", "Elections"],
+  ["failover", "Postgres"],
   ["node", "Nodes"],
   ["fault", "Faults"],
   ["membership", "Membership"],
@@ -28,6 +36,7 @@ const TRACING = [
   [false, "Paused"],
 ];
 const EVENTS_SHOWN = 200;
+const FAILOVER_EVENTS_SHOWN = 2; // the latest loss of a primary, and its end
 const NO_REQUESTS = "No requests in this period";
 
 const choices = { windowS: 60, quantile: "p99_s", category: "", isTracing: true };
@@ -51,11 +60,27 @@ export function requestsChart(axis, height) {
 }
 
 function errorsCard(axis) {
-  const series = protocolSeries(axis.start, "errors_per_s", 0).filter(({ points }) =>
-    points.some(([, value]) => value),
+  const series = [...protocolSeries(axis.start, "errors_per_s", 0), brokenConnectionsSeries(axis.start)].filter(
+    ({ points }) => points.some(([, value]) => value),
   );
-  const options = { label: "Errors per second", height: 170, empty: "No errors in this period" };
-  return card({ title: options.label }, chart(TimeChart, options, { ...axis, series }));
+  const failovers = store.events.filter((event) => event.category === "failover" && event.time_s >= axis.start);
+  const sentences = failovers
+    .slice(-FAILOVER_EVENTS_SHOWN)
+    .map((event) => `${formatClock(event.time_s)} ${event.text}.`);
+  // Only the nodes count errors, and a client also fails if it reaches none or gives up waiting.
+  const wasDisturbed = failovers.length > 0 || axis.bands.length > 0;
+  const empty = wasDisturbed ? "Clients may have had errors that no node saw" : "No errors in this period";
+  const options = { label: "Errors per second", height: 170 };
+  return card(
+    { title: options.label },
+    sentences.length > 0 &&
+      h(
+        "div",
+        { class: "banner failover tone-bad" },
+        sentences.map((sentence) => h("p", {}, sentence)),
+      ),
+    chart(TimeChart, options, { ...axis, series, empty }),
+  );
 }
 
 function latencyCard(axis) {
