@@ -100,7 +100,12 @@ async def explain_get(cluster: ClusterHandle, key: bytes, consistency: str, node
     found = f"version {item.version}" if item.version else "no such key"
     reply = f"replies from its state at entry {result.reply.index}: {found}"
     value = item.value if item.version else None
-    return _explain(result, key, f"the {consistency} read", reply, _summarize_read(result), item.version, value)
+    summary = _summarize_read(result)
+    if level == node_pb2.STALE and result.node == result.shard.leader and len(result.shard.replicas) > 1:
+        follower = _working_follower(result.shard)
+        advice = f"For a stale read, ask a follower: --node {follower}." if follower else "No follower can answer now."
+        summary = f"{result.node} is the leader, which serves a stale read like a lease read. {summary} {advice}"
+    return _explain(result, key, f"the {consistency} read", reply, summary, item.version, value)
 
 
 def _summarize_read(result: _Result) -> str:
@@ -195,11 +200,16 @@ def _choose_node(shard: _Shard, request: node_pb2.SubRequest, named_node: str) -
         raise invalid("node", f"{named_node!r} has no replica of shard {shard.sample.shard}; {replicas} have one")
     if named_node or request.consistency != node_pb2.STALE:
         return named_node or shard.sample.leader
-    others = (replica for replica in shard.sample.replicas if replica.node != shard.sample.leader)
+    return _working_follower(shard.sample) or shard.sample.leader
+
+
+def _working_follower(shard: ShardSample) -> str:
+    """Return a node whose replica votes and answers but does not lead, or "" if there is none."""
+    others = (replica for replica in shard.replicas if replica.node != shard.leader)
     working = (
         replica.node for replica in others if replica.stage == "voter" and replica.role not in ("", "quarantined")
     )
-    return next(working, shard.sample.leader)
+    return next(working, "")
 
 
 async def _observe_call(shard: _Shard, node: str, request: node_pb2.SubRequest) -> _Result:

@@ -1,6 +1,7 @@
 """The explanations of a write, a shard's logs, its elections and its moves, on whole nodes in virtual time."""
 
 import asyncio
+import re
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -8,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tenfold.cluster.errors import InvalidArgument
-from tenfold.cluster.explain.explainer import explain_put
+from tenfold.cluster.explain.explainer import explain_get, explain_put
 from tenfold.cluster.explain.moves import explain_moves
 from tenfold.cluster.explain.shard import explain_shard
 from tenfold.cluster.ring.ring import shard_of
@@ -182,3 +183,14 @@ async def test_the_time_spent_on_a_slow_follower_before_the_spare_one_is_named()
         first, second = (step for step in put.steps if step.kind == "send")
         waited = f"waited {second.at_ms - first.at_ms:.1f} ms for {slow}, and then turned to {second.peer}"
         assert waited in put.summary and "did not wait" not in put.summary
+
+
+async def test_a_stale_read_at_the_leader_says_why_it_is_not_stale_and_names_a_follower():
+    async with ClusterWorld() as world:
+        await world.put(b"key", b"value")
+        leader = await leader_name(world)
+        cluster = SimpleNamespace(addresses=world.addresses, dial=world.dial(world.process("viewer")))
+        summary = (await explain_get(cluster, b"key", "stale", leader)).summary
+        assert summary.startswith(f"{leader} is the leader, which serves a stale read like a lease read.")
+        follower = re.search(r"--node (n\d)", summary)[1]
+        assert "may be out of date" in (await explain_get(cluster, b"key", "stale", follower)).summary
