@@ -23,6 +23,15 @@ COUNTED_KEYS_MAX = 10_000
 COUNTED_BYTES_MAX = 8 * MIB
 """Counting blocks the node, so it stops at either limit."""
 
+COMMAND_PHRASES = {
+    "kv": "a transaction on keys",
+    "lock": "acquire, renew or release a lock",
+    "meta": "change the shard map",
+    "redis": "a write to a durable Redis database",
+    "stream": "a change to a stream",
+    "txn": "change the shard's database",
+}
+
 
 def report_replica(replica: Replica, request: InspectRequest, now: float) -> ReplicaReport:
     """Return the state of a replica, with those of the requested entries that it has in memory."""
@@ -63,7 +72,7 @@ def _describe(entry: Entry, replica: Replica) -> str:
 def _describe_configuration(configuration: Configuration, replica: Replica) -> str:
     groups = {"voters": configuration.voters, "old voters": configuration.outgoing, "learners": configuration.learners}
     return "; ".join(
-        f"{label}: {', '.join(sorted(replica.node_of.get(member, 'a removed replica') for member in members))}"
+        f"{label}: {', '.join(sorted(replica.node_of.get(member, 'a node that has since left') for member in members))}"
         for label, members in groups.items()
         if members
     )
@@ -77,7 +86,12 @@ def _describe_request(request: entry_pb2.Request) -> list[str]:
         name = meta_pb2.MetaCommand.FromString(request.body).WhichOneof("command") or ""
         return [f"shard map: {name.replace('_', ' ')}"]
     operations = kv_pb2.KvCommand.FromString(request.body).ops if request.capability == "kv" else ()
-    return [_describe_operation(operation) for operation in operations] or [f"a {request.capability} command"]
+    return [_describe_operation(operation) for operation in operations] or [describe_command(request.capability)]
+
+
+def describe_command(service: str) -> str:
+    """Return a phrase for any command of a native service."""
+    return COMMAND_PHRASES.get(service, f"a command of the service {service}")
 
 
 def _describe_operation(operation: kv_pb2.KvOp) -> str:

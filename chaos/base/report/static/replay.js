@@ -7,6 +7,9 @@ const ROWS_AFTER = 3; // of which this many follow the current one
 const ROW_HEIGHT = 36;
 const LANE_WIDTH = 38;
 const LANES_WIDTH_MAX = 150;
+const STEP_MS = 500; // while playing
+const LANDMARK_MS = 1500; // long enough to read the sentence of a vote or a fault
+const STEPS_BEFORE_VIOLATION = 20;
 const ROLE_TONES = { leader: "good", candidate: "warning", "pre-candidate": "warning", follower: "muted", down: "bad" };
 
 function decodeShard(shard) {
@@ -46,7 +49,7 @@ function drawEntry(state, index) {
 /** Return a table with a row for each replica: its role, term and vote, and its log beside the others. */
 function drawLogs(step, width) {
   const indexes = chooseIndexes(step.states, Math.max(4, Math.min(22, Math.floor((width - 125) / 33))));
-  const nodeOf = (replica) => step.states.find((state) => state.replica === replica)?.node ?? `replica ${replica}`;
+  const nodeOf = (replica) => step.states.find((state) => state.replica === replica)?.node ?? "a former member";
   const head = indexes.map((index, at) => html("th", { class: at && index > indexes[at - 1] + 1 && "gap" }, index));
   const rows = step.states.map((state) => {
     const label = [
@@ -54,7 +57,7 @@ function drawLogs(step, width) {
       " ",
       html("span", { class: `badge ${toneClass(ROLE_TONES[state.role])}` }, state.role),
       html("small", null, `term ${state.term}, ${state.vote ? `voted ${nodeOf(state.vote)}` : "no vote"}`),
-      html("small", null, `replica ${state.replica}, commit ${state.commit}`),
+      html("small", null, `committed up to ${state.commit}`),
     ];
     const classes = [state.role === "down" && "down", state.node === step.node && "acting"].filter(Boolean).join(" ");
     const entries = indexes.map((index) => drawEntry(state, index));
@@ -123,8 +126,40 @@ function startReplay(container, data) {
   const shards = data.shards.map(decodeShard);
   let shard;
   let current;
+  let timer = null; // of the next step, while playing
 
+  /** Show a step that the user has chosen, which ends playing. */
   function show(position) {
+    pause();
+    draw(position);
+  }
+
+  function pause() {
+    clearTimeout(timer);
+    timer = null;
+    playButton.textContent = "Play";
+  }
+
+  /** Show one step after another, up to the violation or the end. */
+  function playFrom(position) {
+    draw(position);
+    if (isAtStop()) return pause();
+    playButton.textContent = "Pause";
+    timer = setTimeout(() => playFrom(current + 1), shard.steps[current].isLandmark ? LANDMARK_MS : STEP_MS);
+  }
+
+  function isAtStop() {
+    return current === shard.steps.length - 1 || shard.steps[current].number === shard.violation;
+  }
+
+  /** At a stop, play again: the steps that lead to the violation, or else the whole run. */
+  function togglePlaying() {
+    if (timer !== null) return pause();
+    if (!isAtStop()) return playFrom(current + 1);
+    playFrom(shard.violation === null ? 0 : shard.positions.get(shard.violation) - STEPS_BEFORE_VIOLATION);
+  }
+
+  function draw(position) {
     current = Math.max(0, Math.min(position, shard.steps.length - 1));
     const step = shard.steps[current];
     slider.value = current;
@@ -158,12 +193,14 @@ function startReplay(container, data) {
   const options = shards.map((each) => html("option", { value: each.shard }, each.name));
   const select = html("select", { "aria-label": "Shard", onchange: () => selectShard(Number(select.value)) }, options);
   const slider = html("input", { type: "range", min: 0, "aria-label": "Step", oninput: () => show(Number(slider.value)) });
+  const playButton = button("Play", togglePlaying);
   const toViolation = button("Violation", () => show(shard.positions.get(shard.violation)));
   const sentence = html("p", { role: "status" });
   const logs = html("div", { class: "logs" });
   const diagram = html("div", { class: "diagram" });
   const controls = [
     select,
+    playButton,
     button("Back", () => show(current - 1)),
     button("Next", () => show(current + 1)),
     button("Previous vote or fault", () => showLandmark(-1)),
@@ -184,7 +221,7 @@ function startReplay(container, data) {
       container.scrollIntoView();
     });
   }
-  window.addEventListener("resize", () => show(current));
+  window.addEventListener("resize", () => draw(current));
   selectShard(data.openingShard);
 }
 

@@ -67,8 +67,7 @@ class ElectionOracle:
         if voters := self._voters_without_majority(MessageKind.VOTE_REPLY, replica, core.term):
             self._report(
                 f"elected without a majority: {node_name} leads shard {replica.shard} in term "
-                f"{core.term} with configuration {core.configuration}, "
-                f"but has no majority of {voters}"
+                f"{core.term}, but has no majority of {_name_replicas(voters)}"
             )
 
     def check_vote_request(self, node_name: str, replica: Replica, message: peer_pb2.RaftMessage) -> None:
@@ -87,9 +86,8 @@ class ElectionOracle:
             return
         if voters := self._voters_without_majority(MessageKind.PRE_VOTE_REPLY, replica, core.term):
             self._report(
-                f"disruption by a removed replica: {core.replica} of shard {replica.shard} "
-                f"on {node_name} raises the term to {core.term} "
-                f"without a pre-vote majority of {voters}; since index {index} the members are {configuration}"
+                f"disruption by a removed replica: {node_name} is no member of shard {replica.shard} at entry {index}, "
+                f"but raises the term to {core.term} without a pre-vote majority of {_name_replicas(voters)}"
             )
 
     def _voters_without_majority(self, kind: MessageKind, replica: Replica, term: int) -> tuple[int, ...]:
@@ -104,3 +102,7 @@ class ElectionOracle:
             if not is_majority(granted, voters):
                 return voters
         return ()
+
+
+def _name_replicas(replicas: tuple[int, ...]) -> str:
+    return ", ".join(f"replica {replica}" for replica in replicas)

@@ -120,7 +120,8 @@ class LogOracle:
                 else:
                     mismatch = f"a previous entry of term {previous_term}, not {first.previous_term}"
                 self._report(
-                    f"logs do not match: {node_name} has entry {index}/{entry.term} of shard {shard} with {mismatch}"
+                    f"logs do not match: in shard {shard}, {node_name} has entry {index} of term {entry.term} "
+                    f"with {mismatch}"
                 )
             previous_term = entry.term
         self._checked_up_to[log] = _LogPosition(previous_term, index)
@@ -174,8 +175,8 @@ class LogOracle:
             if rival is not None:
                 self._report(
                     f"unsafe commit: {node_name} leads shard {shard} in term {core.term} "
-                    f"and has committed {index}/{term}, and "
-                    f"replica {rival}, which lacks it {location}, can be elected"
+                    f"and has committed entry {index} of term {term}, but "
+                    f"replica {rival}, which lacks it {location}, can still be elected"
                 )
                 return
 

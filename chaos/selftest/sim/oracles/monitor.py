@@ -16,6 +16,7 @@ A violation is recorded instead of raised, because production code might catch a
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
 import xxhash
@@ -41,6 +42,12 @@ DIGESTS_MAX = 4096
 """This many state digests are remembered, and the oldest are forgotten first."""
 VIOLATIONS_MAX = 20
 
+SHARD_IN_TEXT = re.compile(r"\bshard (\d+)")
+REPLICA_IN_TEXT = re.compile(r"\breplica (\d+)\b(?! of shard)")
+"""Raft knows only the ids of replicas, so the oracles write "replica 3", which becomes the name of its node.
+
+"replica 3 of shard 1" stays. It is for violations of the membership rules, which print configurations with ids."""
+
 
 class _AppliedEntry(NamedTuple):
     """What must be equal in the entries that replicas apply at one index."""
@@ -60,6 +67,7 @@ class Oracles:
         self.damaged_hosts: set[str] = set()
         """Hosts whose disks were damaged on purpose and are not repaired yet. They may quarantine replicas."""
         self._watched: set[Replica] = set()
+        self._node_names: dict[tuple[int, int], str] = {}  # (shard, replica) -> node, also after it has stopped
         self._leaders: dict[tuple[int, int], int] = {}  # (shard, term) -> replica
         self._applied: dict[tuple[int, int], _AppliedEntry] = {}  # (shard, index) -> the first entry applied
         self._highest_applied: dict[int, int] = {}  # shard -> highest index applied anywhere
@@ -76,7 +84,14 @@ class Oracles:
     def report_violation(self, text: str) -> None:
         """Record a violation. Only the first `VIOLATIONS_MAX` are kept."""
         if len(self.violations) < VIOLATIONS_MAX:
-            self.violations.append(text)
+            self.violations.append(self.with_node_names(text))
+
+    def with_node_names(self, text: str) -> str:
+        """Return the text of a violation with the name of its node in place of each replica's id."""
+        shard = SHARD_IN_TEXT.search(text)
+        if shard is None:
+            return text
+        return REPLICA_IN_TEXT.sub(lambda named: self._node_names.get((int(shard[1]), int(named[1])), named[0]), text)
 
     # -- events --------------------------------------------------------------------------------------------------------
 
@@ -117,6 +132,7 @@ class Oracles:
         self._watched.add(replica)
         apply = replica.applier.apply
         node_name = node.config.node
+        self._node_names[replica.shard, replica.core.replica] = node_name
         self.logs.on_replica_started(replica)
         self._reads.watch(node_name, node, replica)
         self._election_oracle.watch(replica)
@@ -163,7 +179,7 @@ class Oracles:
         first_leader = self._leaders.setdefault((shard, term), replica_id)
         if first_leader != replica_id:
             self.report_violation(
-                f"two leaders: replicas {first_leader} and {replica_id} of shard {shard} in term {term}"
+                f"two leaders: replica {first_leader} and replica {replica_id} both lead shard {shard} in term {term}"
             )
         elif (shard, term, node_name) not in self._checked_leaders:
             self._checked_leaders.add((shard, term, node_name))

@@ -68,8 +68,8 @@ class PromiseOracle:
         first_candidate = self._votes.setdefault((shard, voter, term), candidate)
         if first_candidate != candidate:
             self._report(
-                f"two votes: replica {voter} of shard {shard} on {node.config.node} "
-                f"voted in term {term} for {first_candidate} and for {candidate}"
+                f"two votes: in term {term} of shard {shard}, {node.config.node} "
+                f"voted for replica {first_candidate} and then for replica {candidate}"
             )
 
     def _record_acknowledgement(self, node: Node, message: peer_pb2.RaftMessage) -> None:
@@ -87,9 +87,8 @@ class PromiseOracle:
         term, index = self._acks.get((replica.shard, core.replica), NOTHING_ACKNOWLEDGED)
         if core.term == term and index > core.log.persisted_index and not replica.installing:
             self._report(
-                f"broken acknowledgement: replica {core.replica} of shard {replica.shard} "
-                f"acknowledged {index} in term {term}, and its "
-                f"log is {core.log!r}"
+                f"broken acknowledgement: in term {term} of shard {replica.shard}, replica {core.replica} acknowledged "
+                f"entry {index}, but its log is on disk only up to entry {core.log.persisted_index}"
             )
 
     # -- across a crash ------------------------------------------------------------------------------------------------

@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.sim.replay.steps import ReplicaState
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, Entry, Message, MessageKind
 from tenfold.cluster.types import EntryKind, Role
+from tenfold.node.services.inspection import describe_command
 from tenfold.proto.gen import entry_pb2, kv_pb2, peer_pb2
 
 ENTRIES_SHOWN_MAX = 2
@@ -85,7 +86,7 @@ def _describe_request(request: entry_pb2.Request) -> str:
     except DecodeError:
         return "a malformed command"
     if not command.ops:
-        return "a transaction" if command.HasField("transaction") else f"a command of {request.capability}"
+        return "a transaction" if command.HasField("transaction") else describe_command(request.capability)
     operation = command.ops[0]
     name = kv_pb2.KvOp.Kind.Name(operation.kind).lower().replace("_", "-")
     value = f" = {_as_text(operation.value)}" if operation.value else ""

@@ -116,7 +116,7 @@ def _render_lesson(bug: str, result: SeedResult) -> Html | None:
 
 
 def _render_player(widget: Html, result: SeedResult, shards: list[ShardSteps]) -> Html:
-    introduction = "Move the slider, or press the left and right arrow keys. Each shard is a Raft group of its own."
+    introduction = "Press Play, move the slider, or use the arrow keys. Each shard is a Raft group of its own."
     if result.verdict != "ok" and all(steps.violation is None for steps in shards):
         introduction += " This verdict belongs to no single step of Raft, so the page opens at the end of the run."
     return section("Step through the run", introduction, widget)

@@ -7,7 +7,6 @@ same, and a run without a page pays nothing.
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -16,7 +15,7 @@ from typing import Any
 from tenfold.chaos.base.report.markup import format_duration, format_time, shorten
 from tenfold.chaos.selftest.sim.bugs.patch import Patch, patched
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
-from tenfold.chaos.selftest.sim.oracles.monitor import Oracles
+from tenfold.chaos.selftest.sim.oracles.monitor import SHARD_IN_TEXT, Oracles
 from tenfold.chaos.selftest.sim.replay.elections import Campaigns
 from tenfold.chaos.selftest.sim.replay.narration import (
     describe_answer,
@@ -44,8 +43,6 @@ TEXT_CHARACTERS_MAX = 400
 VOTE_REQUESTS = frozenset((MessageKind.PRE_VOTE, MessageKind.VOTE))
 ELECTION_MESSAGES = VOTE_REQUESTS | {MessageKind.PRE_VOTE_REPLY, MessageKind.VOTE_REPLY, MessageKind.TIMEOUT_NOW}
 ENDINGS = {Termination.EXIT: "exits", Termination.KILL: "is killed", Termination.POWER: "loses power"}
-SHARD_IN_TEXT = re.compile(r"\bshard (\d+)")
-REPLICA_IN_TEXT = re.compile(r"\breplica (\d+)\b(?! of shard)")
 
 MessageKey = tuple[int, ...]
 
@@ -323,11 +320,9 @@ class Recorder:
 
     def _on_violation(self, oracles: Oracles, text: str) -> None:
         """Add a step to the shard that the violation names, or else to every shard."""
-        summary = text.partition("\n")[0]
+        summary = oracles.with_node_names(text).partition("\n")[0]
         named = SHARD_IN_TEXT.search(summary)
         shard = int(named[1]) if named and int(named[1]) in self.shards else None
-        if shard is not None:
-            summary = REPLICA_IN_TEXT.sub(lambda named: self._node_of(shard, int(named[1])), summary)
         if not self._has_violation:
             self._has_violation = True
             self.violation_shard = shard

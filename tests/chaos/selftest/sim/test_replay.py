@@ -94,6 +94,7 @@ def test_a_lesson_finds_its_bug_just_after_the_step_that_shows_it(capsys, tmp_pa
     document = json.loads(out)
     assert code == 1 and document["page"] == str(path) and "error:" not in err
     assert document["seeds"][0]["reasons"][0].startswith(LESSONS[bug].violation)
+    assert not re.search(r"replica \d|for \d|\d/\d", document["seeds"][0]["reasons"][0]), "it names nodes and entries"
     data = read_data(path)
     shard = data["shards"][data["openingShard"]]
     texts = [step[4] for step in shard["steps"] if shard["violation"] - 12 <= step[0] <= shard["violation"]]

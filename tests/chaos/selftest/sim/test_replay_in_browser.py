@@ -43,6 +43,21 @@ def pages(tmp_path_factory):
     return folder
 
 
+def test_a_lesson_plays_up_to_its_violation_unless_it_is_paused(pages, page):
+    page.clock.install()
+    page.goto((pages / "lesson.html").as_uri())
+    page.clock.pause_at(page.evaluate("Date.now()") / 1000 + 60)
+    sentence = page.get_by_role("status")
+    page.get_by_role("button", name="Play").click()
+    page.get_by_role("button", name="Pause").click()
+    page.clock.run_for(60_000)
+    expect(sentence).not_to_contain_text("Violation")
+    page.get_by_role("button", name="Play").click()
+    page.clock.run_for(60_000)
+    expect(sentence).to_contain_text("Violation: incomplete leader")
+    expect(page.get_by_role("button", name="Play")).to_be_visible()
+
+
 @pytest.mark.parametrize("width", [390, 1280])
 def test_a_lesson_opens_at_its_violation_and_can_be_stepped_through(pages, page, width):
     requests = []
