@@ -16,7 +16,22 @@ from pathlib import Path
 
 from tenfold.bench.report import Document
 
-TARGET_COLUMNS = ("measurement", "result", "lowest and highest round")
+TARGET_COLUMNS = ("measurement", "result", "lowest and highest round", "better")
+BETTER_BY_BOUND = {"at least": "higher", "below": "lower"}
+LABELS = {
+    "stream, those of a Kafka client against three files": (
+        "stream, throughput of a Kafka client, against three synced files"
+    ),
+    "stream, a record at a Kafka client, after its acknowledgement (p99)": (
+        "stream, p99 from a record's acknowledgement to its delivery"
+    ),
+    "blob, objects of 64 MiB stored, against three files": (
+        "blob, throughput of 64 MiB puts, against three synced files"
+    ),
+    "blob, objects of 64 MiB read, against plain TCP": "blob, throughput of 64 MiB gets, against plain TCP",
+    "batches of 100, against the log alone": "batches of 100 puts, throughput against the write-ahead log alone",
+}
+"""Clearer labels for some targets. Their names stay, because programs find a target in `--json` by its name."""
 TABLE_HEADER_LINES = 2
 """The headings of a Markdown table, and the rule below them."""
 MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "counts", "modes")
@@ -84,7 +99,8 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
             unit = target["unit"]
             spread = " to ".join(map(_format_number, target.get("spread") or ()))
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
-            rows[target["name"]] = _render_row([target["name"], result, spread])
+            label = LABELS.get(target["name"], target["name"])
+            rows[label] = _render_row([label, result, spread, BETTER_BY_BOUND[target["bound_is"]]])
     return _render_table(TARGET_COLUMNS, list(rows.values()))
 
 

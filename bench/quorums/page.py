@@ -19,8 +19,17 @@ from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.client.cli.output import render_table
 
 LABEL = "Simulated: all times are virtual, and no service of Tenfold uses leaderless quorums."
-LINEARIZABLE = {Verdict.OK: "yes", Verdict.VIOLATION: "no", Verdict.UNKNOWN: "undecided"}
-BADGE_TONES = {"yes": "good", "no": "bad", "undecided": "warning"}
+LINEARIZABILITY = {
+    Verdict.OK: "no anomaly in this run",
+    Verdict.VIOLATION: "violated",
+    Verdict.UNKNOWN: "undecided",
+}
+BADGE_TONES = {"yes": "good", "no": "bad", "no anomaly in this run": "muted", "violated": "bad", "undecided": "warning"}
+"""A run can refute linearizability but never prove it, so its absence of anomalies is not green."""
+LINEARIZABILITY_MEANING = (
+    "Each request seems to take effect at one instant between its start and its reply, as if there were only one copy "
+    "of the data. One anomaly refutes this. A run without any proves nothing, as the next may have one."
+)
 LESSONS = {
     "healthy": "Smaller quorums answer sooner. If R + W is at most N, a read can miss an acknowledged write, "
     "but on a healthy network it rarely does.",
@@ -60,11 +69,19 @@ def _tabulate_scenario(results: Results, scenario: Scenario) -> Table:
         ]
 
     answered = ["minority puts / gets", "majority puts / gets"] if scenario.is_partition else ["answered"]
-    columns = ["store", "linearizable", "stale reads", "lost writes", *answered, "put ms p50 / p99", "get ms p50 / p99"]
+    columns = [
+        "store",
+        "linearizability",
+        "stale reads",
+        "lost writes",
+        *answered,
+        "put ms p50 / p99",
+        "get ms p50 / p99",
+    ]
     rows = [
         [
             row.store,
-            LINEARIZABLE[row.linearizability],
+            LINEARIZABILITY[row.linearizability],
             f"{row.stale_reads} of {row.reads}",
             f"{row.lost_writes} of {row.acknowledged_writes}",
             *availability(row),
@@ -110,13 +127,12 @@ def _describe_method(results: Results) -> str:
         f"{LATENCY_S * 1000:g} ms plus {JITTER_S * 1000:g} ms of jitter, and an fsync {SYNC_S * 1000:g} ms. Computing "
         f"takes no time. {CLIENTS} clients send {RATE_PER_S} requests a second in all, half of them gets, and give up "
         f"after {TIMEOUT_S:g} s. Each fault lasts {settings.seconds:g} s, and the skew is {settings.skew_ms} ms. "
-        "Percentages are the shares of the requests during the fault that succeeded, and latencies are of those. "
-        "“Linearizable: yes” describes this run, and is no proof."
+        "Percentages are the shares of the requests during the fault that succeeded, and latencies are of those."
     )
 
 
 def render_text(results: Results) -> str:
-    blocks = [LABEL]
+    blocks = [LABEL, f"Linearizability: {LINEARIZABILITY_MEANING}"]
     for scenario in SCENARIOS:
         title, columns, rows = _tabulate_scenario(results, scenario)
         blocks.append(f"{title}. {scenario.description}\n{render_table(columns, rows)}")
@@ -202,6 +218,7 @@ def _render_designs() -> Html:
         "Read repair": "Before a read returns, it writes the newest value to the outdated replicas that replied.",
         "Sloppy": "A spare node stands in for a replica that does not answer, and later hands its writes to that "
         "replica (hinted handoff).",
+        "Linearizability": LINEARIZABILITY_MEANING,
         "Stale read": "It returned a value that an acknowledged write had replaced before the read began.",
         "Lost write": "It was acknowledged, but an earlier write outranks it or no remaining replica has it.",
     }
@@ -210,7 +227,7 @@ def _render_designs() -> Html:
 
 
 def _render_table(content: Table) -> Html:
-    """Return a table whose second column, a yes or a no, is coloured."""
+    """Return a table whose second column, a verdict, is coloured."""
     rows: list[list[Content]] = [
         [element("strong", name), badge(answer, BADGE_TONES[answer]), *cells] for name, answer, *cells in content.rows
     ]

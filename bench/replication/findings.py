@@ -35,6 +35,9 @@ from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO
 from tenfold.bench.replication.testbed import BLOB_BYTES, READ_KEYS
 
 NOISE = "a difference within this run's noise"
+UNCONFIRMED = "but the rounds vary too much to confirm that difference"
+LARGE_RATIO = 1.25
+"""Medians that are this far apart may well differ, so overlapping rounds do not make them noise."""
 TOLERANCE = f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms"
 WAITED_SHARE_MIN = 0.25
 """A request has waited for a delayed node if it has become slower by at least this share of the delay."""
@@ -62,7 +65,7 @@ def format_ms(milliseconds: float) -> str:
 def compare_latencies(figure: Figure, baseline: Figure) -> str:
     """Return a phrase such as "3.0 ms instead of 2.0 ms (50% longer)"."""
     if not figure.differs_from(baseline):
-        return f"{format_ms(figure.median)} against {format_ms(baseline.median)}, {NOISE}"
+        return f"{format_ms(figure.median)} against {format_ms(baseline.median)}, {_caveat(figure, baseline)}"
     change = _describe_change(figure.median / baseline.median, "longer", "shorter", "as long")
     return f"{format_ms(figure.median)} instead of {format_ms(baseline.median)} ({change})"
 
@@ -70,9 +73,15 @@ def compare_latencies(figure: Figure, baseline: Figure) -> str:
 def compare_rates(figure: Figure, baseline: Figure, *, noun: str = "puts") -> str:
     """Return a phrase such as "3,000 puts per second instead of 4,000 (25% fewer)"."""
     if not figure.differs_from(baseline):
-        return f"{figure.median:,.0f} {noun} per second against {baseline.median:,.0f}, {NOISE}"
+        return f"{figure.median:,.0f} {noun} per second against {baseline.median:,.0f}, {_caveat(figure, baseline)}"
     change = _describe_change(figure.median / baseline.median, "more", "fewer", "as many")
     return f"{figure.median:,.0f} {noun} per second instead of {baseline.median:,.0f} ({change})"
+
+
+def _caveat(figure: Figure, baseline: Figure) -> str:
+    """Return what to say about two figures whose rounds do not show a difference."""
+    lower, higher = sorted((figure.median, baseline.median))
+    return UNCONFIRMED if higher > LARGE_RATIO * lower else NOISE
 
 
 def _describe_change(ratio: float, above: str, below: str, multiple: str) -> str:
@@ -139,6 +148,17 @@ def _findings_on_replicas(results: Results) -> list[str]:
             if nodes >= ERASURE_CODING_NODES_MIN:
                 findings.append(_describe_erasure_coding(results, nodes))
     return findings
+
+
+def summarize_replicas(results: Results) -> str:
+    """Return what the last step up in replicas does to latency, without the statistics."""
+    *_, fewer, more = results.plan.replicas
+    ratio = results.factor_ratios(Metric.P50)[fewer, more]
+    change = f"takes {ratio.median:.2f} times as long" if ratio.is_significant else "is not clearly slower or faster"
+    return (
+        f"With {more} replicas instead of {fewer}, a {results.plan.writes[0]} {change}. "
+        f"The number of nodes that may fail goes from {(fewer - 1) // 2} to {(more - 1) // 2}."
+    )
 
 
 def _describe_more_replicas(results: Results, fewer: int, more: int) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.bench.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks
+from tenfold.bench.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks, summarize_replicas
 from tenfold.bench.replication.freshness import DELAYS_MS
 from tenfold.bench.replication.plan import Metric, Sweep
 from tenfold.bench.replication.results import Check, Figure, Results
@@ -123,32 +123,44 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
     failures = results.count_failures()
     is_correct = not failures and not any(result.is_violation for result in results.modes)
     is_as_expected = is_correct and all(check.is_within for check in results.checks())
-    headlines = [part for part in sections if part.topic in HEADLINE_TOPICS]
-    advice = "" if is_as_expected else " If other programs were running, measure again without them."
+    answers = {part.topic: part.findings[0] for part in sections if part.topic in HEADLINE_TOPICS}
+    if "replicas" in answers:
+        answers["replicas"] = summarize_replicas(results)
+    warning = f"{summarize_checks(results)} If other programs were running, measure again without them."
     return Heading(
-        subject=summarize_checks(results) + advice,
+        subject="Measured on this host, with one real process for each replica." if is_as_expected else warning,
         verdict="What replication costs",
         tone="good" if is_as_expected else "warning",
         sentence="A commit waits for the nearest majority and for an fsync.",
-        notes=[(element("strong", part.question), " ", part.findings[0]) for part in headlines],
+        notes=[(element("strong", TOPICS[topic].question), " ", answer) for topic, answer in answers.items()],
         figures=[
             ("cores for all nodes and the client", str(machine["cpus"])),
             ("fsync of this disk", format_ms(results.disk_fsync_ms)),
             ("Python", str(machine["python"])),
-            ("rounds", str(results.plan.rounds)),
             ("failed requests", f"{failures:,}"),
         ],
     )
 
 
 def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Html:
-    """Return a topic's card: its explanation, its findings, and a chart with a folded table for each sweep."""
-    findings = element("ul", (element("li", finding) for finding in part.findings))
+    """Return a topic's card: its answer, and folded below that its explanation, further findings and charts."""
+    answer, *further_findings = part.findings
+    folded = details(
+        "Explanation, charts and figures",
+        element("p.muted", TOPICS[part.topic].explanation),
+        element("ul", (element("li", finding) for finding in further_findings)) if further_findings else None,
+        _render_figures(page, results, part, sweeps),
+    )
+    return section(part.question, None, element("p", answer), folded)
+
+
+def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Content:
+    """Return a chart with a folded table for each sweep, or the tables of a topic without sweeps."""
     if not sweeps:
         tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables]
         chart = page.chart(_build_freshness_chart(results)) if part.topic == "freshness" else None
-        return section(part.question, TOPICS[part.topic].explanation, findings, chart, tables)
-    articles = [
+        return [chart, tables]
+    return [
         element(
             "article",
             element("h3", sweep.title),
@@ -160,7 +172,6 @@ def _render_section(page: Page, results: Results, part: Section, sweeps: Sequenc
         )
         for sweep, sweep_table in zip(sweeps, part.tables, strict=True)
     ]
-    return section(part.question, TOPICS[part.topic].explanation, findings, articles)
 
 
 def _build_chart(results: Results, sweep: Sweep) -> CurveChart:
@@ -204,7 +215,8 @@ def _render_checks(results: Results) -> Html | None:
         "can cause deviations in either direction. The minimum here counts only the injected delay."
     )
     checks = table(CHECK_COLUMNS, rows, numbers=NUMERIC_CHECK_COLUMNS)
-    return section("How close is each service to the minimum?", introduction, checks)
+    folded = details("Explanation and figures", element("p.muted", introduction), checks)
+    return section("How close is each service to the minimum?", None, element("p", summarize_checks(results)), folded)
 
 
 def _render_method(results: Results) -> Html:
@@ -213,9 +225,9 @@ def _render_method(results: Results) -> Html:
     return section(
         "How this was measured",
         "Each cluster has one real process per replica on this host, a single shard, and fsync on. Unless a chart "
-        "says otherwise, there are three replicas, one caller and values of 100 bytes. Each point was measured in "
-        f"{plan.rounds} rounds of at least {plan.seconds:g} s, and the charts show the median round. Two figures count "
-        "as different only if their rounds do not overlap. For steadier figures, raise --seconds and --rounds. "
-        "The ratios between replication factors have longer rounds of their own, which continue until the confidence "
-        "intervals are narrow or --sampling-seconds have passed.",
+        "says otherwise, there are three replicas, one caller and values of 100 bytes. The charts show each point's "
+        "median round. Two figures count as different only if their rounds do not overlap. The question on replicas "
+        "is measured separately: its longer rounds continue until the confidence intervals are narrow or "
+        "--sampling-seconds have passed, and each of its ratios gives their number. All other points have "
+        f"{plan.rounds} rounds of at least {plan.seconds:g} s. For steadier figures, raise --seconds and --rounds.",
     )

@@ -24,6 +24,8 @@ def test_the_page_draws_the_witness_and_fits_a_phone(report, page):
     page.set_viewport_size({"width": 390, "height": 800})
     page.goto(report.as_uri())
     expect(page.locator("header.verdict")).to_contain_text("Simulated")
+    healthy = page.locator("section:has(table)").first.locator("tbody tr", has_text="Raft")
+    expect(healthy.locator(".badge.tone-muted")).to_have_text("no anomaly in this run")
     witness = page.locator("section", has_text="R + W > N alone is not linearizable")
     expect(witness.locator(".chart-plot .chart-bar.emphasis")).to_have_count(1)
     assert page.evaluate("document.documentElement.scrollWidth") <= 390

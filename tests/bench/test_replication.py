@@ -19,7 +19,7 @@ from tenfold.bench.replication import runner
 from tenfold.bench.replication import testbed as beds
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import Counts
-from tenfold.bench.replication.findings import NOISE, compare_latencies
+from tenfold.bench.replication.findings import NOISE, UNCONFIRMED, compare_latencies
 from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshness
 from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
 from tenfold.bench.replication.page import build_sections, write_page
@@ -226,7 +226,7 @@ def test_an_extra_round_trip_and_a_wait_for_the_slow_follower_are_reported(run):
 @pytest.mark.parametrize(
     ("figure", "phrase"),
     [
-        (Figure(4.0, 2.4, 5.0), f"4.0 ms against 2.0 ms, {NOISE}"),
+        (Figure(4.0, 2.4, 5.0), f"4.0 ms against 2.0 ms, {UNCONFIRMED}"),
         (Figure(3.0, 2.6, 5.0), "3.0 ms instead of 2.0 ms (50% longer)"),
         (Figure(1.0, 0.9, 1.4), "1.0 ms instead of 2.0 ms (50% shorter)"),
     ],
@@ -291,6 +291,6 @@ def test_the_manual_takes_its_figures_from_reports(run):
     ):
         text = manual.update_page(text, {"benchmark": "compare", "findings": measured})
     assert "| put | 3.0 ms (3.0 to 3.0) | 5.0 ms (5.0 to 5.0) | 43.0 ms (43.0 to 43.0) |" in text
-    assert "| x | 9.00 times | 2.00 to 3.00 |\n| y | 2.50 times |" in text
+    assert "| x | 9.00 times | 2.00 to 3.00 | higher |\n| y | 2.50 times |" in text
     with pytest.raises(LookupError, match="no block"):
         manual.update_page(text, {"benchmark": "other"})

@@ -1,5 +1,7 @@
 """The page of the replication benchmark in Chromium."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -37,6 +39,11 @@ def test_the_page_draws_every_chart_by_itself(page, tmp_path):
     requests = []
     page.on("request", lambda request: requests.append(request.url))
     page.goto(path.as_uri())
+    expect(page.locator("header.verdict")).to_contain_text("a put takes 43.0 ms instead of 3.0 ms")
+    expect(page.locator("header.verdict")).not_to_contain_text(re.compile("rounds|confidence|tolerance"))
+    assert page.evaluate("document.documentElement.scrollHeight") < 3000
+    for summary in page.locator("section > details > summary").all():
+        summary.click()
     expect(page.locator(".chart:has(.chart-dot)")).to_have_count(sum(map(len, PLAN.sweeps().values())))
     expect(page.locator("section", has_text="weaker modes")).to_contain_text("0 of 9 lost")
     chart = page.locator("section", has_text="What does a slow link cost?").locator(".chart").first
