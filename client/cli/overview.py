@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
+from tenfold.cluster.manual import manual_page
+
 SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         "Start here": ("up", "env", "status", "kill", "down"),
@@ -21,7 +23,7 @@ SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
 )
 """The top-level commands under each heading of the help, in order. Every command belongs to one section."""
 
-CHOOSING_FAULTS = "The table at the top of docs/faults.md says which way to cause faults suits which question."
+CHOOSING_FAULTS = f"Which way to cause faults suits which question? See the top of {manual_page('faults.md')}"
 
 EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
     {

@@ -84,10 +84,12 @@ def users_folder(tmp_path_factory, installed):
         run(["tenfold", "down", "--purge"], folder, installed)
 
 
-def test_the_wheel_is_typed_and_needs_no_extra_for_search(installed, tmp_path):
+def test_the_wheel_is_typed_has_the_manual_and_needs_no_extra_for_search(installed, tmp_path):
     program = """
 from importlib import metadata, resources
 assert (resources.files("tenfold") / "py.typed").is_file() and "site-packages" in str(resources.files("tenfold"))
+from tenfold.cluster.manual import manual_page
+assert manual_page("internals/raft.md").is_file() and "site-packages" in str(manual_page("faults.md"))
 assert any(line.startswith("tantivy") and "extra" not in line for line in metadata.requires("tenfold"))
 assert "search" in metadata.metadata("tenfold").get_all("Provides-Extra")
 """
