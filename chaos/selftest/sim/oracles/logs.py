@@ -149,9 +149,10 @@ class LogOracle:
         follower_term = core.log.term_at(index)
         terms_differ = leader_term is not None and follower_term is not None and leader_term != follower_term
         if index > leader.core.log.last_index or terms_differ:
+            leaders_entry = "none" if leader_term is None else f"one of term {leader_term}"
             self._report(
-                f"logs do not match: {node_name} acknowledges {index} of shard {message.shard} in term {term} "
-                f"and its entry there has term {follower_term}, but the leader's has term {leader_term}"
+                f"logs do not match: in term {term} of shard {message.shard}, {node_name} acknowledges entry {index} "
+                f"of term {follower_term}, but the leader has {leaders_entry} there"
             )
 
     # -- safe commit ---------------------------------------------------------------------------------------------------

@@ -225,8 +225,8 @@ class Oracles:
         expected = self._applied.setdefault((shard, entry.index), fingerprint)
         if fingerprint != expected:
             self.report_violation(
-                f"{node_name} applies at {entry.index} of shard {shard} an entry of term {entry.term}, "
-                f"not {tuple(expected)}"
+                f"{node_name} applies entry {entry.index} of shard {shard} from term {entry.term}, "
+                f"but another entry, from term {expected.term}, was applied there before"
             )
         if entry.index > self._highest_applied.get(shard, 0):
             self._highest_applied[shard] = entry.index
