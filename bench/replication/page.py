@@ -126,7 +126,7 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
     answers = {part.topic: part.findings[0] for part in sections if part.topic in HEADLINE_TOPICS}
     if "replicas" in answers:
         answers["replicas"] = summarize_replicas(results)
-    warning = f"{summarize_checks(results)} If other programs were running, measure again without them."
+    warning = "Some results below are unexpected. If other programs were running, measure again without them."
     return Heading(
         subject="Measured on this host, with one real process for each replica." if is_as_expected else warning,
         verdict="What replication costs",
@@ -145,16 +145,18 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
 def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Html:
     """Return a topic's card: its answer, and folded below that its explanation, further findings and charts."""
     answer, *further_findings = part.findings
+    figures = _render_figures(page, results, part, sweeps)
+    shown_count = 1 if part.topic in HEADLINE_TOPICS else 0  # The main questions show their first chart.
     folded = details(
         "Explanation, charts and figures",
         element("p.muted", TOPICS[part.topic].explanation),
         element("ul", (element("li", finding) for finding in further_findings)) if further_findings else None,
-        _render_figures(page, results, part, sweeps),
+        figures[shown_count:],
     )
-    return section(part.question, None, element("p", answer), folded)
+    return section(part.question, None, element("p", answer), figures[:shown_count], folded)
 
 
-def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Content:
+def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> list[Content]:
     """Return a chart with a folded table for each sweep, or the tables of a topic without sweeps."""
     if not sweeps:
         tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables]
