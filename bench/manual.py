@@ -99,7 +99,8 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
             unit = target["unit"]
             spread = " to ".join(map(_format_number, target.get("spread") or ()))
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
-            label = LABELS.get(target["name"], target["name"])
+            name: str = target["name"]
+            label = LABELS.get(name, name)
             rows[label] = _render_row([label, result, spread, BETTER_BY_BOUND[target["bound_is"]]])
     return _render_table(TARGET_COLUMNS, list(rows.values()))
 
