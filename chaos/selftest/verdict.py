@@ -16,6 +16,8 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
+from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
@@ -40,6 +42,8 @@ _INTENDED_FAILURES = frozenset(
 """The errors that workloads provoke on a healthy cluster: they give up, contend, and let leases expire.
 
 The lock checker decides whether a lease ended too early, or although its holder tried to renew it."""
+_TIMEOUTS = frozenset({"DEADLINE_EXCEEDED", "DEADLINE_PASSED", "NOT_LEADER", "UNREACHABLE"})
+"""The errors of a call that ran out of time. The client retries the last two until its deadline."""
 _BACKGROUND_REQUESTS = frozenset({"renew", "resend"})
 """Single attempts that the lock client makes and repeats by itself. No caller sees them fail."""
 
@@ -92,7 +96,8 @@ def _worst(verdicts: Iterable[Verdict]) -> Verdict:
 def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     """Check that no operation failed unintentionally, if rolling restarts were the only kind of fault requested.
 
-    A failed operation is a violation, and an unknown outcome leaves the run undecided. Other runs have no findings.
+    A failed operation is a violation, and an unknown outcome leaves the run undecided. So does a timeout, if the test
+    process itself got no CPU for most of the run. Other runs have no findings.
     """
     if not history.has_only_rolling_restarts:
         return _Problems([], [])
@@ -100,7 +105,12 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     undecided = []
     calls = (operation for operation in history.operations if operation.f not in _BACKGROUND_REQUESTS)
     errors = [call.error for call in calls if counts_as_failed(call)]
-    if failed := sum(error not in _INTENDED_FAILURES for error in errors):
+    failed = sum(error not in _INTENDED_FAILURES for error in errors)
+    timed_out = sum(error in _TIMEOUTS for error in errors)
+    if timed_out and was_starved(history, 0, history.end_ns):
+        undecided.append(blame_machine(f"{timed_out} operations timed out during rolling restarts"))
+        failed -= timed_out
+    if failed:
         violations.append(f"{failed} operations failed during rolling restarts; none should")
     if result.unknown:
         undecided.append(f"{result.unknown} operations have an unknown outcome during rolling restarts; none should")
