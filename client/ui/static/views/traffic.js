@@ -26,7 +26,6 @@ const QUANTILES = [
 const CATEGORIES = [
   ["", "All"],
   ["election", "Elections"],
-  ["failover", "Postgres"],
   ["node", "Nodes"],
   ["fault", "Faults"],
   ["membership", "Membership"],
