@@ -199,10 +199,14 @@ def _unmatched(writes: Sequence[Request], others: Sequence[Request]) -> list[Req
     excess: Counter[Shape] = Counter(write.point.shape for write in writes)
     excess.subtract(write.point.shape for write in others)
     available = Counter(map(content_of, others))
-    with_twin, without_twin = [], []
+    with_twin: list[Request] = []
+    without_twin: list[Request] = []
     for write in writes:
-        available[content_of(write)] -= 1
-        (with_twin if available[content_of(write)] >= 0 else without_twin).append(write)
+        if available[content_of(write)] > 0:
+            available[content_of(write)] -= 1
+            with_twin.append(write)
+        else:
+            without_twin.append(write)
     unmatched = []
     for write in (*without_twin, *with_twin):
         if excess[write.point.shape] > 0:
