@@ -11,7 +11,9 @@ NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers
 
 ADAPTERS = (
     "chaos/programs/against/",
+    "chaos/programs/chaos_test/injector.py",
     "chaos/programs/in_process/",
+    "chaos/programs/isolation/relay.py",
     "chaos/learn/",
     "chaos/programs/pytest_explore/",
     "cluster/wire/",
@@ -65,6 +67,7 @@ FILE_OPENERS = (
     "node/serve/",
     "node/storage/",
     "cluster/faults/behaviours.py",
+    "cluster/faults/journal.py",
     "cluster/protocols.py",
     "cluster/local/",
     "cluster/security/host_directory.py",

@@ -63,6 +63,20 @@ Thorough = Annotated[
         help="Run every fault at every call, each by itself. Default: the first, second and last call of each kind.",
     ),
 ]
+Strict = Annotated[
+    bool,
+    typer.Option(
+        "--strict",
+        help="Also fail if there is a warning, if the command exits with an error, or if work stays delayed.",
+    ),
+]
+Budget = Annotated[
+    str | None,
+    typer.Option(
+        metavar="DURATION",
+        help="Start no further plan after this long, and end any run a tenth later (at least 10s). Default: 5m.",
+    ),
+]
 RequireComplete = Annotated[
     bool, typer.Option("--require-complete", help="Exit with 2 instead of 0 if the budget ends before the search does.")
 ]
@@ -103,21 +117,9 @@ async def chaos_explore(
     rerun: Annotated[
         bool, typer.Option("--rerun", help="Run the command again after it fails or is killed, as its recovery.")
     ] = False,
-    strict: Annotated[
-        bool,
-        typer.Option(
-            "--strict",
-            help="Also fail if there is a warning, if the command exits with an error, or if work stays delayed.",
-        ),
-    ] = False,
+    strict: Strict = False,
     ignore: Ignore = None,
-    budget: Annotated[
-        str | None,
-        typer.Option(
-            metavar="DURATION",
-            help="Start no further plan after this long, and end any run a tenth later (at least 10s). Default: 5m.",
-        ),
-    ] = None,
+    budget: Budget = None,
     timeout: Annotated[
         str | None,
         typer.Option(metavar="DURATION", help="Report a command that runs for longer than this. Default: 60s."),

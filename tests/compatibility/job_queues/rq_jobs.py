@@ -10,9 +10,16 @@ from rq import Queue, Worker
 store = redis.Redis.from_url(os.environ["REDIS_URL"])
 
 
+class SlowJob:
+    """It outlasts `job_monitoring_interval`, so the worker sends a heartbeat for it."""
+
+    def run(self):
+        time.sleep(1.2)
+        store.set("application:done", 1)
+
+
 def work():
-    time.sleep(1.2)  # The worker sends a heartbeat for the job meanwhile.
-    store.set("application:done", 1)
+    SlowJob().run()
 
 
 if __name__ == "__main__":

@@ -14,8 +14,8 @@ BEFORE_COMMIT_S = 0.015
 
 def explore_two_threads(delay_s, *, for_update=False, **options):
     async def redeem(world, number):
-        await asyncio.sleep(number * delay_s)
         db = Session(world, SimpleNamespace(server="web", number=number, call=SimpleNamespace(headers=())))
+        await db.pause(number * delay_s)
         db.begin()
         if not (await db.read("coupons", "C1", for_update=for_update))["used"]:
             await db.pause(0.005)
