@@ -45,7 +45,7 @@ from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.node_gate import open_gates
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan
-from tenfold.chaos.programs.gating.waiting_work import awaited_keys
+from tenfold.chaos.programs.gating.waiting_work import UsualWaits
 from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.ports import ExperimentPorts
@@ -105,7 +105,7 @@ class ProgramRunner:
         self._quiet_timeout_s = experiment.timeout_s
         self._is_first_run = True
         self._ports = ExperimentPorts(experiment)
-        self._always_awaited: set[str] = set()  # the keys that the program also waits for without a fault
+        self._usual_waits = UsualWaits()
         self._has_background_work = False  # whether a clean run had store requests outside its HTTP requests
         self._front: Front | None = None  # that of the current run
         self._proxies: Collection[GatedServer] = ()
@@ -236,13 +236,13 @@ class ProgramRunner:
     async def _find_waiting_work(self, run: Run, program: Program) -> None:
         """Record the keys for which the program is still waiting, unless it also does so without faults."""
         if not run.plan:
-            self._always_awaited |= awaited_keys(run.data or (), run.trace)
+            self._usual_waits.learn(run.data or (), run.trace)
             return
         data = run.data
         if run.violation is not None and _has_workers(program):  # The work may have gone on during the check.
             with suppress(TenfoldError):
                 data = await self._read_data()
-        run.awaited_keys = awaited_keys(data or (), run.trace) - self._always_awaited
+        run.awaited_keys = self._usual_waits.unusual_keys(data or (), run.trace)
         only_results_are_wrong = all(failure.run.name in ("drain", "check") for failure in program.failures)
         is_still_waiting = bool(run.awaited_keys) and _has_workers(program)
         if is_still_waiting and only_results_are_wrong and not run.gave_up:

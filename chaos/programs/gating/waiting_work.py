@@ -24,6 +24,21 @@ def awaited_keys(data: Collection[Record], trace: Trace) -> set[str]:
     return trace.job_queues.parked_jobs(data) | (expiring & trace.polled_keys)
 
 
+class UsualWaits:
+    """What the program also waits for without a fault, such as a reminder that is due tomorrow. It explains nothing."""
+
+    def __init__(self) -> None:
+        self._keys: set[str] = set()
+
+    def learn(self, data: Collection[Record], trace: Trace) -> None:
+        """Add what a run without faults was waiting for."""
+        self._keys |= awaited_keys(data, trace)
+
+    def unusual_keys(self, data: Collection[Record], trace: Trace) -> set[str]:
+        """Return the keys that a run awaits because of its faults."""
+        return awaited_keys(data, trace) - self._keys
+
+
 def describe_wait(keys: Collection[str]) -> str:
     """Return a clause for reports about these awaited keys."""
     return f"work is delayed until the timeout of the key {' and the key '.join(sorted(keys))}"

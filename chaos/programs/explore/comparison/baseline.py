@@ -30,6 +30,7 @@ class Baseline:
         reordered: Sequence[Dump] = (),
         initial: Dump = (),
     ) -> None:
+        self.dumps = dumps
         self._masks = Masks(dumps, ignored, now_s)
         self._clean = [self._masks.group(dump) for dump in dumps]
         self._reordered = [self._masks.group(dump) for dump in reordered]

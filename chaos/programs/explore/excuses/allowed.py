@@ -15,13 +15,15 @@ from tenfold.chaos.programs.explore.comparison import Difference, Variation
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, DifferenceRule
 from tenfold.chaos.programs.explore.excuses.definition import Excuse, excuse_rule
 from tenfold.chaos.programs.explore.sentences import describe_request
+from tenfold.chaos.programs.gating.job_queues.interface import Job
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.client.dump import Contract
 
 
 @excuse_rule(
     "job-queue-state",
-    evidence="The key belongs to a job queue such as Celery, and the trace shows that library's protocol.",
+    evidence="""The key belongs to a job queue such as Celery, and the trace shows that library's protocol. A job that
+    the clean runs leave scheduled for later is a finding if it is missing or doubled.""",
 )
 def job_queue_state(difference: Difference, compared: ComparedRun) -> str | None:
     """A library's bookkeeping, such as its list of workers, records every restart and every retry."""
@@ -31,9 +33,30 @@ def job_queue_state(difference: Difference, compared: ComparedRun) -> str | None
         return None
     # A parked job is unfinished work, and no bookkeeping, if no process is left to take it up.
     has_abandoned_jobs = difference.record.key in run.awaited_keys and not run.may_catch_up
-    if has_abandoned_jobs:
+    if has_abandoned_jobs or _has_wrong_schedule(difference.record.key, compared):
         return None
     return f"the trace shows the protocol of {queue.name}, which keeps its own state there"
+
+
+def _has_wrong_schedule(key: str, compared: ComparedRun) -> bool:
+    """Return whether a kind of job that the clean runs leave waiting in `key` was added more or less often."""
+    baseline, queues = compared.knowledge.baseline, compared.trace.job_queues
+    if baseline is None:
+        return False
+    actual, *usual = (queues.stored_jobs(dump) for dump in (compared.run.data or (), *baseline.dumps))
+
+    def count(jobs: Sequence[Job], name: str) -> tuple[int, int]:
+        """Return how many jobs of a kind wait for their first run, and how many there are in any state."""
+        return jobs.count(Job(name, has_run=False, schedule=key)), sum(job.name == name for job in jobs)
+
+    for name in {job.name for job in usual[0] if job.schedule == key and not job.has_run}:
+        usual_counts = {count(jobs, name) for jobs in usual}
+        if len(usual_counts) == 1:
+            (waiting, total), (usual_waiting, usual_total) = count(actual, name), usual_counts.pop()
+            # In a slower run, a job comes due, which changes only the first number. A periodic one changes the second.
+            if waiting != usual_waiting and total != usual_total:
+                return True
+    return False
 
 
 @excuse_rule("at-least-once", evidence="A queue that may deliver twice has an identical copy.")

@@ -20,6 +20,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Self
 
+from tenfold.chaos.programs.gating.job_queues.interface import Job
 from tenfold.client.dump import JSON
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
@@ -87,6 +88,14 @@ class BullMq:
         if isinstance(active, list) and any(f"{self.prefix}{job_id}:lock" not in data for job_id in active):
             parked.add(f"{self.prefix}active")
         return parked
+
+    def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
+        schedule = f"{self.prefix}delayed"
+        delayed_ids = data.get(schedule)
+        for key, job in data.items():
+            if key.startswith(self.prefix) and isinstance(job, dict) and "name" in job:
+                is_delayed = isinstance(delayed_ids, dict) and key.removeprefix(self.prefix) in delayed_ids
+                yield Job(str(job["name"]), "processedOn" in job, schedule if is_delayed else None)
 
     def _own_keys(self, message: TracedRequest) -> set[str]:
         """Return those keys of a request that belong to this queue, without the prefix."""

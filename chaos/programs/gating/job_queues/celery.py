@@ -19,6 +19,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Self
 
+from tenfold.chaos.programs.gating.job_queues.interface import Job
 from tenfold.client.dump import JSON
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
@@ -80,6 +81,9 @@ class Celery:
         # A task is restored only if the index has the time at which it was taken.
         tasks = f"{self.prefix}unacked"
         return {tasks} if tasks in data and f"{tasks}_index" in data else set()
+
+    def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
+        return ()  # A task for later waits in a worker's memory.
 
     def _is_own_key(self, key: str) -> bool:
         return key.startswith(self.prefix) and OWN_KEY.match(key.removeprefix(self.prefix)) is not None

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 
 from tenfold.chaos.programs.gating.job_queues.bullmq import BullMq
 from tenfold.chaos.programs.gating.job_queues.celery import Celery
-from tenfold.chaos.programs.gating.job_queues.interface import PROTOCOL, JobQueue
+from tenfold.chaos.programs.gating.job_queues.interface import PROTOCOL, Job, JobQueue
 from tenfold.chaos.programs.gating.job_queues.rq import Rq
-from tenfold.client.dump import Record
+from tenfold.client.dump import JSON, Record
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 LIBRARIES: tuple[type[JobQueue], ...] = (Celery, Rq, BullMq)
@@ -52,5 +52,14 @@ class JobQueues:
 
     def parked_jobs(self, data: Iterable[Record]) -> set[str]:
         """Return the keys with jobs that wait for a timeout, which no node can end early."""
-        values = {record.key: record.value for record in data if record.service == PROTOCOL}
+        values = _values_by_key(data)
         return {key for queue in self for key in queue.parked_jobs(values)}
+
+    def stored_jobs(self, data: Iterable[Record]) -> list[Job]:
+        """Return the jobs in any state. RQ may be known with several settings, and then lists each once for each."""
+        values = _values_by_key(data)
+        return [job for queue in self for job in queue.stored_jobs(values)]
+
+
+def _values_by_key(data: Iterable[Record]) -> dict[str, JSON]:
+    return {record.key: record.value for record in data if record.service == PROTOCOL}

@@ -17,13 +17,23 @@ know.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import ClassVar, Protocol, Self
+from typing import ClassVar, NamedTuple, Protocol, Self
 
 from tenfold.client.dump import JSON
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 PROTOCOL = "redis"
 """The only protocol and service in which these libraries are recognised."""
+
+
+class Job(NamedTuple):
+    """A job that a library has stored, in any state."""
+
+    name: str
+    """Its kind or its function, without the arguments."""
+    has_run: bool
+    schedule: str | None
+    """The key in which it waits for a certain time, if it does."""
 
 
 class JobQueue(Protocol):
@@ -59,3 +69,6 @@ class JobQueue(Protocol):
 
         `data` has the value of each key that exists.
         """
+
+    def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
+        """Return the jobs in `data`, if the library keeps a schedule of jobs for later."""

@@ -24,6 +24,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar, Self
 
+from tenfold.chaos.programs.gating.job_queues.interface import Job
 from tenfold.client.dump import JSON
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
@@ -134,6 +135,15 @@ class Rq:
             if will_run:
                 parked.add(key)
         return parked
+
+    def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
+        schedules = {key: ids for key, ids in data.items() if key.startswith(f"{self.prefix}:scheduled:")}
+        schedule_by_id = {job_id: key for key, ids in schedules.items() if isinstance(ids, dict) for job_id in ids}
+        start = f"{self.prefix}:job:"
+        for key, job in data.items():
+            if key.startswith(start) and isinstance(job, dict):
+                function = str(job.get("description", "")).partition("(")[0]
+                yield Job(function, bool(job.get("started_at")), schedule_by_id.get(key.removeprefix(start)))
 
     def _has_retries(self, entry: str, data: Mapping[str, JSON]) -> bool:
         """Return whether a job will run again after a failure. An entry of `wip` is `JOB_ID:EXECUTION_ID`."""

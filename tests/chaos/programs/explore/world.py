@@ -16,7 +16,7 @@ from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S
-from tenfold.chaos.programs.gating.waiting_work import awaited_keys
+from tenfold.chaos.programs.gating.waiting_work import UsualWaits
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 from tenfold.chaos.programs.runtime.selection import parse_selection
@@ -27,7 +27,7 @@ from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 
 LATENCY_S = 0.001
 OFFERED = [Rule(kind, protocol="redis").to_message() for kind in ("error", "throttle", "lose-reply")]
-READS = ("GET", "SELECT", "ListObjectsV2", "SMEMBERS", "LRANGE")
+READS = ("GET", "GetItem", "SELECT", "ListObjectsV2", "SMEMBERS", "LRANGE")
 
 
 class Rejected(ConnectionError):
@@ -87,7 +87,9 @@ class Client:
         yield
         self.world.start(self.process, self.name)
 
-    async def call(self, protocol, op, resources, arguments, effect, *, shape="", may_block=False, expire=None):
+    async def call(
+        self, protocol, op, resources, arguments, effect, *, shape="", keys=(), may_block=False, expire=None
+    ):
         """Run `effect` as a request. It returns the result, and None if it has found or changed nothing."""
         text = " ".join(map(str, (op, *resources, *arguments)))
         call_id = str(next(self.world.ids)) if self.world.program.has_call_ids else ""
@@ -98,7 +100,7 @@ class Client:
                 protocol=protocol,
                 operation=op,
                 resources=resources,
-                keys=resources if protocol == "redis" else [],
+                keys=resources if protocol == "redis" else keys,
                 shape=shape or op,
                 summary=text,
                 digest=text.encode(),
@@ -228,6 +230,7 @@ class Program:
     has_call_ids: bool = False
     runs: list = field(default_factory=list)
     """The plan and the pacing of each run so far."""
+    usual_waits: UsualWaits = field(default_factory=UsualWaits)
 
     async def run(self, plan, pacing):
         self.runs.append((plan, pacing))
@@ -335,7 +338,10 @@ class World:
             if run.violation and self._has_workers() and not self.pacing.has_extra_wait:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(driver.wait_until_quiet(EXTRA_WAIT_S), EXTRA_WAIT_S)
-            run.awaited_keys = awaited_keys(run.data or (), run.trace) if run.plan else ()
+            if run.plan:
+                run.awaited_keys = program.usual_waits.unusual_keys(run.data or (), run.trace)
+            else:
+                program.usual_waits.learn(run.data or (), run.trace)
             is_invariant = run.violation is not None and run.violation.run.name == "invariant"
             run.may_catch_up = bool(run.awaited_keys) and self._has_workers() and not is_invariant
             if self._has_workers():
