@@ -8,6 +8,7 @@ wrong. Such a key is *awaited*, and lets the judge call the run delayed instead 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection
 
 from tenfold.chaos.programs.gating.trace import Trace
@@ -29,14 +30,23 @@ class UsualWaits:
 
     def __init__(self) -> None:
         self._keys: set[str] = set()
+        self._repeat_counts = Counter[str]()
 
     def learn(self, data: Collection[Record], trace: Trace) -> None:
         """Add what a run without faults was waiting for."""
         self._keys |= awaited_keys(data, trace)
+        self._repeat_counts |= _count_scheduled_repeats(data, trace)  # The union has the highest count of each.
 
     def unusual_keys(self, data: Collection[Record], trace: Trace) -> set[str]:
         """Return the keys that a run awaits because of its faults."""
-        return awaited_keys(data, trace) - self._keys
+        # A failed job waits for its retry in the same key as the reminder.
+        keys_with_retries = set(_count_scheduled_repeats(data, trace) - self._repeat_counts)
+        return awaited_keys(data, trace) - (self._keys - keys_with_retries)
+
+
+def _count_scheduled_repeats(data: Collection[Record], trace: Trace) -> Counter[str]:
+    """Return, by key, how many jobs have run and are scheduled to run again."""
+    return Counter(job.schedule for job in trace.job_queues.stored_jobs(data) if job.has_run and job.schedule)
 
 
 def describe_wait(keys: Collection[str]) -> str:

@@ -77,3 +77,22 @@ def test_a_job_that_has_come_due_in_a_slower_run_is_not_missed(schedule):
             del keys[next(key for key in keys if key.endswith(("delayed", "scheduled:mail")))]
 
     assert explore(command, "error").verdict == "ok"
+
+
+@for_each_library
+@pytest.mark.parametrize(("retries", "verdict"), [(True, "ok"), (False, "violation")])
+def test_a_retry_is_delayed_work_also_beside_a_job_that_is_always_scheduled(schedule, retries, verdict):
+    async def worker(client):
+        with suppress(ConnectionError):
+            await schedule(client, "periodic", has_run=True)
+        try:
+            await client.set("done", 1)
+        except ConnectionError:
+            client.attempts = 3
+            if retries:
+                await schedule(client, "failed", has_run=True)
+        await client.pause(1000)
+
+    program = Program(workers={"worker": worker}, check=lambda data: "done" in data.keys, attempts=1)
+    exploration = explore(program, "error")
+    assert (exploration.verdict, "delayed" in rules(exploration)) == (verdict, retries)
