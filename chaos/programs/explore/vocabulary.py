@@ -30,6 +30,7 @@ OFFSET_CLAUSE = re.compile(r"(?i)\b(?:OFFSET|SKIP) [?$]")
 OFFSET_FIELD = re.compile(r"^\{(?:.* )?(?:skip|from)[ }]")
 """In the shape of a request that is a document, as for MongoDB and Elasticsearch."""
 RANGES_BY_POSITION = ("LRANGE", "ZRANGE", "ZREVRANGE")
+WORD = re.compile(r"[^\W_]+")
 OBJECT_STORES = ("s3", "gcs")
 LOGS = ("kafka",)
 """The services whose records are messages, and which do not duplicate any by themselves."""
@@ -93,6 +94,13 @@ def touches(request: Request, record: Record, mask: Callable[[str], str] = str) 
     if not message.resources:
         return True
     return not set(map(mask, _names_of(record))).isdisjoint(map(mask, message.resources))
+
+
+def may_name_item(request: Request, record: Record, mask: Callable[[str], str] = str) -> bool:
+    """Return whether a request that `touches` a record's table may mean that very item, such as `shop/id=price#7`."""
+    words = set(WORD.findall(mask(record.key)))
+    keys = request.message.keys
+    return not keys or any(words.issubset(WORD.findall(mask(key))) for key in keys)
 
 
 def _names_of(record: Record) -> set[str]:

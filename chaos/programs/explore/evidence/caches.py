@@ -49,12 +49,14 @@ def find_cache_fill(
         other_writes = {write for write in writes if write.http is fill.write.http and not concerns_entry(write)}
         if not other_writes:
             return fill.write  # Even if the value was computed, the next miss restores it and repeats nothing else.
-        if not fill.sources:
+        # A program may look up several markers before it sets the first.
+        sources = [read for read in fill.sources if not (read.is_miss and concerns_entry(read))]
+        if not sources:
             continue
         # A program also reads before it sets a marker. It then goes on to do the work, and the marker is no copy.
         later = trace.requests_after(fill.write)
         is_last_step = not any(request in other_writes and request.actor == fill.write.actor for request in later)
-        if is_last_step or _is_copied(entry, fill.sources, data):
+        if is_last_step or _is_copied(entry, sources, data):
             return fill.write
     return None
 
@@ -81,7 +83,9 @@ def _is_copied(entry: Record, sources: Sequence[Request], data: Sequence[Record]
         return True  # The answers of an HTTP service are not recorded, so they may well have it.
     # The trace has only the beginning of an answer, and the records have the rest.
     source_values = [source.result for source in sources]
-    source_values += [record.value for record in data if any(vocabulary.touches(read, record) for read in sources)]
+    for record in data:
+        if any(vocabulary.touches(read, record) and vocabulary.may_name_item(read, record) for read in sources):
+            source_values.append(record.value)
     content = _tokens_of([entry.value]) - _tokens_of([entry.key]) - FLAGS
     return not content.isdisjoint(_tokens_of(source_values))
 

@@ -7,17 +7,17 @@ If that does harm, it shows in the data of the consumer.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.explore.comparison import Difference, Variation
+from tenfold.chaos.programs.explore.comparison import Change, Difference, Variation
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, DifferenceRule
 from tenfold.chaos.programs.explore.excuses.definition import Excuse, excuse_rule
 from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.job_queues.interface import Job
-from tenfold.chaos.programs.gating.trace import Request
-from tenfold.client.dump import Contract
+from tenfold.chaos.programs.gating.trace import Request, Trace
+from tenfold.client.dump import Contract, Record
 
 
 @excuse_rule(
@@ -72,7 +72,8 @@ def at_least_once(difference: Difference, _compared: ComparedRun) -> str | None:
     evidence="""A missing or extra record has an expiry, and one of four things holds. (1) It is in Memcached or the
     cache. (2) It is a lease, and no work was done without it. (3) It was written as in a clean run. (4) It is filled
     after a miss, and the program writes nothing else, or reads other data for it and then copies that or writes no
-    more. A wrong value in it, a lost expiry, and a lost marker that is created if it is absent are findings.""",
+    more. A wrong value in it, a lost expiry, a copy under a new key, and a lost marker that is created if it is absent
+    are findings.""",
 )
 def expires(difference: Difference, compared: ComparedRun) -> str | None:
     """An expiry can explain why a record is present or absent, but not a wrong value in it.
@@ -85,17 +86,16 @@ def expires(difference: Difference, compared: ComparedRun) -> str | None:
     if vocabulary.is_volatile(record):
         return "this record expires or may be evicted in any case"
 
-    def concerns_record(request: Request) -> bool:
-        return vocabulary.touches(request, record, baseline.mask_name)
-
     traces = [compared.trace, *compared.clean.traces]
+    concerns_record = _matcher_of(record, traces, baseline.mask_name)
     # A claim that is never released also marks its work as done, so work without it may be done again.
     if not evidence.has_worked_without_claim(concerns_record, compared.trace, compared.clean):
         for trace in traces:
             for request in trace.requests:
                 if request.holdings and concerns_record(request):
                     return f"it expires, and {describe_request(request)} takes it as a lease"
-    for trace in traces:
+    # A cache has one key for each entry. A copy under a new key was looked up only to see whether that key is free.
+    for trace in traces if difference.change is not Change.DOUBLED else ():
         if fill := evidence.find_cache_fill(record, concerns_record, trace, compared.clean, compared.run.data or ()):
             return f"it expires, and the program fills it again after a miss, with {describe_request(fill)}"
 
@@ -104,6 +104,20 @@ def expires(difference: Difference, compared: ComparedRun) -> str | None:
         evidence.count_calls(list(filter(concerns_record, evidence.lasting_writes(trace.requests)))) for trace in traces
     )
     return "it expires, and was written as in a clean run" if writes in usual_writes else None
+
+
+def _matcher_of(record: Record, traces: Sequence[Trace], mask: Callable[[str], str]) -> Callable[[Request], bool]:
+    """Return a test for the requests that concern a record. One table may have both a marker and a payment."""
+
+    def touches_table(request: Request) -> bool:
+        return vocabulary.touches(request, record, mask)
+
+    def names_item(request: Request) -> bool:
+        return touches_table(request) and vocabulary.may_name_item(request, record, mask)
+
+    # The trace shortens a long key, and does not show a binary one.
+    is_key_legible = any(names_item(request) for trace in traces for request in trace.requests if request.message.keys)
+    return names_item if is_key_legible else touches_table
 
 
 @excuse_rule(

@@ -11,7 +11,7 @@ from docs.generate.excuses import rules_of
 from tenfold.chaos.programs.explore.excuses import allowed, failures, intended, repeats
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.gating.turns import Turns
-from tenfold.client.dump import Record
+from tenfold.client.dump import Contract, Record
 from tests.chaos.programs.explore import programs
 from tests.chaos.programs.explore.world import Program, explore, rules
 
@@ -251,6 +251,53 @@ def test_a_lost_entry_is_excused_if_it_has_a_source_or_nothing_belongs_with_it(s
 )
 def test_a_lost_marker_is_no_cache_entry_although_it_is_created_if_absent(steps):
     assert "lacks entry:7" in assert_reported(created_if_absent(*steps), "error,all-retries").summary
+
+
+def test_the_lookup_of_another_absent_marker_is_no_source():
+    async def command(client):
+        for user in [user for user in (7, 8, 9) if await client.get(f"plan:{user}") is None]:
+            with suppress(ConnectionError):
+                await client.set(f"plan:{user}", "paid", ex=True)
+            await client.insert("payments", 5, f"user {user}")
+
+    assert "lacks plan:" in assert_reported(command, "error,all-retries").summary
+
+
+@pytest.mark.parametrize(("is_copy", "verdict"), [(True, "ok"), (False, "differs")])
+def test_the_other_items_of_its_table_are_not_the_entry(is_copy, verdict):
+    async def get_item(client, key):
+        def effect(data):
+            return next((row.value for row in data.rows if row.key == key), None)
+
+        return await client.call("dynamodb", "GetItem", ["shop"], [key], effect, keys=[f"shop/id={key}"])
+
+    async def put_item(client, key, value, contract=Contract.EXACT):
+        def effect(data):
+            data.rows = [*(row for row in data.rows if row.key != key), Record("dynamodb", "shop", key, value, contract)]
+            return "ok"
+
+        await client.call("dynamodb", "PutItem", ["shop"], [key], effect, keys=[f"shop/id={key}"])
+
+    async def command(client):
+        await get_item(client, "entry#7")
+        price = await get_item(client, "price#7")
+        with suppress(ConnectionError):
+            await put_item(client, "entry#7", price if is_copy else "paid", Contract.EPHEMERAL)
+        await put_item(client, "payment#7", "paid")
+
+    program = Program(command, setup=lambda data: data.rows.append(Record("dynamodb", "shop", "price#7", 995)))
+    assert explore(program, "error,all-retries").verdict == verdict
+
+
+def test_a_lookup_does_not_excuse_a_second_voucher_under_a_new_code():
+    async def command(client):
+        client.attempts = 1
+        for key in (f"voucher:{client.new_id()}" for _ in range(2)):
+            if await client.get(key) is None:
+                with suppress(ConnectionError):
+                    return await client.set(key, 50, ex=True)
+
+    assert "another copy" in assert_reported(command, "lose-reply").summary
 
 
 def test_a_ttl_does_not_excuse_a_second_charge():
