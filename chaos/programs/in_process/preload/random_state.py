@@ -107,14 +107,16 @@ class _Unbound:
 def _find_unsafe_caller(frame: FrameType | None) -> str | None:
     """Return the innermost calling module outside the standard library.
 
-    Return None if a fork-safe module comes first, or the import of a standard module that draws for itself.
+    Return None if a fork-safe module comes first, or the import of a standard module that draws for itself. A compiled
+    module, such as `numpy.random.mtrand`, has no frame, so its draws count for the module that imports it.
     """
     while frame is not None:
         path = frame.f_code.co_filename
-        if path.startswith("<frozen importlib") or frame.f_globals.get("__name__") in FORK_SAFE_MODULES:
-            return None
         is_package = any(folder in path for folder in PACKAGE_FOLDERS)
         is_standard = path.startswith((STANDARD_LIBRARY, "<frozen ")) and not is_package
+        draws_for_itself = is_standard and frame.f_code.co_name == "<module>"
+        if draws_for_itself or frame.f_globals.get("__name__") in FORK_SAFE_MODULES:
+            return None
         if not is_standard and frame.f_globals is not globals():
             return str(frame.f_globals.get("__name__", path))
         frame = frame.f_back

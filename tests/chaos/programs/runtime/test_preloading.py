@@ -2,6 +2,7 @@
 
 import json
 import os
+import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -210,3 +211,12 @@ async def test_short_backoff_is_switched_for_each_run_and_keeps_another_sitecust
         _, output = await run(tmp_path, command, preloader, Shortcuts(preload, is_short))
         pause_s, mark = output.split()
         assert (float(pause_s), mark) == (0.01 if is_short else 2, "kept")
+
+
+@pytest.mark.long
+def test_a_seed_that_a_compiled_module_takes_is_noticed():
+    program = (
+        "from tenfold.chaos.programs.in_process.preload.random_state import DrawWatcher\n"
+        "watcher = DrawWatcher(); watcher.start(); import numpy.random; print(watcher.find_drawing_module())"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).startswith("numpy.random")
