@@ -100,6 +100,14 @@ def test_parallel_jobs_are_isolated_without_the_standard_ports(project):
     assert (run.exit_code, run.received) == (0, {}), run.output
 
 
+@pytest.mark.extended
+def test_a_further_port_is_guarded_although_no_test_is_explored(tmp_path):
+    client = "redis.Redis(port=63791, retry=None, socket_timeout=20)"
+    (tmp_path / "test_a.py").write_text(f"import redis\ndef test_a(): {client}.flushall()\n")
+    run = run_on_host(tmp_path, f"{PYTEST} --tenfold-port=redis=63791", ["127.0.0.1:63791"])
+    assert (run.exit_code, run.received) == (0, {}), run.output
+
+
 def test_named_servers_stay_within_reach_and_the_socket_of_postgres_does_not(tmp_path):
     (tmp_path / "pay.py").write_text(
         "import os, socket, urllib.request, redis\n"

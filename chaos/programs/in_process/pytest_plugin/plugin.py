@@ -147,7 +147,8 @@ def _start_if_asked(config: pytest.Config, arguments: Namespace) -> None:
         raise pytest.UsageError("--tenfold-standard-ports needs --tenfold-explore")
     # The marked tests of an isolated session need the cluster from the start too, since nothing else has its ports.
     is_isolated = arguments.tenfold_isolate or NAMESPACE_VARIABLE in os.environ
-    if (is_asked or is_isolated) and not arguments.help and explore_hooks(config) is None:
+    # A further port must be guarded and served also if no test is marked.
+    if (is_asked or is_isolated or arguments.tenfold_port) and not arguments.help and explore_hooks(config) is None:
         _start(config, arguments)
 
 
