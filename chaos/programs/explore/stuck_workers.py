@@ -7,6 +7,7 @@ A consumer that fails at the same job for ever blocks its queue, even if the dat
     got the same error, or the same job, for 10 s        a violation, like a process that hangs
     sent another request five times, to no avail         a note, since it may be waiting for something
     got an error with a message in hand, and stopped     a note, since the message will come again
+    got an error, and sent nothing more                  a note, since it may be sleeping before the next round
 
 None of these applies if the program waits for a key that will expire, because the loop may end with that. A loop of the
 first kind is only a note if it occurs without any fault, or after the main command has failed.
@@ -73,6 +74,11 @@ def _note_about(loop: Loop, run: Run) -> str | None:
         return (
             f"{after} got the error {request.outcome} for {describe_shape(request.point.shape)}, and wrote nothing "
             "more; if it has left a message unacknowledged, that may fail at every delivery"
+        )
+    if loop.is_failing and loop.is_last_request:
+        return (
+            f"{after} got the error {request.outcome} for {describe_shape(request.point.shape)}, and sent nothing "
+            "more; if it sleeps and then tries the same again, it may be stuck in a loop"
         )
     return None
 

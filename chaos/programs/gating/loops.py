@@ -55,6 +55,8 @@ class Loop:
     latest_s: float
     is_followed_by_write: bool = False
     """Whether the process has changed any data since the latest round began."""
+    is_last_request: bool = True
+    """Whether the process has sent nothing but housekeeping since the latest round, not even a poll."""
     is_ongoing: bool = True
     """Whether a further round could still have come at the end of the run."""
 
@@ -131,6 +133,11 @@ class Loops:
     def __init__(self, usual_rounds: Mapping[LoopKind, float]) -> None:
         self._usual_rounds = usual_rounds
         self._senders: dict[Sender, _SenderLoops] = {}
+
+    def note_arrival(self, sender: Sender) -> None:
+        if sender in self._senders:
+            for loop in self._senders[sender].loops.values():
+                loop.is_last_request = False
 
     def note_reply(self, sender: Sender, request: Request, now_s: float) -> None:
         found_nothing = request.is_empty or (request.is_miss and not request.message.is_write)

@@ -187,6 +187,7 @@ class Scheduler:
             self._let_pass(pending)
             return
         self._senders[event.sender] = _SenderState.RUNNING
+        self._loops.note_arrival(event.sender)
         if failed_call := self._failed_calls.take(pending):
             self._on_retry(pending, failed_call)
             return

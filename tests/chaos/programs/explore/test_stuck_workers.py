@@ -75,6 +75,34 @@ def test_a_consumer_that_drops_the_job_after_some_failures_is_ok(sleep_s, failur
     assert (exploration.verdict, notes_of(exploration)) == ("ok", "")
 
 
+@pytest.mark.parametrize("sleep_s", [5, 60])
+def test_a_consumer_that_sleeps_for_long_after_each_failure_gets_a_note(sleep_s):
+    async def worker(client):
+        while True:
+            try:
+                if jobs := await peek(client):
+                    await insert_unique(client, jobs[0])
+                    await client.delete("jobs")
+                await client.pause(0.1)
+            except ServiceError:
+                await client.pause(sleep_s)
+
+    assert "worker got the error 23505 for INSERT done, and sent nothing more" in notes_of(exploration_of(worker))
+
+
+def test_a_consumer_that_takes_a_duplicate_for_done_and_waits_for_more_gets_no_note():
+    async def worker(client):
+        client.attempts = 2
+        while True:
+            if job := await client.move("jobs", "taken"):
+                with suppress(ServiceError):
+                    await insert_unique(client, job)
+            await client.pause(0.1)
+
+    exploration = exploration_of(worker, "lose-reply")
+    assert (exploration.verdict, notes_of(exploration)) == ("ok", "")
+
+
 def test_a_consumer_that_keeps_putting_its_job_back_is_a_violation():
     async def worker(client):
         while True:
