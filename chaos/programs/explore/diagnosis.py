@@ -50,7 +50,7 @@ def diagnose(assessment: Assessment, clean: CleanTraces) -> Diagnosis:
     """Return the cause of a failed run, or the facts. A fault must have taken effect in it."""
     run = FailedRun(assessment.run, clean)
     records = find_wrong_records(run, assessment.damage)
-    explainable = records if _has_finished(assessment) else [record for record in records if record.has_surplus]
+    explainable = [record for record in records if _has_finished(assessment) or _is_beyond_doubt(record, assessment)]
     for cause in CAUSES:
         matches = [(explanation, record) for record in explainable if (explanation := cause.explain(record))]
         if matches:
@@ -66,6 +66,11 @@ def _has_finished(assessment: Assessment) -> bool:
     """Return False if the program gave up or hung. All its later work is then missing, which explains nothing."""
     failure = assessment.run.failure
     return failure is None or not (failure is assessment.run.gave_up or failure.run.ending == "timed out")
+
+
+def _is_beyond_doubt(record: WrongRecord, assessment: Assessment) -> bool:
+    """Return whether stopping early cannot explain a record. After giving up, the judge counts no other difference."""
+    return record.has_surplus or (assessment.run.gave_up is not None and bool(record.differences))
 
 
 def _diagnosis_of(

@@ -35,6 +35,7 @@ from tenfold.chaos.programs.explore.judge import Assessment
 from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run, Runner
 from tenfold.chaos.programs.explore.sentences import describe_failure, describe_plan
+from tenfold.chaos.programs.explore.surplus import has_overcome_faults
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.chaos.programs.runtime.selection import DEFAULT, Selection
@@ -204,6 +205,12 @@ class Executor:
         entry = Entry.of(candidate, result, assessment.is_judged, assessment.excuses, follow_ups)
         if run.gave_up and result is Result.GAVE_UP:
             entry.gave_up = describe_failure(run.gave_up)
+            if not run.excuses and has_overcome_faults(run.trace, self._clean.knowledge.clean):
+                self._exploration.add_note(
+                    "failed without an error",
+                    f"after {describe_plan(candidate.plan)}, {entry.gave_up}, although no injected error reached it; "
+                    "if a test's assertion has failed, that may be a bug, which --strict reports",
+                )
         if result is Result.DELAYED:
             wait = describe_wait(run.awaited_keys)
             advice = "what happens then was not tested, so shorten that timeout or wait for it in a `drain`"

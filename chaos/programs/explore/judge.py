@@ -8,7 +8,7 @@ An *excuse* says that one of these is no bug, and the differences without an exc
 
 1. Did a fault take effect? If not, the run says nothing about its plan.
 2. Which differences are damage? A check knows more than a comparison, so a run that passes its check has none.
-   If the command gave up, its work is unfinished, and only a surplus counts (see `surplus.py`).
+   If the command gave up, its work is unfinished. Only a surplus (`surplus.py`) or a race (`raced_records.py`) counts.
 3. Is there a violation or damage? That is a finding, unless the work is only delayed, or a library has lost it.
 4. Otherwise the run has passed, or the command has given up honestly.
 
@@ -29,6 +29,7 @@ from tenfold.chaos.programs.explore.excuses import allowed, failures, intended
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, ExcusedDifference, excuse_differences
 from tenfold.chaos.programs.explore.excuses.definition import Excuse, ExcuseRule
 from tenfold.chaos.programs.explore.knowledge import Knowledge
+from tenfold.chaos.programs.explore.raced_records import find_raced_records
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.explore.sentences import describe_failure
 from tenfold.chaos.programs.explore.surplus import find_surplus, has_overcome_faults
@@ -133,7 +134,10 @@ def _find_differences(run: Run, knowledge: Knowledge, criteria: Criteria) -> lis
         # write is held against the program only if nothing else explains why the command has failed.
         if criteria.has_check and not has_overcome_faults(run.trace, knowledge.clean):
             return []
-        return find_surplus(run.trace, run.data, knowledge.clean, knowledge.baseline)
+        surplus = find_surplus(run.trace, run.data, knowledge.clean, knowledge.baseline)
+        if surplus or criteria.has_check:  # A check may also tolerate the outcome of a race.
+            return surplus
+        return find_raced_records(run.trace, run.data, knowledge.clean, knowledge.baseline)
     is_vouched_for_by_check = criteria.has_check and run.violation is None
     return [] if is_vouched_for_by_check else knowledge.baseline.compare(run.data)
 

@@ -12,8 +12,8 @@ final data and any failure. Judging that is left to the search. One run has thes
 7. If those have failed, watch the workers a little longer. A write that still comes shows that we checked too early.
 
 If the command exits with an error, it *gave up*. Its work is then not expected to be complete, so the check is
-skipped. The invariant is checked, and the data is read, since a surplus in it still counts. The same holds if a server
-has answered a fault with an error status.
+skipped. The invariant is checked, and the data is read, since a surplus or a lost race still counts. The same holds if
+a server has answered a fault with an error status.
 
 The HTTP requests of the command pass through a `Front`. In a race between them, the run ends with the pair, unless
 there is a check or an invariant to judge the rest.

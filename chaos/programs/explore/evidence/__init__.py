@@ -25,12 +25,18 @@ from tenfold.chaos.programs.explore.evidence.faults import (
     was_followed_up,
 )
 from tenfold.chaos.programs.explore.evidence.interleavings import Interleaving, find_interleaving, find_overwrites
-from tenfold.chaos.programs.explore.evidence.writes import count_calls, count_write_calls, lasting_writes
+from tenfold.chaos.programs.explore.evidence.writes import (
+    count_by_shape,
+    count_calls,
+    count_write_calls,
+    lasting_writes,
+)
 
 __all__ = [
     "CleanTraces",
     "Compensation",
     "Interleaving",
+    "count_by_shape",
     "count_calls",
     "count_dropped_jobs",
     "count_write_calls",

@@ -19,8 +19,8 @@ from tenfold.chaos.programs.gating.waiting_work import describe_wait
 
 @excuse_rule(
     "gave-up",
-    evidence="""The command reported its failure, no invariant failed, and no write that was applied twice left a
-    surplus in the data or in an answer.""",
+    evidence="""The command reported its failure, no invariant failed, no write that was applied twice left a
+    surplus in the data or in an answer, and no race spoilt a record that has had all its writes.""",
     lenient=True,
 )
 def gave_up(run: Run) -> str | None:

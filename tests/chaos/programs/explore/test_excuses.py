@@ -273,7 +273,10 @@ def test_the_other_items_of_its_table_are_not_the_entry(is_copy, verdict):
 
     async def put_item(client, key, value, contract=Contract.EXACT):
         def effect(data):
-            data.rows = [*(row for row in data.rows if row.key != key), Record("dynamodb", "shop", key, value, contract)]
+            data.rows = [
+                *(row for row in data.rows if row.key != key),
+                Record("dynamodb", "shop", key, value, contract),
+            ]
             return "ok"
 
         await client.call("dynamodb", "PutItem", ["shop"], [key], effect, keys=[f"shop/id={key}"])

@@ -1,5 +1,6 @@
 """A write that was applied twice is a finding however the command ends, and an honest error is none."""
 
+import asyncio
 from contextlib import suppress
 from functools import partial
 
@@ -185,3 +186,77 @@ def test_a_copy_that_a_queue_may_make_by_itself_stays_excused():
         exit_unless(not client.world.driver.trace.hits)
 
     assert_gives_up_honestly(command)
+
+
+def two_tasks(work, is_right):
+    """Return a test that starts `work` twice, far enough apart for a clean run, and then asserts on the data."""
+
+    async def task(client, name, delay_s):
+        await client.pause(delay_s)
+        await work(client, name)
+
+    async def command(client):
+        await asyncio.gather(task(client, "ana", 0), task(client, "ben", 0.05))
+        exit_unless(is_right(client.world.data))
+        await client.set("next test", 1)
+
+    return Program(command, has_tasks=True)
+
+
+async def add_one(client, _name):
+    await client.set("n", (await client.get("n") or 0) + 1)
+
+
+async def book_seat(client, name):
+    if not await client.select("tickets"):
+        await client.insert("tickets", {"for": name})
+
+
+@pytest.mark.parametrize(
+    ("program", "cause"),
+    [
+        (two_tasks(add_one, lambda data: data.keys["n"] == 2), "lost-update"),
+        (two_tasks(book_seat, lambda data: len(data.table("tickets")) == 1), "check-then-act"),
+    ],
+    ids=["lost update", "double booking"],
+)
+def test_a_race_is_a_finding_although_an_assertion_has_caught_it(program, cause):
+    (finding,) = explore(program, "race").findings
+    assert finding.cause.key == cause and "next test" not in str(finding.damage)
+
+
+def test_a_command_that_notices_a_conflict_and_stops_has_given_up():
+    async def add_unless_changed(client, _name):
+        old = await client.get("n")
+
+        def effect(data):
+            if data.keys.get("n") == old:
+                data.keys["n"] = (old or 0) + 1
+                return "OK"
+
+        await client.call("redis", "EXEC", ["n"], [old], effect)
+
+    assert_gives_up_honestly(two_tasks(add_unless_changed, lambda data: data.keys["n"] == 2), "race")
+
+
+def test_a_race_after_which_a_record_lacks_its_later_writes_is_not_judged_by_that_record():
+    async def command(client):
+        async def set_later(value, delay_s):
+            await client.pause(delay_s)
+            await client.get("step")
+            await client.set("step", value)
+
+        await asyncio.gather(set_later(1, 0), set_later(1, 0.05))
+        exit_unless(not client.world.driver.trace.hits)  # as after a timeout of its own
+        await client.set("step", 2)
+
+    assert_gives_up_honestly(Program(command, has_tasks=True), "race")
+
+
+@pytest.mark.parametrize(("attempts", "has_note"), [(2, True), (1, False)])
+def test_a_command_that_fails_although_no_injected_error_has_reached_it_gets_a_note(attempts, has_note):
+    async def command(client):
+        exit_unless(await client.set("name", "ana", nx=True))
+
+    exploration = explore(Program(command, attempts=attempts), "lose-reply")
+    assert any("although no injected error reached it" in text for text in exploration.notes.values()) == has_note
