@@ -18,7 +18,8 @@ from tenfold.chaos.programs.dependencies.http_messages import Call
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.starting_data import shift_sequences
 from tenfold.chaos.programs.gating.front import Front
-from tenfold.chaos.programs.gating.http_requests import HttpCall, HttpRequest
+from tenfold.chaos.programs.gating.http_call import HttpCall
+from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.chaos.programs.serving.exchange import Exchange
 from tenfold.chaos.programs.serving.front_proxy import FrontProxy
 from tenfold.cluster.errors import TenfoldError

@@ -28,10 +28,10 @@ from typing import assert_never
 from tenfold.chaos.programs.gating import events
 from tenfold.chaos.programs.gating.actors import Actor, Actors, Gate
 from tenfold.chaos.programs.gating.events import Command, Input, Sender
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.scheduler import Scheduler
+from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.client.core.tasks import LoopClock
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
 

@@ -22,7 +22,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
+from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
 
 

@@ -23,11 +23,12 @@ from contextlib import suppress
 from typing import Protocol
 
 from tenfold.chaos.programs.gating.driver import Driver
-from tenfold.chaos.programs.gating.http_requests import HttpCall, HttpRequest, Pair
+from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import OVERLAPS, HttpPoint, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.recorded_calls import adapt_call
 from tenfold.chaos.programs.gating.routes import route_of
+from tenfold.chaos.programs.gating.trace import HttpRequest, Pair
 from tenfold.client.dump import Record
 
 POLL_S = 0.005

@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from tenfold.chaos.programs.gating.holds import BLOCKED_SILENCE_S, ORDER_WAIT_S_MAX, UNCONTESTED_SILENCE_S
-from tenfold.chaos.programs.gating.http_requests import HttpRequest, Pair
 from tenfold.chaos.programs.gating.pending import Pending
-from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.gating.trace import HttpRequest, Pair, Request
 
 LOCKED_SILENCE_S = 0.2
 """A statement that wants a table in which the held request has locks is taken to wait for them after this long."""

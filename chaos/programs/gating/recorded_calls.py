@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import replace
 
-from tenfold.chaos.programs.gating.http_requests import HttpCall
+from tenfold.chaos.programs.gating.http_call import HttpCall
 
 TOKEN = re.compile(r"""[^\s/?&=;,"':<>{}\[\]]+""")
 TOKEN_CHARACTERS_MIN = 8

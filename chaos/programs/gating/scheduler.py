@@ -40,14 +40,22 @@ from tenfold.chaos.programs.gating.chain import Chain
 from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, Restart, Sender
 from tenfold.chaos.programs.gating.holdings import Acquisitions, AfterExpiry, Expiries, Expiry
 from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order
-from tenfold.chaos.programs.gating.http_requests import HttpRequest, RunningRequests
+from tenfold.chaos.programs.gating.http_requests import RunningRequests
 from tenfold.chaos.programs.gating.loops import ENDLESS_S, Loops
 from tenfold.chaos.programs.gating.overlap_hold import OverlapHold
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.pending import Pending
 from tenfold.chaos.programs.gating.plan import HOLDS, OVERLAPS, Action, GateFault, Plan, PlannedFault
 from tenfold.chaos.programs.gating.retries import FailedCall, FailedCalls
-from tenfold.chaos.programs.gating.trace import HTTP_REQUESTS_MAX, Incident, IncidentKind, Request, Status, Trace
+from tenfold.chaos.programs.gating.trace import (
+    HTTP_REQUESTS_MAX,
+    HttpRequest,
+    Incident,
+    IncidentKind,
+    Request,
+    Status,
+    Trace,
+)
 from tenfold.chaos.programs.gating.turns import Turns
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.ports import Clock

@@ -23,18 +23,19 @@ of each shape, and the events around each fault.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
 from tenfold.chaos.programs.gating.call_site import CallSite
-from tenfold.chaos.programs.gating.http_requests import HttpRequest, Pair
+from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
-from tenfold.chaos.programs.gating.plan import Action, PlannedFault, Point, Shape
+from tenfold.chaos.programs.gating.plan import Action, HttpPoint, Lane, PlannedFault, Point, Shape
+from tenfold.client.dump import Record
 from tenfold.cluster.faults.rule import Rule
 from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
@@ -62,6 +63,9 @@ Operation = tuple[str, str]
 """A protocol and one of its operations."""
 Connection = tuple[str, str, int]
 """An actor, the address of its socket, and its process id, which tells Unix sockets apart."""
+STORE_REQUESTS_MAX = 2000
+"""How many store requests are kept for one HTTP request. A page with an N+1 query sends a few hundred."""
+TRANSACTION_ENDS = ("COMMIT", "ROLLBACK", "commitTransaction", "abortTransaction")
 
 
 class Status(Enum):
@@ -215,6 +219,72 @@ class ShapeCalls:
 
     count: int = 0
     kept: list[Request] = field(default_factory=list)
+
+
+@dataclass(eq=False)
+class HttpRequest:
+    """One sending of an HTTP call. `http_requests.py` decides which store requests are its own."""
+
+    call: HttpCall
+    point: HttpPoint
+    number: int
+    """Unique within the run."""
+    server: str
+    lane: Lane | None = None
+    """Its role in the plan's pair, or None for an ordinary request."""
+    is_live: bool = True
+    """Whether it is the request that the client is waiting for, or a copy of it. If not, it comes from a recording."""
+    status: int | None = None
+    """None while it runs."""
+    requests: list[Request] = field(default_factory=list, repr=False)
+    """Its store requests in the order of their arrival, without housekeeping."""
+    open_transactions: set[object] = field(default_factory=set, repr=False)
+    """The connections on which it has begun a transaction and not ended it."""
+    _counts: Counter[Shape] = field(default_factory=Counter, repr=False)
+
+    @property
+    def route(self) -> str:
+        """The method and the pattern of the path, such as "POST /bookings"."""
+        return self.point.route
+
+    def add(self, request: Request) -> None:
+        """Record a store request that has arrived at a gate."""
+        message = request.message
+        if message.in_transaction and message.operation not in TRANSACTION_ENDS:
+            self.open_transactions.add(request.connection)
+        else:
+            self.open_transactions.discard(request.connection)
+        if not message.is_housekeeping:
+            self._counts[request.point.shape] += 1
+            if len(self.requests) < STORE_REQUESTS_MAX:
+                self.requests.append(request)
+
+    def latest_point(self, shape: Shape) -> Point:
+        """Return the point of its latest store request of a shape. Points count within this HTTP request."""
+        return Point(shape, self._counts[shape])
+
+    def requests_by_point(self) -> dict[Point, Request]:
+        """Return its store requests in order, each under a point that counts within this HTTP request."""
+        counts = Counter[Shape]()
+        by_point = {}
+        for request in self.requests:
+            counts[request.point.shape] += 1
+            by_point[Point(request.point.shape, counts[request.point.shape])] = request
+        return by_point
+
+
+@dataclass
+class Pair:
+    """The one or two HTTP requests that a plan has sent in place of one of the client's, and the data around them."""
+
+    before: Sequence[Record] = field(repr=False)
+    requests: dict[Lane, HttpRequest] = field(default_factory=dict)
+    after: Sequence[Record] | None = field(default=None, repr=False)
+    """None until both have ended, with their background work."""
+    has_overlapped: bool = False
+    """Whether the second one sent a store request while the first was held."""
+    shares_transaction: bool = False
+    """Whether the second one used a connection on which the held one had an open transaction."""
 
 
 class Trace:

@@ -14,9 +14,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from tenfold.chaos.programs.gating.http_requests import TRANSACTION_ENDS
 from tenfold.chaos.programs.gating.plan import Shape
-from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.gating.trace import TRANSACTION_ENDS, Request
 
 TURN_S_MAX = 1.0
 """Ends the turn of a client that has decided to write nothing. The program's longest pause is added to it."""

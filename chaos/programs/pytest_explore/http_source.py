@@ -12,9 +12,10 @@ from contextlib import suppress
 from tenfold.chaos.programs.explore.starting_data import shift_sequences
 from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.chaos.programs.gating.front import Front
-from tenfold.chaos.programs.gating.http_requests import HttpCall, HttpRequest
+from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan
+from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Continue,
     HttpEnded,

@@ -11,8 +11,8 @@ from types import MappingProxyType
 
 from tenfold.chaos.programs.explore.races.examiner import NEVER_OVERLAPPED, SHARED_TRANSACTION
 from tenfold.chaos.programs.explore.vocabulary import is_commit
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.routes import SAFE_METHODS
+from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import RaceObstacle
 from tenfold.chaos.programs.pytest_explore.recording import Recording
 

@@ -28,10 +28,9 @@ from tenfold.chaos.programs.explore.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.races import remedies
 from tenfold.chaos.programs.explore.races.serial import is_cache_entry
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Lane
-from tenfold.chaos.programs.gating.trace import Request, Status
+from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
 
 STATEMENT_CHARACTERS_MAX = 110
 RESULT_CHARACTERS_MAX = 70

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from http import HTTPStatus
 
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.plan import HOLDS
-from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
 
 
 def find_open_failure(trace: Trace) -> HttpRequest | None:

@@ -20,10 +20,9 @@ from itertools import islice
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.plan import Action, GateFault, Lane, Pairing, PlannedFault, Point
 from tenfold.chaos.programs.gating.routes import SAFE_METHODS
-from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.gating.trace import HttpRequest, Request
 from tenfold.chaos.programs.runtime.selection import Selection
 
 # Lower ranks run first. Those of the other faults begin at 0, so the likeliest races precede all of them.

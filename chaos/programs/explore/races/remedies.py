@@ -8,8 +8,7 @@ from types import MappingProxyType
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.definition import Cause
 from tenfold.chaos.programs.explore.causes.races import lost_update, stale_cache_fill
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
-from tenfold.chaos.programs.gating.trace import Request, Status
+from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
 
 UNKNOWN = "The result depends on how the two requests interleave. Let one lock cover all steps of each."
 HALF_DONE = (

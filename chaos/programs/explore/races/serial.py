@@ -20,10 +20,9 @@ from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTER
 from tenfold.chaos.programs.explore.masking import to_text
 from tenfold.chaos.programs.explore.races.effects import Effect, Effects, find_effects
 from tenfold.chaos.programs.explore.runs import Run
-from tenfold.chaos.programs.gating.http_requests import HttpRequest
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Lane
-from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
 from tenfold.client.dump import Contract, Record
 
 

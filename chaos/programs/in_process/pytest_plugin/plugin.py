@@ -22,15 +22,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..refused_ports import NAMESPACE_VARIABLE
-from .interrupts import hide_traceback_of_interrupt, release_interrupts
-
 if TYPE_CHECKING:
     from .hooks import ExploreHooks
 
 HOOKS_NAME = "tenfold-explore"
 RESULTS_NAME = "tenfold-results"
 PYTEST_MAJOR_MIN = 7
+NAMESPACE_VARIABLE = "TENFOLD_NAMESPACE"
+"""As in `refused_ports.py`, which a run that explores nothing should not have to import."""
 STARTED_BY_TENFOLD_VARIABLES = ("TENFOLD_LAUNCH", NAMESPACE_VARIABLE)
 """With one of these, Tenfold has started this process, and has blocked SIGINT for it."""
 
@@ -107,6 +106,8 @@ class ExplorationResults:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     if any(name in os.environ for name in STARTED_BY_TENFOLD_VARIABLES):  # This is the first hook that pytest calls.
+        from .interrupts import hide_traceback_of_interrupt, release_interrupts
+
         hide_traceback_of_interrupt()
         release_interrupts()
     group = parser.getgroup("tenfold", "exploring tests with Tenfold")

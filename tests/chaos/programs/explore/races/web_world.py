@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.gating.front import Front
-from tenfold.chaos.programs.gating.http_requests import HttpCall
+from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.client.dump import Record
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 from tests.chaos.programs.explore.world import LATENCY_S, Client, Program, World, explore, failure

@@ -1,0 +1,32 @@
+"""An HTTP request as its client has sent it, so that it can be sent again."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+IDEMPOTENCY_HEADER = re.compile(r"(?i)(x-)?idempotency-(key|token)")
+
+
+@dataclass(frozen=True)
+class HttpCall:
+    """What the client has sent. It may contain credentials, so reports show only its method and its route."""
+
+    method: str
+    target: str = field(repr=False)
+    """The path and the query, percent-encoded."""
+    headers: tuple[tuple[str, str], ...] = field(repr=False)
+    body: bytes = field(repr=False)
+    servers: tuple[str, ...]
+    """The names of the actors that can serve it."""
+    route: str = ""
+    """The framework's pattern for the path, if the source knows it."""
+    is_portable: bool = True
+    """Whether these fields describe it fully, so that another run can send it."""
+
+    @property
+    def has_idempotency_key(self) -> bool:
+        return any(IDEMPOTENCY_HEADER.fullmatch(name) for name, _ in self.headers)
+
+    def has_same_arguments(self, other: HttpCall) -> bool:
+        return (self.method, self.target, self.body) == (other.method, other.target, other.body)
