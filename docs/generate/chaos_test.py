@@ -23,8 +23,8 @@ DOUBTS = f"""\
 {load_generator.LATE_S * 1000:.0f} ms late, or one was {load_generator.ABANDONED_S:g} s late or
   had no file descriptor left. An exceeded limit is then no violation, because the host may be to blame.
 - An expectation could not be measured. There was no request during a fault, no fault to recover from, no sign of
-  recovery before the requests ended, or too many requests timed out to know a percentile. A percentile that is over its
-  limit only because requests were sent late is not measured either.
+  recovery before the requests ended, or too many requests timed out to know a percentile. A percentile or a time to
+  recover that is over its limit only because requests were sent late is not measured either.
 - With `load` or `expect`, a server answered every request with a 4xx.
 - With `load` but without `expect`, a server was not seen to recover."""
 QUESTIONS = (

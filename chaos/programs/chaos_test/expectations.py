@@ -59,6 +59,11 @@ def _unless_broken(comparison: Comparison, why_not_measured: str) -> Comparison:
     return comparison._replace(result=Result.NOT_MEASURED, observed=why_not_measured)
 
 
+def _blamed_on_host(comparison: Comparison) -> Comparison:
+    reason = f"it was {comparison.observed}, but over the limit only because this host sent requests late"
+    return comparison._replace(result=Result.NOT_MEASURED, observed=reason)
+
+
 def _result(*, is_met: bool) -> Result:
     return Result.MET if is_met else Result.NOT_MET
 
@@ -80,8 +85,7 @@ def _compare_latency(name: str, share: float, limit_s: float, measured: Measurem
     comparison = Comparison(measured.server, name, format_seconds(limit_s), result, format_duration(latency_s))
     best_case_s = percentile((record.latency_s - record.lateness_s for record in measured.records), share)
     if best_case_s <= limit_s < latency_s:
-        reason = f"it was {comparison.observed}, but over the limit only because this host sent requests late"
-        return comparison._replace(result=Result.NOT_MEASURED, observed=reason)
+        return _blamed_on_host(comparison)
     # A request that was given up would have taken longer, by an unknown time.
     worst_case_s = percentile((inf if record.has_timed_out else record.latency_s for record in measured.records), share)
     if worst_case_s > limit_s:
@@ -94,6 +98,8 @@ def _compare_recovery(limit_s: float, measured: Measurement) -> Comparison:
     result = _result(is_met=recovery_s <= limit_s)
     observed = format_duration(recovery_s) if measured.has_recovered else f"at least {format_duration(recovery_s)}"
     comparison = Comparison(measured.server, "recovery", format_seconds(limit_s), result, observed)
+    if measured.best_case.least_recovery_s <= limit_s < recovery_s:
+        return _blamed_on_host(comparison)
     if not measured.has_recovered:
         return _unless_broken(comparison, "the requests ended before it was seen to recover; lengthen the `duration`")
     return comparison

@@ -80,7 +80,7 @@ class HttpResult:
 
     def has_outage_between(self, start_s: float, end_s: float) -> bool:
         """Return whether an outage began in a period. One that was already going on has another cause."""
-        outages = (outage for measured in self.measurements for outage in measured.outages)
+        outages = (outage for measured in self.measurements for outage in measured.best_case.outages)
         return any(outage.start_s <= end_s and outage.requests[0].end_s >= start_s for outage in outages)
 
     # -- sentences -----------------------------------------------------------------------------------------------------
@@ -93,6 +93,9 @@ class HttpResult:
     def notes(self) -> Iterator[str]:
         """Yield what a reader must know before trusting the figures."""
         for measured in self.measurements:
+            if measured.host_stalls and not self.shortfall:
+                length = format_duration(sum(end_s - start_s for start_s, end_s in measured.host_stalls))
+                yield f"this host held up the load for {length}, which counts in the figures of {measured.server}"
             early_errors = sum(map(measured.is_before_faults, measured.errors))
             if early_errors and self.fault_periods:
                 yield f"{format_count(early_errors, 'request')} to {measured.server} failed before the first fault"

@@ -33,6 +33,8 @@ BACKLOG_S = 0.25
 """Latency that has grown by this much without any fault shows a queue that keeps growing."""
 QUIET_S = 1.0
 """Bad requests that are closer than this belong to one outage, since a pool replaces its connections one by one."""
+HOST_STALL_S = 0.25
+"""A request that is sent this late shows that the load's own process stood still, and read no reply either."""
 TOTAL_OUTAGE_SHARE = 0.9
 """An outage is total if this share of its requests is bad. At its edges, good and bad requests overlap."""
 
@@ -57,6 +59,33 @@ class Measurement:
     def latency_s(self, share: float) -> float:
         """Return a percentile of the latency of all requests, including the failed ones."""
         return percentile((record.latency_s for record in self.records), share)
+
+    @cached_property
+    def host_stalls(self) -> list[tuple[float, float]]:
+        """The start and the end of each period in which the load sent nothing although requests were due."""
+        periods: list[tuple[float, float]] = []
+        for record in self.records:
+            if record.lateness_s > HOST_STALL_S:
+                start_s, end_s = record.start_s, record.start_s + record.lateness_s
+                if periods and start_s <= periods[-1][1]:
+                    start_s, earlier_end_s = periods.pop()
+                    end_s = max(end_s, earlier_end_s)
+                periods.append((start_s, end_s))
+        return periods
+
+    @cached_property
+    def best_case(self) -> Measurement:
+        """What remains if the server is to blame for none of the time that requests spent in `host_stalls`."""
+
+        def excused(record: HttpRecord) -> HttpRecord:
+            overlaps_s = (
+                min(record.end_s, end_s) - max(record.start_s, start_s) for start_s, end_s in self.host_stalls
+            )
+            return record._replace(end_s=record.end_s - sum(max(0.0, overlap_s) for overlap_s in overlaps_s))
+
+        if not self.host_stalls:
+            return self
+        return Measurement(self.server, list(map(excused, self.records)), self._fault_starts_s)
 
     @cached_property
     def by_route(self) -> dict[str, list[HttpRecord]]:

@@ -41,6 +41,18 @@ def requests(end_s=20, failing=(0, 0), stalled=(0, 0), status=200, route="GET /"
     return records
 
 
+def held_up(records, start_s, end_s):
+    """Return the requests as a load measures them whose own process stands still for a period."""
+
+    def delayed(record):
+        if record.end_s < start_s or record.start_s >= end_s:
+            return record
+        lateness_s = end_s - record.start_s if record.start_s >= start_s else 0
+        return record._replace(end_s=max(record.end_s, end_s + 0.01), lateness_s=lateness_s)
+
+    return list(map(delayed, records))
+
+
 def sample(time_s, leader="n3", p99_s=0.01):
     replicas = tuple(samples.ReplicaSample(node, "voter", "", 0, 0) for node in ("n1", "n2", "n3"))
     traffic = (samples.Traffic("redis", "", 1, 0, 1, 0, p99_s, p99_s),)
@@ -84,6 +96,9 @@ NO_FAILOVER = {"faults": [kill("n2")], "primaries": FAILOVER[:1]}
         (outcome(requests() + TIMED_OUT), "unknown", "p99 of web could not be measured: too many requests timed"),
         (outcome(requests() + [LATE._replace(lateness_s=1.5)] * 5), "unknown", "sent requests late"),
         (outcome(requests() + [LATE._replace(lateness_s=0.5)] * 5), "violation", "for p99 with 4.0 s"),
+        (outcome(held_up(requests(30), 24.005, 25.2)), "unknown", "20.2 s, but over the limit only because this host"),
+        (outcome(held_up(requests(30, stalled=(23, 25.2)), 24.2, 25.2)), "violation", "for recovery with 20.2 s"),
+        (outcome(held_up(requests(30), 7.005, 8.2), **NO_FAILOVER), "unknown", "no fault was seen to disturb"),
         (outcome(requests(4)), "unknown", "no request during any fault"),
         (outcome(requests(), faults=[]), "unknown", "recovery of web could not be measured: there was no fault"),
         (outcome([]), "unknown", "no HTTP request was sent"),
@@ -154,6 +169,10 @@ def test_trouble_before_the_first_fault_is_pointed_out():
         "110 ms of the outages of web came before the first fault",
     ]
     assert [*outcome(requests(stalled=(5, 9))).http.notes()] == []
+
+
+def test_a_stall_of_the_load_itself_is_pointed_out():
+    assert "this host held up the load for 1.2 s" in next(outcome(held_up(requests(30), 7, 8.2)).http.notes())
 
 
 @pytest.mark.parametrize("has_read", [True, False])
