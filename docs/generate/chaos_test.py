@@ -64,7 +64,8 @@ FIGURES = (
         "`recovery`",
         f"""From the start of a fault to the end of the last outage before the next fault; of several faults, the
         longest. It is 0 without an outage. It is known only if good requests go on for {measurement.QUIET_S:g} s after
-        the last outage, on every route that suffered in it.""",
+        the last outage, on every route that suffered in it. A fault with `skip` starts at its first hit. With
+        `positions`, which random faults of a service use, each hit counts as a fault.""",
     ),
     ("route", "An entry of the `load`. For other clients, the method and the path, with `{id}` for parts with digits."),
     ("acknowledged write", "A request other than GET, HEAD and OPTIONS that got a status below 400."),

@@ -95,6 +95,16 @@ class FaultRecord:
         return self.start_s, self.end_s or self.start_s
 
     @property
+    def active_periods(self) -> list[tuple[float, float]]:
+        """When it acted on the program. A fault that waits for certain requests does nothing until they come."""
+        times_s = sorted(hit.time for hit in self.hits)
+        if times_s and self.entry.positions:
+            return [(time_s, time_s) for time_s in times_s]
+        if times_s and self.entry.skip:
+            return [(times_s[0], self.period[1])]
+        return [self.period]
+
+    @property
     def counts(self) -> bool:
         """Whether the fault counts as having tested anything. An endpoint fault does so only if it met a request.
 

@@ -84,7 +84,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         started_s,
         time.time(),
         injected=faults,
-        http=clients.result([fault.period for fault in faults]),
+        http=clients.result([period for fault in faults for period in fault.active_periods]),
         primaries=primaries,
         runs=[command.record() for command in commands.started],
         samples=sample_log.samples,

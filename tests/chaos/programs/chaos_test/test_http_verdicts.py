@@ -20,6 +20,7 @@ from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Process
 from tenfold.chaos.programs.runtime.load import Expectations, Load
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 from tenfold.chaos.programs.serving.exchange import NoReply
+from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.journal import JournalEntry
 from tenfold.cluster.telemetry import samples
 from tests.chaos.base.report.reports import ReportReader
@@ -66,12 +67,14 @@ def kill(node, start_s=5, end_s=10, **fields):
 def outcome(records, expected=EXPECTED, faults=None, shortfall=None, services=("postgres", "redis"), **fields):
     """Return a run in which n1, the primary, is killed from 5 s to 10 s. With None for `records`, it has no server."""
     faults = [kill("n1")] if faults is None else faults
-    experiment = Experiment("test", Path(), 1, timeline=(KILL,) if faults else ())
+    experiment = Experiment("test", Path(), 1, timeline=tuple({fault.request: None for fault in faults}))
     http = None
     if records is not None:
         processes = {"web": Process("serve", serves="APP_URL")}
         experiment = replace(experiment, processes=processes, load=Load(10, (), ("web",)), expectations=expected)
-        http = HttpResult(experiment, records, [fault.period for fault in faults], shortfall)
+        http = HttpResult(
+            experiment, records, [period for fault in faults for period in fault.active_periods], shortfall
+        )
     fields = {"primaries": FAILOVER, "samples": [sample(1), sample(6)], **fields}
     return Outcome(experiment, 0, 20, faults, traffic=Traffic(9, 9, 0, frozenset(services)), http=http, **fields)
 
@@ -212,3 +215,19 @@ def test_the_faults_of_commands_last_until_something_ends_them():
         ("error", "sqs", 7, 8),
     ]
     assert split_into_parts(records) == []
+
+
+@pytest.mark.parametrize(
+    ("selection", "hits_s", "failing", "verdict"),
+    [
+        ({"positions": (1, 150)}, (1, 15), (15, 15.1), "ok"),
+        ({"skip": 149, "first": 1}, (15,), (15, 15.1), "ok"),
+        ({"positions": (1,)}, (1,), (1, 15.1), "violation"),
+        ({"skip": 9}, (1, 15), (1, 15.1), "violation"),
+    ],
+)
+def test_recovery_counts_from_the_requests_that_a_fault_has_waited_for(selection, hits_s, failing, verdict):
+    entry = Fault("lose-reply", "postgres", **selection)
+    hits = [Hit(time_s, "f1", entry.kind, "n1", "postgres", "INSERT", "", "") for time_s in hits_s]
+    fault = FaultRecord(entry, entry, "postgres", 0, 20, hits=hits)
+    assert outcome(requests(failing=failing), Expectations(recovery_s=10), [fault]).verdict == verdict
