@@ -25,6 +25,7 @@ DOUBTS = f"""\
 - An expectation could not be measured. There was no request during a fault, no fault to recover from, no sign of
   recovery before the requests ended, or too many requests timed out to know a percentile. A percentile or a time to
   recover that is over its limit only because requests were sent late is not measured either.
+- With `expect`, no server got a request during one of the faults that you asked for.
 - With `load` or `expect`, a server answered every request with a 4xx.
 - With `load` but without `expect`, a server was not seen to recover."""
 QUESTIONS = (

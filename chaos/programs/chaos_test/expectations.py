@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
-from tenfold.chaos.programs.chaos_test.measurement import QUIET_S, Measurement
+from tenfold.chaos.programs.chaos_test.measurement import Measurement
 from tenfold.chaos.programs.runtime.load import Expectations
 from tenfold.cluster.faults.durations import format_seconds
 
@@ -46,9 +46,7 @@ def compare(
     if expected.recovery_s is not None:
         recovery = _compare_recovery(expected.recovery_s, measured)
         comparisons.append(recovery if fault_periods else _unless_broken(recovery, "there was no fault"))
-    # A process that restarts at once has a fault of no length, whose effect comes just after it.
-    has_met_fault = any(measured.has_requests_between(start_s, end_s + QUIET_S) for start_s, end_s in fault_periods)
-    if fault_periods and not has_met_fault:
+    if fault_periods and not measured.has_met_fault(fault_periods):
         return [_unless_broken(comparison, "it got no request during any fault") for comparison in comparisons]
     return comparisons
 

@@ -179,3 +179,10 @@ class Measurement:
 
     def has_requests_between(self, start_s: float, end_s: float) -> bool:
         return any(record.start_s <= end_s and record.end_s >= start_s for record in self.records)
+
+    def has_met_fault(self, periods: Sequence[tuple[float, float]]) -> bool:
+        """Return whether there was a request in any of a fault's periods, or just after it.
+
+        A process that restarts at once has a fault of no length, whose effect comes just after it.
+        """
+        return any(self.has_requests_between(start_s, end_s + QUIET_S) for start_s, end_s in periods)

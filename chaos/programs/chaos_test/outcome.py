@@ -94,7 +94,21 @@ class Outcome:
         is_excused = self.experiment.faults_are_optional and self._only_reads
         if self.has_spared_program and not doubts and not is_excused:
             doubts.append(self._explain_sparing())
-        return doubts + (self.http.doubts if self.http else [])
+        doubts += self.http.doubts if self.http else []
+        return doubts or [f"no HTTP request was sent during {request.label}" for request in self._unmeasured]
+
+    @property
+    def _unmeasured(self) -> list[Fault]:
+        """The requested faults to which the expectations were never put, because the clients were silent or gone."""
+        if self.http is None or self.experiment.expectations is None:
+            return []
+        measurements = self.http.measurements
+        met = {
+            injected.request
+            for injected in self.injected
+            if any(measured.has_met_fault(injected.active_periods) for measured in measurements)
+        }
+        return [request for request in self._requested if request not in met]
 
     @property
     def _only_reads(self) -> bool:

@@ -231,3 +231,11 @@ def test_recovery_counts_from_the_requests_that_a_fault_has_waited_for(selection
     hits = [Hit(time_s, "f1", entry.kind, "n1", "postgres", "INSERT", "", "") for time_s in hits_s]
     fault = FaultRecord(entry, entry, "postgres", 0, 20, hits=hits)
     assert outcome(requests(failing=failing), Expectations(recovery_s=10), [fault]).verdict == verdict
+
+
+def test_the_expectations_say_nothing_about_a_fault_that_came_after_the_last_request():
+    crash = Fault("kill", "web", at_s=1)
+    faults = [FaultRecord(crash, crash, "web.1", 1, 2), kill("n1")]
+    run = outcome(requests(4), faults=faults)
+    assert (run.verdict, run.reason) == ("unknown", f"no HTTP request was sent during {KILL.label}")
+    assert outcome(requests(), faults=faults).verdict == "ok"
