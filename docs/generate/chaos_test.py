@@ -58,8 +58,8 @@ FIGURES = (
     (
         "outage",
         f"""From the start of a failed or stalled request to the end of the last one that follows within
-        {measurement.QUIET_S:g} s. It is partial if under {measurement.TOTAL_OUTAGE_SHARE:.0%} of its requests failed or
-        stalled.""",
+        {measurement.QUIET_S:g} s, or with no good request and no new fault in between. It is partial if under
+        {measurement.TOTAL_OUTAGE_SHARE:.0%} of its requests failed or stalled.""",
     ),
     (
         "`recovery`",

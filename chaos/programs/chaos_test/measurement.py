@@ -3,8 +3,9 @@
 A request is *bad* if it failed or stalled. It *stalled* if it took over a second, and over five times what its route
 usually takes. A failover often causes no error at all but only a stall, because new connections wait for the primary.
 
-An *outage* lasts from the start of a bad request to the end of the last one that follows within a second. The *time to
-recover* runs from the start of a fault to the end of the last outage that began before the next fault:
+An *outage* lasts from the start of a bad request to the end of the last one that follows within a second, or with no
+good request and no new fault in between. The *time to recover* runs from the start of a fault to the end of the last
+outage that began before the next fault:
 
     fault        |-----------|
     requests  ok ok 500 500 stalled.... ok ok 500 ok ok ok ok ok
@@ -118,12 +119,22 @@ class Measurement:
     @cached_property
     def outages(self) -> list[Outage]:
         outages: list[Outage] = []
-        for record in filter(self.is_bad, self.records):
-            if not outages or record.start_s > outages[-1].end_s + QUIET_S:
-                outages.append(Outage(record.start_s, record.end_s))
-            outages[-1].end_s = max(outages[-1].end_s, record.end_s)
-            outages[-1].requests.append(record)
+        previous = None
+        for record in self.records:
+            if self.is_bad(record):
+                if not outages or not self._continues(outages[-1], record, previous):
+                    outages.append(Outage(record.start_s, record.end_s))
+                outages[-1].end_s = max(outages[-1].end_s, record.end_s)
+                outages[-1].requests.append(record)
+            previous = record
         return outages
+
+    def _continues(self, outage: Outage, bad: HttpRecord, previous: HttpRecord | None) -> bool:
+        """Return whether a bad request belongs to an outage. Silence ends none, unless a new fault explains the rest."""
+        if bad.start_s <= outage.end_s + QUIET_S:
+            return True
+        has_new_fault = any(outage.end_s < start_s <= bad.end_s for start_s in self._fault_starts_s)
+        return previous is outage.requests[-1] and not has_new_fault
 
     @property
     def down_s(self) -> float:

@@ -149,6 +149,8 @@ def test_a_fault_is_said_to_disturb_only_what_was_seen(run, description):
         (requests(stalled=(4.9, 8)), [5], 3.1, 3),  # The first was in flight when the fault struck.
         (requests(stalled=(9.9, 12)), [5, 10], 2.1, 2),
         (requests(failing=(1, 2)), [5], 0.91, 0),
+        (requests(failing=(5, 15))[::20], [5], 8.01, 9.01),  # One request in 2 s, of which five in a row fail.
+        (requests(failing=(5, 9))[::20], [5, 7], 0.02, 1.01),
         (requests(failing=(5, 19.5)), [5], 14.41, None),
         (requests() + requests(6, failing=(5, 6), route="POST /"), [5], 0.91, None),  # That route was not tried again.
         ([record._replace(end_s=record.start_s + 1.5) for record in requests()], [5], 0, 0),  # It is always this slow.
