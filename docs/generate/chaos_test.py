@@ -43,7 +43,7 @@ QUESTIONS = (
 EVIDENCE = f"""\
 - The node was the Postgres primary.
 - The program had TCP connections to that service on the node.
-- A majority of a shard's nodes had faults at the same time.
+- At least half of a shard's nodes had faults at the same time.
 - The node led a data shard, and the service's requests then took over {impact.SLOW_S * 1000:.0f} ms and \
 {impact.SLOW_FACTOR} times as long as before.
 - Failing all these, an outage of a server began during the fault. This is listed as `HTTP requests`."""
@@ -116,8 +116,9 @@ def blocks() -> Iterator[str]:
     yield EVIDENCE
     yield paragraph(
         """If the node led a data shard and none of this was seen, the services other than Postgres were *possibly*
-        disturbed, since the shard may hold their data. That is enough for `ok`, with a note, only if the experiment has
-        no server."""
+        disturbed, since the shard may hold their data. So was every service if the connections are unknown, because one
+        of your commands injected the fault or the cluster is remote. That is enough for `ok`, with a note, only if the
+        experiment has no server."""
     )
     yield "## HTTP figures"
     yield paragraph(

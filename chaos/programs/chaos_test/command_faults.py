@@ -35,6 +35,7 @@ def to_fault_records(journal: Sequence[JournalEntry], heals_s: Sequence[float]) 
                 record.rule_id = entry.rule_id
             else:
                 record.nodes = (target,)
+                record.has_unknown_connections = True
             records.append(record)
     return records
 

@@ -5,11 +5,12 @@ not pass for a failover. A service that the program used counts as *disturbed* o
 
 - The node was the Postgres primary.
 - The program had connections to that service on the node.
-- A majority of the nodes had faults at the same time.
+- At least half of a shard's nodes had faults at the same time.
 - The node led a data shard, and the nodes then took several times as long as before to answer that service's requests.
 
 The trace does not say which shards hold the program's data. If the node led any data shard and nothing else was seen,
-the services other than Postgres therefore count as *possibly* disturbed. This module is pure.
+the services other than Postgres therefore count as *possibly* disturbed. So does every service if the connections to the
+node are unknown. This module is pure.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ class Impact:
     disturbed: dict[str, str] = field(default_factory=dict)
     """What was observed, by the name of a service or a process."""
     possibly_disturbed: list[str] = field(default_factory=list)
+    why_possible: str = ""
     spared_primary: str | None = None
     """The node of the Postgres primary, if the program used Postgres and the fault did not disturb it."""
 
@@ -48,7 +50,7 @@ class Impact:
             services = (f"{name} ({evidence})" if evidence else name for name, evidence in self.disturbed.items())
             text = f"disturbed {', '.join(services)}"
         elif self.possibly_disturbed:
-            text = f"was not seen to disturb {', '.join(self.possibly_disturbed)}, although it led a shard"
+            text = f"was not seen to disturb {', '.join(self.possibly_disturbed)}, although {self.why_possible}"
         else:
             text = "disturbed none of the program's services"
         if self.spared_primary:
@@ -81,17 +83,22 @@ def find_impact(fault: FaultRecord, all_faults: Sequence[FaultRecord], seen: Obs
             impact.disturbed.setdefault(service, f"the program had {format_count(count, 'connection')} to that node")
     if _has_lost_majority(fault, all_faults, seen.samples):
         for service in sorted(seen.services):
-            impact.disturbed.setdefault(service, "a majority of the nodes had faults")
+            impact.disturbed.setdefault(service, "at least half of a shard's nodes had faults")
     if _led_data_shard(fault, seen.samples):
         for service in sorted({*seen.services} - {POSTGRES, *impact.disturbed}):
             if slowest_s := _unusual_latency_s(service, fault, seen.samples):
                 impact.disturbed[service] = f"requests took up to {format_duration(slowest_s)}"
             else:
                 impact.possibly_disturbed.append(service)
+                impact.why_possible = "it led a shard"
     if POSTGRES in seen.services and POSTGRES not in impact.disturbed:
         if primary is None:  # It was being elected, which the fault may have delayed.
             impact.possibly_disturbed.append(POSTGRES)
+            impact.why_possible = impact.why_possible or "no Postgres primary was known then"
         impact.spared_primary = primary
+    if fault.has_unknown_connections:
+        impact.possibly_disturbed = sorted({*seen.services} - {*impact.disturbed})
+        impact.why_possible = "the program may have had connections to that node"
     if not impact.disturbed and seen.http and seen.http.has_outage_between(*fault.period):
         impact.disturbed["HTTP requests"] = "some failed or stalled during the fault"
     return impact

@@ -73,6 +73,8 @@ class FaultRecord:
     """For a fault of a node or a zone: the nodes that it affected."""
     connections: Counter[str] = field(default_factory=Counter)
     """The TCP connections that the program had to those nodes, by protocol."""
+    has_unknown_connections: bool = False
+    """Whether they could not be counted, because a command injected the fault or the nodes are on other hosts."""
     is_by_command: bool = False
     """Whether one of the user's commands injected it, for example with `tenfold kill`."""
     evidence: Evidence = Evidence.NONE
@@ -366,6 +368,7 @@ class Injector:
             injected = self._record(fault, requested, node)
             injected.nodes = tuple(nodes)
             injected.connections = sum((connections.get(name, Counter()) for name in nodes), Counter())
+            injected.has_unknown_connections = not isinstance(self._cluster, LocalCluster)
             return injected
 
         handle: Handle

@@ -128,7 +128,7 @@ def test_verdict(run, verdict, reason):
         (outcome(None, services=["redis"]), "disturbed none of the program's services"),
         (outcome(None, **NO_FAILOVER), "disturbed none of the program's services; the Postgres primary was on n1"),
         (outcome(None, faults=[kill("n2", connections=Counter(redis=2))]), "redis (the program had 2 connections"),
-        (outcome(None, faults=[kill("n2"), kill("n3", 7)]), "postgres (a majority of the nodes had faults)"),
+        (outcome(None, faults=[kill("n2"), kill("n3", 7)]), "postgres (at least half of a shard's nodes had"),
         (outcome(None, faults=[kill("n2"), kill("n3", 11, 12)]), "disturbed none"),
         (outcome(None, faults=[kill("n3")]), "was not seen to disturb redis"),
         (outcome(None, faults=[kill("n3")], samples=[sample(1), sample(6, "n1", 0.6)]), "took up to 600 ms"),
@@ -241,3 +241,15 @@ def test_the_expectations_say_nothing_about_a_fault_that_came_after_the_last_req
     run = outcome(requests(4), faults=faults)
     assert (run.verdict, run.reason) == ("unknown", f"no HTTP request was sent during {KILL.label}")
     assert outcome(requests(), faults=faults).verdict == "ok"
+
+
+def test_a_fault_whose_connections_are_unknown_is_not_said_to_have_disturbed_nothing(tmp_path):
+    faults = to_fault_records([JournalEntry(5, "c", "kill", ["n2"])], heals_s=[10])
+    by_command = outcome(None, faults=faults, services=["postgres"], primaries=FAILOVER[:1])
+    assert by_command.verdict == "ok"
+    summary = Report(by_command, tmp_path, "repeat").summary()
+    assert "may have had connections to that node; the Postgres primary was on n1" in summary
+    assert "note: no fault was seen to disturb" in summary
+    # Here the connections were counted, or the clients of a server would have noticed their loss.
+    assert outcome(None, services=["postgres"], **NO_FAILOVER).verdict == "unknown"
+    assert outcome(requests(), faults=faults, primaries=FAILOVER[:1]).verdict == "unknown"
