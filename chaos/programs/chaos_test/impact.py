@@ -9,8 +9,8 @@ not pass for a failover. A service that the program used counts as *disturbed* o
 - The node led a data shard, and the nodes then took several times as long as before to answer that service's requests.
 
 The trace does not say which shards hold the program's data. If the node led any data shard and nothing else was seen,
-the services other than Postgres therefore count as *possibly* disturbed. So does every service if the connections to the
-node are unknown. This module is pure.
+the services other than Postgres therefore count as *possibly* disturbed. So does every service if the connections to
+the node are unknown. This module is pure.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from functools import partial
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.programs.chaos_test import schedule
-from tenfold.chaos.programs.chaos_test.connections import count_connections, tcp_connections
+from tenfold.chaos.programs.chaos_test.connections import count_connections, has_tcp_connection
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog
 from tenfold.chaos.programs.chaos_test.work import Evidence, WorkLog
 from tenfold.chaos.programs.dependencies.proxy import Proxy
@@ -77,6 +77,8 @@ class FaultRecord:
     """Whether they could not be counted, because a command injected the fault or the nodes are on other hosts."""
     is_by_command: bool = False
     """Whether one of the user's commands injected it, for example with `tenfold kill`."""
+    lateness_s: float = 0.0
+    """For a fault of a node: how long after its time in the timeline it began."""
     evidence: Evidence = Evidence.NONE
     """For a fault of a process: how much the replica had done."""
     was_early: bool = False
@@ -245,7 +247,7 @@ class Injector:
             is_overtaken = entry.every_s is not None and self._elapsed_s() > at_s + entry.every_s
             if not was_armed and not is_overtaken:
                 await asyncio.sleep(at_s - self._elapsed_s())
-                await self._inject(entry, requested=entry)
+                await self._inject(replace(entry, at_s=at_s), requested=entry)
 
     async def _disarm_later(self, injected: FaultRecord, handle: Handle) -> None:
         """Remove an endpoint rule after the fault's duration. A rule without one stays until the cluster is healed."""
@@ -367,6 +369,8 @@ class Injector:
         def record() -> FaultRecord:
             injected = self._record(fault, requested, node)
             injected.nodes = tuple(nodes)
+            if requested not in self._experiment.faults:  # A random fault is not due at any time.
+                injected.lateness_s = injected.entry.at_s - fault.at_s
             injected.connections = sum((connections.get(name, Counter()) for name in nodes), Counter())
             injected.has_unknown_connections = not isinstance(self._cluster, LocalCluster)
             return injected
@@ -454,7 +458,7 @@ class Injector:
         if replica.process.serves:  # Its work is to answer, whether or not that involves the cluster.
             return replica if self._program.backend_of(replica).is_ready else None
         # The requests to a remote cluster cannot be attributed, so there is nothing to wait for.
-        is_connected = self._cluster.is_local and any(map(tcp_connections, replica.current.processes()))
+        is_connected = self._cluster.is_local and has_tcp_connection(replica.current.processes())
         return replica if self.work.is_at_work(replica.current, is_connected=is_connected) else None
 
     async def _inject_into_process(self, fault: Fault, requested: Fault) -> None:

@@ -130,7 +130,7 @@ class Measurement:
         return outages
 
     def _continues(self, outage: Outage, bad: HttpRecord, previous: HttpRecord | None) -> bool:
-        """Return whether a bad request belongs to an outage. Silence ends none, unless a new fault explains the rest."""
+        """Return whether a bad request belongs to an outage. A gap in the requests ends one only at a new fault."""
         if bad.start_s <= outage.end_s + QUIET_S:
             return True
         has_new_fault = any(outage.end_s < start_s <= bad.end_s for start_s in self._fault_starts_s)

@@ -38,6 +38,8 @@ from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.formats.counts import format_count
 
 HTML_REPORT = "report.html"
+LATE_FAULT_S = 1.0
+"""A fault waits until its target has been found, which takes less than this unless the host or the cluster is busy."""
 ACKNOWLEDGED_PATH = f"$TENFOLD_SCRATCH/{ACKNOWLEDGED_FILE}"
 HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
     Verdict.OK: "passed",
@@ -113,6 +115,11 @@ class Report:
     def _notes(self) -> list[str]:
         outcome = self._outcome
         notes = [*outcome.notes, *(outcome.http.notes() if outcome.http else ())]
+        for fault in outcome.injected:
+            if fault.lateness_s > LATE_FAULT_S:
+                notes.append(
+                    f"{fault.request.label} came {format_duration(fault.lateness_s)} later than in the timeline"
+                )
         if outcome.http and outcome.http.shortfall and outcome.http.shortfall not in outcome.reason:
             notes.insert(0, outcome.http.shortfall)
         is_unsure = outcome.injected and not any(impact.disturbed for impact in outcome.impacts)

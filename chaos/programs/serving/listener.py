@@ -36,13 +36,18 @@ def find_listener(port: int, list_pids: Callable[[], Iterable[int]]) -> Listener
     if not origins:
         return None
     for pid in list_pids():
-        with suppress(OSError):  # The process has just ended.
-            for number in os.listdir(f"/proc/{pid}/fd"):
-                descriptor = f"/proc/{pid}/fd/{number}"
-                target = _target_of(descriptor)
-                if target in origins:
-                    return Listener(origins[target], descriptor, target)
+        for descriptor, target in open_descriptors(pid):
+            if target in origins:
+                return Listener(origins[target], descriptor, target)
     return None
+
+
+def open_descriptors(pid: int) -> Iterator[tuple[str, str]]:
+    """Yield the path in /proc of each descriptor of a process, and what it links to, such as `socket:[123]`."""
+    with suppress(OSError):  # The process has just ended.
+        for number in os.listdir(f"/proc/{pid}/fd"):
+            descriptor = f"/proc/{pid}/fd/{number}"
+            yield descriptor, _target_of(descriptor)
 
 
 def _listening_sockets(port: int) -> Iterator[tuple[str, str]]:

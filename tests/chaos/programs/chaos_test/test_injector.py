@@ -1,0 +1,50 @@
+"""What delays a fault of the timeline, and what the report says if it is late."""
+
+import asyncio
+import socket
+from collections import Counter
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import psutil
+
+from tenfold.chaos.programs.chaos_test import connections, injector
+from tenfold.chaos.programs.chaos_test.outcome import Outcome
+from tenfold.chaos.programs.chaos_test.reports import Report
+from tenfold.chaos.programs.runtime.experiment import Experiment, Fault
+
+
+def test_the_connections_of_all_processes_come_from_one_reading_of_the_table(monkeypatch):
+    read = Mock(wraps=connections._read_connection_table)
+    monkeypatch.setattr(connections, "_read_connection_table", read)
+    me = psutil.Process()
+    server = socket.create_server(("127.0.0.1", 0))
+    with server, socket.create_connection(server.getsockname()), server.accept()[0]:
+        protocols = {server.getsockname()[1]: "redis"}
+        counts = connections.count_connections([me, me], {"n1": me, "n2": me.parent()}, protocols)
+        assert read.call_count == 1
+        assert (counts["n1"]["redis"], counts["n2"]) == (1, Counter())
+        assert connections.has_tcp_connection([me]) and not connections.has_tcp_connection([])
+
+
+async def test_a_fault_that_waited_for_its_target_is_reported_as_late(tmp_path, monkeypatch):
+    timeline = (Fault("kill", "n2", for_s=60), Fault("kill", "primary", at_s=0.01, for_s=60))
+    experiment = Experiment("test", Path(), 1, timeline=timeline)
+    cluster = SimpleNamespace(nodes=["n1", "n2"], check_node_names=list, faults=AsyncMock())
+    subject = injector.Injector(experiment, cluster, SimpleNamespace(replicas_by_name={}), {})
+    elapsed_s = [0.0]
+
+    async def find_slowly(_cluster, _role):
+        elapsed_s[0] = 2.51
+        return "n1"
+
+    monkeypatch.setattr(injector, "find_node", find_slowly)
+    monkeypatch.setattr(subject, "_elapsed_s", lambda: elapsed_s[0])
+    subject.start()
+    async with asyncio.timeout(10):
+        while len(subject.injected) < len(timeline):
+            await asyncio.sleep(0.01)
+    await subject.stop()
+    notes = Report(Outcome(experiment, 0, 1, subject.injected), tmp_path, "repeat").document()["notes"]
+    assert notes == [f"{timeline[1].label} came 2.5 s later than in the timeline"]
