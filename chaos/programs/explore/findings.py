@@ -96,7 +96,7 @@ class Finding:
         return ()
 
     @property
-    def doubt(self) -> str:
+    def why_maybe_intended(self) -> str:
         """Why the difference may be intended, or ""."""
         return self.evidence.why_maybe_intended
 
@@ -186,9 +186,9 @@ class Finding:
         remarks = []
         if self.is_intermittent:
             remarks.append(f"It is intermittent: it failed in 1 of {self.runs} runs, so a replay may pass.")
-        if self.doubt:
+        if self.why_maybe_intended:
             advice = f"If so, add a check or --ignore {shlex.quote(self.damage[0].place)}."
-            remarks.append(f"This may be intended, because {self.doubt}. {advice}")
+            remarks.append(f"This may be intended, because {self.why_maybe_intended}. {advice}")
         if self.plan[-1].point.shape.protocol == "postgres":
             remarks.append("This happened on the real Postgres server, not on an imitation.")
         return remarks

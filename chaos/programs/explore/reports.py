@@ -229,7 +229,7 @@ def _finding_document(finding: Finding, replay: Replay) -> JsonObject:
         "intermittent": finding.is_intermittent,
         "runs": finding.runs,
         "failed_runs": finding.failures,
-        "may_be_intended": bool(finding.doubt),
+        "may_be_intended": bool(finding.why_maybe_intended),
         "remedy": finding.remedy,
         "faults": list(map(planned_fault_document, finding.plan)),
         "differences": [

@@ -247,7 +247,7 @@ class Search:
 
     def _has_certain_finding(self) -> bool:
         """Return whether there is a finding, other than a difference that may be intended."""
-        return any(not finding.doubt for finding in self.exploration.findings)
+        return any(not finding.why_maybe_intended for finding in self.exploration.findings)
 
     async def _run_plan(self, runner: Runner, candidate: Candidate) -> None:
         try:

@@ -1,7 +1,7 @@
 """Programs for `world.py`, each with a bug if it is `naive`. All their names and numbers come from `Terms`."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 
 from tenfold.client.dump import Record
@@ -29,7 +29,7 @@ def credit(naive, terms=USUAL):
 
 def swallowed_update(naive, terms=USUAL, *, is_random=False):
     async def command(client):
-        with suppress(*[ConnectionError] * naive):
+        with suppress(ConnectionError) if naive else nullcontext():
             await client.update(terms.first, "a", {terms.column: client.new_id() if is_random else terms.number})
 
     def setup(data):

@@ -194,7 +194,7 @@ def test_a_missing_lease_is_excused():
 @pytest.mark.parametrize("reads", [False, True])
 def test_a_ttl_does_not_excuse_the_loss_of_what_was_paid_for(reads):
     finding = assert_reported(optional_write(reads=reads, charges=True), "error,all-retries")
-    assert "lacks entry:7" in finding.summary and "TTL" in finding.doubt
+    assert "lacks entry:7" in finding.summary and "TTL" in finding.why_maybe_intended
 
 
 def created_if_absent(*steps):
@@ -522,7 +522,7 @@ def test_with_strict_such_a_difference_is_a_finding_that_does_not_end_the_search
     program.attempts = 1
     exploration = explore(program, "error:payments,lose-reply:payments", strict=True, fail_fast=True)
     assert (exploration.verdict, exploration.is_complete) == ("differs", True)
-    assert all(finding.doubt for finding in exploration.findings)
+    assert all(finding.why_maybe_intended for finding in exploration.findings)
 
 
 def uploader(service, *, lists=False, is_referenced=True):
@@ -582,7 +582,7 @@ def test_a_record_that_tells_of_a_refused_repetition_may_be_intended_and_an_equa
     (finding,) = exploration.findings
     assert "--ignore postgres:audit" in finding.reservations[0]
     assert exploration.is_complete
-    assert not assert_reported(programs.consumer(naive=True), "crash").doubt
+    assert not assert_reported(programs.consumer(naive=True), "crash").why_maybe_intended
 
 
 def numbered(*, key="user:{}", content=lambda number: 2, step=1):
