@@ -61,10 +61,18 @@ def history_of(record: WrongRecord) -> list[Step]:
     """Return the attempts to write a record or its sources in the failed run, the read before each, and the faults."""
     run = record.run
     timeline = run.timeline
-    writes = _nearest(list(filter(record.depends_on, timeline.requests)), run.hit, timeline)
+    attempts = [request for request in timeline.requests if record.depends_on(request) or _races_on(record, request)]
+    writes = _nearest(attempts, run.hit, timeline)
     requests = {*writes, *(read for write in writes for read in run.reads_behind(write)[:1])}
     requests = {*_nearest(list(requests), run.hit, timeline), *run.trace.hits.values()}
     return [_fact(request, timeline) for request in sorted(requests, key=timeline.position)]
+
+
+def _races_on(record: WrongRecord, request: Request) -> bool:
+    """Return whether a write of the race changes any column of a record. One that ends right may have changed twice."""
+    run = record.run
+    is_in_race = run.is_race and (request is run.hit or run.overtakes(request))
+    return is_in_race and run.is_application_write(request) and record.is_addressed_by(request)
 
 
 def usual_history_of(record: WrongRecord) -> list[Step]:

@@ -12,7 +12,8 @@ from functools import cached_property
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.explore.causes import steps
+from tenfold.chaos.programs.explore.causes import operations, steps
+from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.runs import Run
@@ -173,6 +174,25 @@ class FailedRun:
         """Return whether a request got a job. A library may take one with a script that also locks it."""
         is_library_receipt = bool(request.holdings) and self._names_only_library_keys(request)
         return (vocabulary.is_receipt(request) or is_library_receipt) and not request.is_miss
+
+    def is_claim(self, request: Request) -> bool:
+        """Return whether a request acquired a lock. A job's lease is no lock, and neither is a cache's `SET NX`."""
+        is_acquisition = bool(request.holdings) or operations.is_claim(request)
+        if not is_acquisition or not request.has_changed_data or self.is_receipt(request):
+            return False
+        return not any(self.miss_before(source, request) for source in self.reads_behind(request)[:1])
+
+    def miss_before(self, source: Request, fill: Request) -> Request | None:
+        """Return the lookup of a cache that missed, if a write then filled that cache with the answer to `source`."""
+        earlier_reads = (read for read in self.reads_behind(fill) if read in self.timeline.before(source))
+        miss = next((read for read in earlier_reads if read.is_miss and overlaps(read, fill)), None)
+        if miss is None or miss.message.is_write or overlaps(source, fill) or not operations.replaces_value(fill):
+            return None
+        earlier = self.earlier_requests(fill)
+        since_miss = earlier[: earlier.index(miss)]
+        if any(self.timeline.has_lasted(own) and self.is_application_write(own) for own in since_miss):
+            return None  # The key records work that was done, and is no copy.
+        return miss
 
     def is_application_write(self, request: Request) -> bool:
         """Return whether a request writes the program's data, as opposed to managing a lock or a received job."""

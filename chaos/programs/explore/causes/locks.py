@@ -38,9 +38,9 @@ def foreign_unlock(record: WrongRecord) -> Explanation | None:
         release = next((other for other in deletions if overlaps(other, claim) and run.is_rival(other, claim)), None)
         if release is None:
             continue
-        later = run.timeline.between(release, run.timeline.commit_of(write))
-        successor = next((other for other in later if _is_claim(run, other) and overlaps(other, claim)), None)
-        if successor is not None:
+        successor = next((other for other in meanwhile if overlaps(other, claim) and run.is_claim(other)), None)
+        # A successor that came before the release found the lock expired, and may have released only its own.
+        if successor is not None and run.timeline.position(release) < run.timeline.position(successor):
             steps = [
                 sends(claim, ", which acquires the lock"),
                 sends(release, ", which releases that lock although it does not hold it"),
@@ -89,19 +89,13 @@ def _writes_under_lock(record: WrongRecord) -> Iterator[tuple[Request, Request]]
     for write in list(filter(record.depends_on, run.late_writes))[:WRITES_MAX]:
         earlier = run.earlier_requests(run.timeline.commit_of(write))
         for position, claim in enumerate(earlier):
-            if _is_claim(run, claim) and not any(_ends_claim(later, claim) for later in earlier[:position]):
+            if run.is_claim(claim) and not any(_ends_claim(later, claim) for later in earlier[:position]):
                 yield claim, write
 
 
 def _ends_claim(request: Request, claim: Request) -> bool:
     """Return whether a holder's request may have released its lock or acquired it anew, as opposed to renewing it."""
     return request.message.is_write and overlaps(request, claim) and not operations.sets_expiry(request)
-
-
-def _is_claim(run: FailedRun, request: Request) -> bool:
-    """Return whether a request acquired a lock. A Kafka group's membership or a job's lease is no lock."""
-    is_acquisition = bool(request.holdings) or operations.is_claim(request)
-    return is_acquisition and request.has_changed_data and not run.is_receipt(request)
 
 
 def _was_expired(run: FailedRun, claim: Request) -> bool:

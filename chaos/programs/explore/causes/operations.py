@@ -8,6 +8,7 @@ syntax of its statement. For a script or an HTTP call they are unknown, and ever
 from __future__ import annotations
 
 import re
+from types import MappingProxyType
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.gating.trace import Request
@@ -35,6 +36,19 @@ TRIMS = _names("LTRIM ZREMRANGEBYRANK")
 """These delete by position, so a second one deletes further entries."""
 EXPIRIES = _names("EXPIRE PEXPIRE EXPIREAT PEXPIREAT touch")
 CLAIMS = _names("SETNX MSETNX HSETNX add")
+EXPIRING_WRITES = _names("SETEX PSETEX")
+EXPIRY_OPTIONS = _names("EX PX EXAT PXAT")
+ENTRY_ARGUMENTS = MappingProxyType(
+    {
+        **dict.fromkeys(_names("SADD SREM ZREM HDEL LPUSH RPUSH"), slice(None)),
+        **dict.fromkeys(_names("HSET HMSET HINCRBY"), slice(0, None, 2)),
+        **dict.fromkeys(_names("ZADD ZINCRBY LREM"), slice(None, None, -2)),
+    }
+)
+"""Which arguments after the key name a field or a member, for the commands of Redis that change only those."""
+
+ARGUMENTS_MAX = 20
+"""The trace may have left out the further arguments of a longer command."""
 
 ADDING_EXPRESSION = re.compile(
     r"""(\w+)"?\ ?=\ ?\(?(?:"?\w+"?\.)?"?\1"?\ ?[-+|*]  # SQL and DynamoDB: n = n + 1
@@ -52,6 +66,8 @@ CONDITION = re.compile(
     """,
     re.VERBOSE | re.IGNORECASE,
 )
+ASSIGNMENTS = re.compile(r"(?i)^UPDATE [^;]*? SET ([^;]*?)(?: WHERE [^;]*)?;?$")
+ASSIGNED_COLUMN = re.compile(r'(\w+)"? ?=')
 ROW_LOCK = re.compile(r"(?i)\bFOR (?:NO KEY )?UPDATE\b")
 
 
@@ -69,6 +85,12 @@ def is_deletion(request: Request) -> bool:
 
 def sets_expiry(request: Request) -> bool:
     return _commands_of(request) <= EXPIRIES
+
+
+def includes_expiry(request: Request) -> bool:
+    """Return whether a write makes its key expire, alone or together with storing a value."""
+    has_option = request.message.protocol == "redis" and not EXPIRY_OPTIONS.isdisjoint(request.message.shape.split())
+    return has_option or bool(_commands_of(request) & (EXPIRIES | EXPIRING_WRITES))
 
 
 def is_claim(request: Request) -> bool:
@@ -90,6 +112,31 @@ def replaces_value(request: Request) -> bool:
     if request.message.operation == "index":  # Without an id, Elasticsearch adds a document.
         return bool(request.message.keys)
     return vocabulary.is_insertion(request) or _commands_of(request) <= REPLACEMENTS | UPDATES | EXPIRIES
+
+
+def changed_parts(write: Request) -> set[str]:
+    """Return the columns, fields or members that a write changes. It is empty if that may be the whole record."""
+    message = write.message
+    if message.protocol == "redis" and message.operation in ENTRY_ARGUMENTS:
+        after_key = message.summary.split()[2:]
+        is_whole = len(after_key) <= ARGUMENTS_MAX and "…" not in message.summary
+        return set(after_key[ENTRY_ARGUMENTS[message.operation]]) if is_whole else set()
+    assignments = ASSIGNMENTS.match(message.shape)
+    if assignments is None or "…" in assignments[1]:  # The trace has cut off further columns.
+        return set()
+    return set(ASSIGNED_COLUMN.findall(assignments[1]))
+
+
+def may_change_same_part(first: Request, second: Request) -> bool:
+    """Return False if two writes change different parts of a record, so that neither can undo the other."""
+    ours, theirs = changed_parts(first), changed_parts(second)
+    if not ours or not theirs:
+        return True
+    if first.message.protocol != "redis":
+        return not ours.isdisjoint(theirs)
+    # The trace does not quote a value that has spaces, so a field may stand at any position after one.
+    our_words, their_words = (write.message.summary.split()[2:] for write in (first, second))
+    return not (ours.isdisjoint(their_words) and theirs.isdisjoint(our_words))
 
 
 def has_condition(request: Request) -> bool:

@@ -13,7 +13,9 @@ reader, which has not read again. They differ in what that last write does:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from functools import partial
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.causes import operations
@@ -27,6 +29,7 @@ from tenfold.chaos.programs.gating.trace import Request
 
 WRITES_MAX = 20
 """How many writes near the fault are examined. A race takes place at its hold, and not long after it."""
+AFTER_SELECT_LIST = re.compile(r"(?i) FROM .*")
 INEFFECTIVE_CONDITION_REMEDY = (
     "The write has a condition, but it still held after the other client's change. Let it compare a version that every "
     "change increases, and that comes from the same read as the data. A value can change and change back."
@@ -47,19 +50,60 @@ INEFFECTIVE_LOCK_REMEDY = (
 def stale_cache_fill(record: WrongRecord) -> Explanation | None:
     run = record.run
     for source, update, fill in _interleavings(record):
-        earlier_reads = [read for read in run.reads_behind(fill) if read in run.timeline.before(source)]
-        miss = next((read for read in earlier_reads if read.is_miss and overlaps(read, fill)), None)
-        if miss is None or overlaps(source, fill) or not operations.replaces_value(fill):
+        miss = run.miss_before(source, fill)
+        if miss is None or not _has_reached(fill, record):
             continue
-        earlier = run.earlier_requests(fill)
-        since_miss = earlier[: earlier.index(miss)]
-        if any(run.timeline.has_lasted(own) and run.is_application_write(own) for own in since_miss):
-            continue  # The key records work that was done, and is no copy.
         invalidations = [other for other in run.overtaking if other.message.is_write and overlaps(other, fill)]
         steps = [reads(miss), reads(source, " instead"), sends(update)]
         steps += [sends(invalidation, " to update the cache") for invalidation in invalidations[:1]]
         return Explanation(fill, [*steps, sends(fill, " with the old value")])
     return None
+
+
+@cause_rule(
+    "early-invalidation",
+    title="cache invalidated before the commit",
+    evidence="A cache entry was deleted before its source was changed, and another client filled it again in between.",
+    remedy="Delete the cache entry after the change is committed. To stop a slow reader too, fill the cache only under "
+    "a lease that an invalidation revokes.",
+)
+def early_invalidation(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    timeline = run.timeline
+    if not run.is_race:
+        return None
+    earlier = run.earlier_requests(run.hit)
+    held_writes = list(filter(run.is_application_write, timeline.transaction_of(run.hit)))
+    for fill in list(filter(timeline.has_lasted, run.overtaking))[:WRITES_MAX]:
+        deletion = next((own for own in earlier if operations.is_deletion(own) and overlaps(own, fill)), None)
+        if deletion is None or not record.depends_on(fill) or not _has_reached(fill, record):
+            continue
+        if any(timeline.has_lasted(later) and overlaps(later, fill) for later in timeline.after(fill)):
+            continue  # The old value has not stayed.
+        for source in run.reads_behind(fill):
+            miss = run.miss_before(source, fill)
+            is_outdated = any(timeline.has_lasted(update) and overlaps(update, source) for update in held_writes)
+            if miss is not None and is_outdated and timeline.position(deletion) < timeline.position(miss):
+                steps = [sends(deletion, " before its change is visible"), reads(miss), reads(source, " instead")]
+                steps += [sends(fill, " with the old value"), sends(timeline.commit_of(run.hit), " only now")]
+                return Explanation(deletion, steps)
+    return None
+
+
+def _has_reached(fill: Request, record: WrongRecord) -> bool:
+    """Return whether a cache entry is the wrong record, or was served to a client that writes that record."""
+    if record.is_written_by(fill):
+        return True
+    run = record.run
+    hits = {read for read in run.timeline.after(fill) if _is_hit(read) and overlaps(read, fill)}
+    if record.missing_writes:
+        return any(read.point.shape.process in record.writing_processes for read in hits)
+    later_writes = [write for write in record.writes if run.timeline.position(write) > run.timeline.position(fill)]
+    return any(not hits.isdisjoint(run.reads_behind(write)) for write in later_writes[:WRITES_MAX])
+
+
+def _is_hit(request: Request) -> bool:
+    return not request.message.is_write and not request.is_miss
 
 
 @cause_rule(
@@ -75,11 +119,21 @@ def paging_by_offset(record: WrongRecord) -> Explanation | None:
         if record.is_known and page.point.shape.process not in record.writing_processes:
             continue
         previous = next((other for other in run.earlier_requests(page) if _is_previous_page(other, page)), None)
-        change = _rival_between(previous, page, run) if previous else None
-        if previous is not None and change is not None:
+        if previous is None:
+            continue
+        if change := next((rival for rival in _rivals_between(previous, page, run) if _may_move(rival, page)), None):
             steps = [reads(previous, " for one page"), sends(change, ", which moves the later rows")]
             return Explanation(page, [*steps, reads(page, " for the next page, at an offset")])
     return None
+
+
+def _may_move(write: Request, page: Request) -> bool:
+    """Return False for an UPDATE of columns by which a listing neither filters nor sorts."""
+    columns = operations.changed_parts(write) if write.message.operation == "UPDATE" else set()
+    clauses = AFTER_SELECT_LIST.search(page.message.shape)
+    if not columns or clauses is None or "…" in clauses[0]:
+        return True
+    return not columns.isdisjoint(re.findall(r"\w+", clauses[0]))
 
 
 def _is_previous_page(earlier: Request, page: Request) -> bool:
@@ -101,12 +155,14 @@ def erased_write(record: WrongRecord) -> Explanation | None:
     if record.is_known and not record.has_shortfall:
         return None
     for read, newer, deletion in _interleavings(record):
-        if operations.is_deletion(deletion) and overlaps(deletion, newer) and not operations.is_deletion(newer):
+        # To delete other data, such as a cache entry, is harmless unless work on this record is then missing.
+        is_harmful = record.is_written_by(deletion) or bool(record.missing_writes)
+        if is_harmful and _erases(deletion, newer):
             return Explanation(deletion, [reads(read), sends(newer), sends(deletion, ", which erases that write")])
     if not record.is_only_lacking or len(record.writes) < 2:
         return None
     *_, newer, deletion = record.writes
-    if not operations.is_deletion(deletion) or operations.is_deletion(newer) or not overlaps(deletion, newer):
+    if not _erases(deletion, newer):
         return None
     # It must have been meant for an older version: it was on its way, or had already been tried, before the write.
     if run.timeline.commit_of(deletion) is run.hit and run.overtakes(newer):
@@ -118,6 +174,11 @@ def erased_write(record: WrongRecord) -> Explanation | None:
     steps = [sends(attempts[-1])] if attempts[-1] is not run.hit else []
     steps += [run.fault_step(), sends(newer), sends(deletion, " again, which erases that newer write")]
     return Explanation(deletion, sorted(steps, key=lambda step: run.timeline.position(step.request)))
+
+
+def _erases(deletion: Request, write: Request) -> bool:
+    is_same_data = overlaps(deletion, write) and operations.may_change_same_part(deletion, write)
+    return is_same_data and operations.is_deletion(deletion) and not operations.is_deletion(write)
 
 
 @cause_rule(
@@ -145,7 +206,8 @@ def lost_update(record: WrongRecord) -> Explanation | None:
 
 def _overwrites(write: Request, rival: Request) -> bool:
     """Return whether a write may replace a rival's value. What a script or an HTTP service does is not known."""
-    return overlaps(write, rival) and not operations.accumulates(write) and not operations.is_deletion(write)
+    is_same_data = overlaps(write, rival) and operations.may_change_same_part(write, rival)
+    return is_same_data and not operations.accumulates(write) and not operations.is_deletion(write)
 
 
 @cause_rule(
@@ -157,12 +219,12 @@ def _overwrites(write: Request, rival: Request) -> bool:
 def check_then_act(record: WrongRecord) -> Explanation | None:
     run = record.run
     extra_shapes = {write.point.shape for write in record.extra_writes}
-    for read, rival, write in _interleavings(record):
+    # The act is the write that the rival's check was about. What follows from it, such as an audit row, comes last.
+    for read, rival, write in sorted(_interleavings(record), key=lambda found: not _was_checked_too(found, run)):
         # A stale read alone is common and mostly harmless. It must have led to an act that a clean run does not have.
         rival_reads = run.reads_behind(rival)
         did_the_same = write.point.shape == rival.point.shape and any(_is_same(other, read) for other in rival_reads)
-        was_checked_too = any(overlaps(other, write) for other in rival_reads)
-        is_rival_extra = rival.point.shape in extra_shapes and was_checked_too
+        is_rival_extra = rival.point.shape in extra_shapes and _was_checked_too(Interleaving(read, rival, write), run)
         if not (did_the_same or is_rival_extra or write.point.shape in extra_shapes):
             continue
         if refusal := _refusal_behind(write, rival, run):
@@ -171,6 +233,11 @@ def check_then_act(record: WrongRecord) -> Explanation | None:
         steps = [reads(read), sends(rival), sends(write, ", although what it read is no longer true")]
         return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
     return None
+
+
+def _was_checked_too(interleaving: Interleaving, run: FailedRun) -> bool:
+    """Return whether the rival had read the data that the last write changes."""
+    return any(overlaps(read, interleaving.write) for read in run.reads_behind(interleaving.rival))
 
 
 def _refusal_behind(write: Request, rival: Request, run: FailedRun) -> Request | None:
@@ -196,13 +263,13 @@ def stale_overwrite(record: WrongRecord) -> Explanation | None:
         return None
     *_, newer, late = record.writes
     has_other_value = late.message.digest != newer.message.digest
-    if not (has_other_value and operations.replaces_value(late) and overlaps(late, newer)):
+    if not (has_other_value and operations.replaces_value(late) and _overwrites(late, newer)):
         return None
     for source in run.earlier_requests(late):
         if source.point.shape == late.point.shape and source.point != late.point:
             break  # the previous round of a loop
         is_data = not source.message.is_write or run.is_application_write(source)
-        change = _rival_between(source, newer, run) if is_data and not overlaps(source, late) else None
+        change = next(_rivals_between(source, newer, run), None) if is_data and not overlaps(source, late) else None
         if change is not None and run.is_rival(newer, source):
             first = sends(source) if source.message.is_write else reads(source)
             steps = [first, sends(change), sends(newer), sends(late, ", which puts the older value back")]
@@ -252,34 +319,44 @@ def _interleavings(record: WrongRecord) -> Iterator[Interleaving]:
     candidates = list(filter(record.depends_on, run.late_writes))[:WRITES_MAX]
     for write in sorted(candidates, key=lambda write: not record.is_written_by(write)):
         for read in run.reads_behind(write):
-            if rival := _rival_between(read, timeline.commit_of(write), run):
-                yield Interleaving(read, rival, write)
+            rivals = list(_rivals_between(read, timeline.commit_of(write), run))
+            if rivals:  # Of several changes to one row, the one that this write undoes tells most.
+                yield Interleaving(read, max(rivals, key=partial(operations.may_change_same_part, write)), write)
     # Tasks of one process can also interleave away from the hold. Their equal reads tell them apart.
     if run.is_race and run.trace.concurrent_actors:
         yield from (found for found in evidence.find_overwrites(run.trace) if record.is_written_by(found.write))
 
 
-def _rival_between(first: Request, last: Request, run: FailedRun) -> Request | None:
-    """Return another sender's write to the data of `first` that became visible after it and before `last`."""
+def _rivals_between(first: Request, last: Request, run: FailedRun) -> Iterator[Request]:
+    """Yield other senders' writes to the data of `first` that became visible after it and before `last`."""
     timeline = run.timeline
     start, end = timeline.position(first), timeline.position(last)
     if run.is_job_bookkeeping(first):
-        return None
+        return
     meanwhile = (write for write in timeline.writes if start < timeline.visible_at(write) < end)
     changes = (write for write in meanwhile if overlaps(write, first) and not run.clean.is_about_lock(write))
-    return next((write for write in changes if run.is_rival(write, first)), None)
+    yield from (write for write in changes if run.is_rival(write, first))
 
 
 def _remedy_beyond_precautions(read: Request, write: Request, run: FailedRun) -> str | None:
     """Return other advice than a lock or a condition if the trace shows that the program already has one."""
     if operations.has_condition(write) and overlaps(read, write):
         return INEFFECTIVE_CONDITION_REMEDY
-    has_taken_lock = any(earlier.holdings and not run.is_receipt(earlier) for earlier in run.earlier_requests(write))
+    has_taken_lock = any(_takes_lock(earlier, run) for earlier in run.earlier_requests(write))
     return INEFFECTIVE_LOCK_REMEDY if operations.locks_rows(read) or has_taken_lock else None
+
+
+def _takes_lock(request: Request, run: FailedRun) -> bool:
+    """A claim without an expiry is a lock if its sender releases it. Otherwise it marks work as done."""
+    if not run.is_claim(request):
+        return False
+    later = (own for own in run.timeline.after(request) if own.actor == request.actor)
+    return bool(request.holdings) or any(operations.is_deletion(own) and overlaps(own, request) for own in later)
 
 
 CAUSES = (
     stale_cache_fill,
+    early_invalidation,
     paging_by_offset,
     erased_write,
     lost_update,

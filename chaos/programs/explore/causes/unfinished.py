@@ -25,6 +25,8 @@ EARLY_REMOVAL_REMEDY = (
     "The first write takes the work off the list that the program polls. Send it only after the work has succeeded, "
     "and make that work safe to repeat."
 )
+CLEARING_EXPIRY = ("SET", "SETNX", "GETSET", "MSET", "DEL", "UNLINK", "GETDEL", "PERSIST")
+"""After these commands of Redis, a key has lost its earlier expiry. Others, such as INCR and HSET, keep it."""
 IGNORED_READ_REMEDY = "A read that failed is not an empty result. Repeat it, or stop without writing."
 
 
@@ -45,7 +47,7 @@ def missing_expiry(record: WrongRecord) -> Explanation | None:
         run.timeline.has_lasted(other) and (operations.sets_expiry(other) or operations.is_deletion(other))
         for other in later
     )
-    if is_cleared or expiry.point.shape.resource != write.point.shape.resource:
+    if is_cleared or _expires_already(write, run) or expiry.point.shape.resource != write.point.shape.resource:
         return None
     # The key may itself be the wrong record, or be a lock that now keeps the record's writers out.
     blocks_writers = bool(record.missing_writes) and any(other.is_refused for other in later)
@@ -55,6 +57,18 @@ def missing_expiry(record: WrongRecord) -> Explanation | None:
     steps.append(run.fault_step())
     steps.append(Step(write, f"never completes its {expiry.message.operation}, so the key stays for ever"))
     return Explanation(write, steps)
+
+
+def _expires_already(write: Request, run: FailedRun) -> bool:
+    """Return whether a key has an expiry after a write, so that the request which follows would only renew it."""
+    for request in (write, *reversed(run.timeline.before(write))):
+        if not run.timeline.has_lasted(request) or not overlaps(request, write):
+            continue
+        if operations.includes_expiry(request):
+            return True
+        if request.message.operation in CLEARING_EXPIRY:
+            return False
+    return False
 
 
 @cause_rule(
@@ -131,7 +145,8 @@ def dual_write(record: WrongRecord) -> Explanation | None:
         return None
     partners = {step.point.shape for step in run.clean.earlier_steps(missing)}
     own_writes = filter(run.timeline.has_lasted, (run.hit, *run.earlier_requests(run.hit)))
-    first = next((own for own in own_writes if own.point.shape in partners and run.is_application_write(own)), None)
+    earlier_steps = (own for own in own_writes if own.point.shape in partners and run.is_application_write(own))
+    first = next((own for own in earlier_steps if not _is_incidental(own, missing, run)), None)
     if first is None or (_has_failed_silently(run) and first.message.protocol == missing.message.protocol):
         return None
     steps = [] if first is run.hit else [sends(first)]
@@ -147,9 +162,20 @@ def dual_write(record: WrongRecord) -> Explanation | None:
     return Explanation(first, steps, remedy=EARLY_REMOVAL_REMEDY if _ends_polled_work(first, run) else None)
 
 
+def _is_incidental(write: Request, missing: Request, run: FailedRun) -> bool:
+    """Return whether a write, such as a heartbeat, expires beside data of another service, and stops no retry."""
+    is_beside = operations.includes_expiry(write) and write.message.protocol != missing.message.protocol
+    return is_beside and _lookup_that_finds(write, run) is None
+
+
 def _ends_polled_work(write: Request, run: FailedRun) -> bool:
     """Return whether a write changes what its sender had found by polling, as the relay of an outbox does."""
-    for read in run.reads_behind(write):
+    own_reads = run.reads_behind(write)
+    # A relay may poll only once in a run, or with the write itself. The name then decides, but only about the advice.
+    names = (name for request in (write, *own_reads) for name in request.message.resources)
+    if any("outbox" in name.lower() for name in names) and not operations.accumulates(write):
+        return True
+    for read in own_reads:
         if overlaps(read, write) and not read.is_miss and not vocabulary.is_insertion(write):
             answers = {other.result for other in run.usual.requests if other.message.digest == read.message.digest}
             is_poll = "SKIP LOCKED" in read.message.shape.upper() or len(answers) > 1
