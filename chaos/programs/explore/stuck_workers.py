@@ -19,7 +19,8 @@ from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
-from tenfold.chaos.programs.gating.loops import ENDLESS_S, PERIODIC_S, Loop
+from tenfold.chaos.programs.gating.loops import PERIODIC_S
+from tenfold.chaos.programs.gating.trace import ENDLESS_S, Loop
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
 

@@ -18,68 +18,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
-from typing import NamedTuple
+from dataclasses import replace
 
 from tenfold.chaos.programs.gating.activity import RecentRequests
 from tenfold.chaos.programs.gating.events import Sender
-from tenfold.chaos.programs.gating.plan import Shape
-from tenfold.chaos.programs.gating.trace import Request, Status
+from tenfold.chaos.programs.gating.trace import Loop, LoopKind, Request, Status
 
 ROUND_S_MAX = 2.5
 """A loop has ended if its request does not come again within this time. It covers a sleep of two seconds."""
-ROUNDS_MIN = 5
-"""Fewer rounds may be the usual retries of a client library."""
-ENDLESS_S = 10.0
-"""A loop that lasts this long is taken to be endless. Retries that are limited by number have mostly ended by then."""
 PERIODIC_S = 1.0
 """In a run without faults, a loop that lasts this long is a periodic task, and not just equal steps of the work."""
-
-
-class LoopKind(NamedTuple):
-    """What the rounds of a loop have in common, also from run to run."""
-
-    shape: Shape
-    outcome: str
-    is_miss: bool
-
-
-@dataclass
-class Loop:
-    """A request that one process has sent several times, or that has failed or was refused at least once."""
-
-    request: Request
-    """That of the latest round."""
-    rounds: int
-    start_s: float
-    latest_s: float
-    is_followed_by_write: bool = False
-    """Whether the process has changed any data since the latest round began."""
-    is_last_request: bool = True
-    """Whether the process has sent nothing but housekeeping since the latest round, not even a poll."""
-    is_ongoing: bool = True
-    """Whether a further round could still have come at the end of the run."""
-
-    @property
-    def kind(self) -> LoopKind:
-        return _kind_of(self.request)
-
-    @property
-    def is_failing(self) -> bool:
-        return self.request.status is Status.ERROR
-
-    @property
-    def duration_s(self) -> float:
-        return self.latest_s - self.start_s
-
-    @property
-    def is_established(self) -> bool:
-        """Whether it has had too many rounds to be a retry."""
-        return self.rounds >= ROUNDS_MIN
-
-    @property
-    def is_endless(self) -> bool:
-        return self.is_established and self.duration_s >= ENDLESS_S
 
 
 def count_usual_rounds(loops: Iterable[Loop], known: Mapping[LoopKind, float]) -> dict[LoopKind, float]:
@@ -108,15 +56,15 @@ class _SenderLoops:
             self._last_new_s = now_s
             self._end_loops_at(request)
             if request.is_refused:  # The process may take that for a failure, and sleep before it tries again.
-                self.loops[_kind_of(request)] = Loop(request, 1, now_s, now_s)
+                self.loops[LoopKind.of(request)] = Loop(request, 1, now_s, now_s)
         if request.has_changed_data:
             for loop in self.loops.values():
                 loop.is_followed_by_write = True
 
     def _add_round(self, request: Request, now_s: float, first: Loop) -> None:
-        loop = self.loops.get(_kind_of(request))
+        loop = self.loops.get(LoopKind.of(request))
         if loop is None or now_s - loop.latest_s > ROUND_S_MAX:
-            self.loops[_kind_of(request)] = first
+            self.loops[LoopKind.of(request)] = first
         else:
             self.loops[loop.kind] = Loop(request, loop.rounds + 1, loop.start_s, now_s)
 
@@ -175,7 +123,3 @@ def _is_undecided(loop: Loop) -> bool:
     only_asks = not request.has_changed_data and not request.message.may_block
     # A process that only asks may well be waiting for another one. That leads to a note, which needs less proof.
     return not loop.is_established if only_asks else not loop.is_endless
-
-
-def _kind_of(request: Request) -> LoopKind:
-    return LoopKind(request.point.shape, request.outcome, request.is_miss)

@@ -12,9 +12,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
-from tenfold.chaos.programs.gating.loops import LoopKind
 from tenfold.chaos.programs.gating.plan import Plan, Shape
-from tenfold.chaos.programs.gating.trace import HttpRequest, Operation
+from tenfold.chaos.programs.gating.trace import HttpRequest, LoopKind, Operation
 
 EXTRA_WAIT_S = 4.0
 """A failed run gives its background processes this much longer, since a retry may well sleep for three seconds."""

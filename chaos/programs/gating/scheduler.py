@@ -41,13 +41,14 @@ from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, R
 from tenfold.chaos.programs.gating.holdings import Acquisitions, AfterExpiry, Expiries, Expiry
 from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order
 from tenfold.chaos.programs.gating.http_requests import RunningRequests
-from tenfold.chaos.programs.gating.loops import ENDLESS_S, Loops
+from tenfold.chaos.programs.gating.loops import Loops
 from tenfold.chaos.programs.gating.overlap_hold import OverlapHold
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.pending import Pending
 from tenfold.chaos.programs.gating.plan import HOLDS, OVERLAPS, Action, GateFault, Plan, PlannedFault
 from tenfold.chaos.programs.gating.retries import FailedCall, FailedCalls
 from tenfold.chaos.programs.gating.trace import (
+    ENDLESS_S,
     HTTP_REQUESTS_MAX,
     HttpRequest,
     Incident,

@@ -27,7 +27,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.http_call import HttpCall
@@ -39,9 +39,6 @@ from tenfold.client.dump import Record
 from tenfold.cluster.faults.rule import Rule
 from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
-
-if TYPE_CHECKING:
-    from tenfold.chaos.programs.gating.loops import Loop
 
 CALLS_MAX = 5000
 """After this many calls, only the first two and the last of each shape are kept. A usual search plans no others."""
@@ -63,6 +60,10 @@ Operation = tuple[str, str]
 """A protocol and one of its operations."""
 Connection = tuple[str, str, int]
 """An actor, the address of its socket, and its process id, which tells Unix sockets apart."""
+ROUNDS_MIN = 5
+"""Fewer rounds may be the usual retries of a client library."""
+ENDLESS_S = 10.0
+"""A loop that lasts this long is taken to be endless. Retries that are limited by number have mostly ended by then."""
 STORE_REQUESTS_MAX = 2000
 """How many store requests are kept for one HTTP request. A page with an N+1 query sends a few hundred."""
 TRANSACTION_ENDS = ("COMMIT", "ROLLBACK", "commitTransaction", "abortTransaction")
@@ -285,6 +286,56 @@ class Pair:
     """Whether the second one sent a store request while the first was held."""
     shares_transaction: bool = False
     """Whether the second one used a connection on which the held one had an open transaction."""
+
+
+class LoopKind(NamedTuple):
+    """What the rounds of a loop have in common, also from run to run."""
+
+    shape: Shape
+    outcome: str
+    is_miss: bool
+
+    @classmethod
+    def of(cls, request: Request) -> LoopKind:
+        return cls(request.point.shape, request.outcome, request.is_miss)
+
+
+@dataclass
+class Loop:
+    """A request that one process has sent several times, or that has failed or was refused. See `loops.py`."""
+
+    request: Request
+    """That of the latest round."""
+    rounds: int
+    start_s: float
+    latest_s: float
+    is_followed_by_write: bool = False
+    """Whether the process has changed any data since the latest round began."""
+    is_last_request: bool = True
+    """Whether the process has sent nothing but housekeeping since the latest round, not even a poll."""
+    is_ongoing: bool = True
+    """Whether a further round could still have come at the end of the run."""
+
+    @property
+    def kind(self) -> LoopKind:
+        return LoopKind.of(self.request)
+
+    @property
+    def is_failing(self) -> bool:
+        return self.request.status is Status.ERROR
+
+    @property
+    def duration_s(self) -> float:
+        return self.latest_s - self.start_s
+
+    @property
+    def is_established(self) -> bool:
+        """Whether it has had too many rounds to be a retry."""
+        return self.rounds >= ROUNDS_MIN
+
+    @property
+    def is_endless(self) -> bool:
+        return self.is_established and self.duration_s >= ENDLESS_S
 
 
 class Trace:
