@@ -18,7 +18,7 @@ VERDICTS = (
 )
 DOUBTS = f"""\
 - A fault that you asked for was never injected, hit no request, or hit a process only during its start-up.
-- No fault [disturbed](#what-a-fault-disturbed) a service that the program uses.
+- The experiment has a server, and no fault [disturbed](#what-a-fault-disturbed) a service that the program uses.
 - The host could not offer the rate of the `load`. Over {load_generator.LATE_SHARE_MAX:.0%} of the requests were \
 {load_generator.LATE_S * 1000:.0f} ms late, or one was {load_generator.ABANDONED_S:g} s late or
   had no file descriptor left. An exceeded limit is then no violation, because the host may be to blame.
@@ -117,8 +117,8 @@ def blocks() -> Iterator[str]:
     yield paragraph(
         """If the node led a data shard and none of this was seen, the services other than Postgres were *possibly*
         disturbed, since the shard may hold their data. So was every service if the connections are unknown, because one
-        of your commands injected the fault or the cluster is remote. That is enough for `ok`, with a note, only if the
-        experiment has no server."""
+        of your commands injected the fault or the cluster is remote. If no fault was seen to disturb a service, an
+        experiment with a server is `unknown`. Any other gets a note, since a short connection can break unseen."""
     )
     yield "## HTTP figures"
     yield paragraph(

@@ -73,13 +73,8 @@ class Outcome:
 
     @property
     def has_spared_program(self) -> bool:
-        """Whether there were faults, but none of them disturbed a service of the program.
-
-        A fault that possibly did counts too, except for a server: its clients' requests would have shown the effect.
-        """
-        if not self.injected or any(impact.disturbed for impact in self.impacts):
-            return False
-        return self.http is not None or not any(impact.possibly_disturbed for impact in self.impacts)
+        """Whether there were faults, but none of them was seen to disturb a service of the program."""
+        return bool(self.injected) and not any(impact.disturbed for impact in self.impacts)
 
     @property
     def _violations(self) -> list[str]:
@@ -92,8 +87,10 @@ class Outcome:
         doubts = [self._explain_miss(request) for request in self.missed]
         # The default faults promise nothing to a program that only reads; see `missed`.
         is_excused = self.experiment.faults_are_optional and self._only_reads
-        if self.has_spared_program and not doubts and not is_excused:
-            doubts.append(self._explain_sparing())
+        # Only a server's requests are all recorded. Another program may have lost a short connection unseen.
+        is_certain = self.http is not None
+        if self.has_spared_program and is_certain and not doubts and not is_excused:
+            doubts.append(self.explain_sparing())
         doubts += self.http.doubts if self.http else []
         return doubts or [f"no HTTP request was sent during {request.label}" for request in self._unmeasured]
 
@@ -210,7 +207,8 @@ class Outcome:
             text += f", besides {format_count(others, 'fault')} of nodes or processes"
         return text
 
-    def _explain_sparing(self) -> str:
+    def explain_sparing(self) -> str:
+        """Return what to say if `has_spared_program`."""
         reason = "no fault was seen to disturb a service that the program uses"
         if any(impact.spared_primary for impact in self.impacts):
             return f"{reason}; to make Postgres fail over, use `target: primary`"

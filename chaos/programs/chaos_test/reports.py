@@ -122,9 +122,8 @@ class Report:
                 )
         if outcome.http and outcome.http.shortfall and outcome.http.shortfall not in outcome.reason:
             notes.insert(0, outcome.http.shortfall)
-        is_unsure = outcome.injected and not any(impact.disturbed for impact in outcome.impacts)
-        if is_unsure and outcome.verdict is not Verdict.UNKNOWN:
-            notes.insert(0, "no fault was seen to disturb a service that the program uses")
+        if outcome.has_spared_program and outcome.verdict is not Verdict.UNKNOWN:
+            notes.insert(0, outcome.explain_sparing())
         return notes
 
     @property

@@ -109,10 +109,10 @@ NO_FAILOVER = {"faults": [kill("n2")], "primaries": FAILOVER[:1]}
         (outcome(requests(), shortfall="too slow"), "unknown", "too slow"),
         (outcome(requests(stalled=(5, 9)), shortfall="too slow"), "unknown", "too slow"),
         (outcome(requests(), **NO_FAILOVER), "unknown", "use `target: primary`"),
-        (outcome(None, **NO_FAILOVER), "unknown", "no fault was seen to disturb"),
+        (outcome(None, **NO_FAILOVER), "ok", "succeeded"),
         (outcome(requests(), faults=[kill("n3")]), "unknown", "no fault was seen to disturb"),
         (outcome(None, faults=[kill("n3")]), "ok", "succeeded"),  # It led a shard, which may hold the Redis keys.
-        (outcome(None, faults=[kill("n3")], services=["postgres"]), "unknown", "no fault was seen to disturb"),
+        (outcome(None, faults=[kill("n3")], services=["postgres"]), "ok", "succeeded"),
     ],
 )
 def test_verdict(run, verdict, reason):
@@ -250,6 +250,13 @@ def test_a_fault_whose_connections_are_unknown_is_not_said_to_have_disturbed_not
     summary = Report(by_command, tmp_path, "repeat").summary()
     assert "may have had connections to that node; the Postgres primary was on n1" in summary
     assert "note: no fault was seen to disturb" in summary
-    # Here the connections were counted, or the clients of a server would have noticed their loss.
-    assert outcome(None, services=["postgres"], **NO_FAILOVER).verdict == "unknown"
+    # The clients of a server would have noticed the loss of a connection.
     assert outcome(requests(), faults=faults, primaries=FAILOVER[:1]).verdict == "unknown"
+
+
+def test_killing_a_standby_is_ok_with_a_note_unless_a_server_shows_that_nothing_happened(tmp_path):
+    without_server = outcome(None, services=["postgres"], **NO_FAILOVER)
+    assert without_server.exit_code == 0
+    summary = Report(without_server, tmp_path, "repeat").summary()
+    assert "note: no fault was seen to disturb" in summary and "use `target: primary`" in summary
+    assert outcome(requests(), services=["postgres"], **NO_FAILOVER).exit_code == 2
