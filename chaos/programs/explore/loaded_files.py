@@ -22,7 +22,7 @@ import msgspec
 from tenfold.chaos.programs.explore.opaque_programs import Launch, find_opaque_program, find_opaque_program_in_words
 from tenfold.chaos.programs.explore.sources import hash_path
 from tenfold.chaos.programs.in_process import load_log
-from tenfold.chaos.programs.in_process.shortcuts import LOAD_LOG_VARIABLE
+from tenfold.chaos.programs.in_process.run_variables import LOAD_LOG_VARIABLE
 from tenfold.chaos.programs.runtime.commands import search_path
 from tenfold.chaos.programs.runtime.experiment import Experiment
 

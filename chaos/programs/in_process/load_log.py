@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 
-from .shortcuts import LOAD_LOG_VARIABLE
+from .run_variables import LOAD_LOG_VARIABLE
 
 TYPE_CHECKING = False  # Every Python process imports this module first, and need not wait for `typing`.
 if TYPE_CHECKING:

@@ -2,11 +2,7 @@
 
 import os
 
-SHORT_BACKOFF_VARIABLE = "TENFOLD_SHORT_BACKOFF"
-IMPORT_LOG_VARIABLE = "TENFOLD_IMPORT_LOG"
-LOAD_LOG_VARIABLE = "TENFOLD_LOAD_LOG"
-REPLICA_VARIABLE = "TENFOLD_REPLICA"
-"""Differs among the processes that one preload server forks."""
+from .run_variables import IMPORT_LOG_VARIABLE, LOAD_LOG_VARIABLE, SHORT_BACKOFF_VARIABLE
 
 
 def apply_shortcuts(is_forked: bool = False) -> None:

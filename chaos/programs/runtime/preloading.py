@@ -33,7 +33,7 @@ from typing import IO
 import psutil
 
 from tenfold.chaos.programs import in_process
-from tenfold.chaos.programs.in_process.shortcuts import (
+from tenfold.chaos.programs.in_process.run_variables import (
     IMPORT_LOG_VARIABLE,
     LOAD_LOG_VARIABLE,
     REPLICA_VARIABLE,

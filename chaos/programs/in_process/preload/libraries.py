@@ -24,7 +24,7 @@ from contextlib import suppress
 from glob import escape, glob
 from typing import Any, NoReturn
 
-from ..shortcuts import REPLICA_VARIABLE
+from ..run_variables import REPLICA_VARIABLE
 from .import_log import LIBRARY, MODEL, OWN, VARIABLE, classify, is_importing
 from .random_state import DrawWatcher
 
