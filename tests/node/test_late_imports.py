@@ -15,7 +15,7 @@ from tests.process.command import REPOSITORY
 
 OUTSIDE_NODES = (
     *("node/backup/", "node/serve/commands", "node/fork_server", "cluster/local/", "cluster/remote/"),
-    *("client/cli/", "client/ui/", "client/testing/"),
+    *("client/cli/", "client/node_roles", "client/ui/", "client/testing/"),
 )
 LOADED_BY_THE_THREAD = (
     "protocols/*/endpoint",

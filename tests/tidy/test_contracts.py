@@ -72,9 +72,6 @@ def test_every_violation_is_reported_by_its_contract(tmp_path):
     reports = dict(zip(parts[1::2], parts[2::2], strict=True))
     for contract, path, _, imported in VIOLATIONS:
         module = f"tenfold.{path.removesuffix('.py').removesuffix('/__init__').replace('/', '.')}"
-        assert f"{module} -> {imported} (l." in reports[contracts()[contract]["name"]], (
-            contract,
-            module,
-            result.stdout,
-        )
+        unwrapped_report = " ".join(reports[contracts()[contract]["name"]].split())
+        assert f"{module} -> {imported} (l." in unwrapped_report, (contract, module, result.stdout)
     assert "- tenfold.node.stray\n" in reports[contracts()["node"]["name"]], result.stdout
