@@ -195,9 +195,6 @@ class Scheduler:
         if request.message.is_housekeeping or self._has_ended:
             self._let_pass(pending)
             return
-        if self._senders[event.sender] is _SenderState.BACKING_OFF and request.message.may_block:
-            # A long poll counts as waiting. Without this, the back-off before it would make the run look idle at once.
-            self._activity.note_progress()
         self._senders[event.sender] = _SenderState.RUNNING
         self._loops.note_arrival(event.sender)
         if failed_call := self._failed_calls.take(pending):
@@ -310,6 +307,9 @@ class Scheduler:
         request.point = call.last_attempt.point
         request.attempt = call.last_attempt.attempt + 1
         self.trace.retries.setdefault(call.fault, []).append(request)
+        if request.message.may_block:
+            # A long poll counts as waiting. Without this, the back-off before it would make the run look idle at once.
+            self._activity.note_progress()
         if not call.is_in_outage(now_s):
             pending.retried_fault = call.fault
             self._let_pass(pending)
