@@ -320,11 +320,24 @@ def _interleavings(record: WrongRecord) -> Iterator[Interleaving]:
     for write in sorted(candidates, key=lambda write: not record.is_written_by(write)):
         for read in run.reads_behind(write):
             rivals = list(_rivals_between(read, timeline.commit_of(write), run))
+            if _may_be_of_different_tasks(read, write, rivals):
+                continue
             if rivals:  # Of several changes to one row, the one that this write undoes tells most.
                 yield Interleaving(read, max(rivals, key=partial(operations.may_change_same_part, write)), write)
     # Tasks of one process can also interleave away from the hold. Their equal reads tell them apart.
     if run.is_race and run.trace.concurrent_actors:
         yield from (found for found in evidence.find_overwrites(run.trace) if record.is_written_by(found.write))
+
+
+def _may_be_of_different_tasks(read: Request, write: Request, rivals: list[Request]) -> bool:
+    """Return whether nothing shows that a write rested on a read of its own process.
+
+    The hold tells only two tasks apart. If the rival is in the same process, a third task may have sent the read, and
+    then only a common connection to the store links the two.
+    """
+    has_several_tasks = any(rival.actor == write.actor for rival in rivals)
+    is_same_store = read.message.protocol == write.message.protocol
+    return has_several_tasks and is_same_store and read.connection != write.connection
 
 
 def _rivals_between(first: Request, last: Request, run: FailedRun) -> Iterator[Request]:

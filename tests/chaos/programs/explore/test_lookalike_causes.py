@@ -198,3 +198,13 @@ def test_a_heartbeat_is_not_half_of_a_dual_write(first, cause):
 def test_a_relay_that_polls_once_is_not_advised_to_use_an_outbox(start):
     finding = finding_of(f"{start}\nrelay POST /send ann", f"{start} ! crash-after\nrelay killed", [mail("ann")], [])
     assert (finding.cause.key, "outbox" in finding.remedy) == ("dual-write", False)
+
+
+@pytest.mark.parametrize(("reader", "cause"), [("app@1", "check-then-act"), ("app@3", "unknown")])
+def test_a_write_does_not_rest_on_the_read_of_a_third_task(reader, cause):
+    ann, bob = "app@1 INSERT INTO seats VALUES ('ann')", "app@2 INSERT INTO seats VALUES ('bob')"
+    first_check, second_check = f"{reader} SELECT * FROM seats -> nothing", "app@2 SELECT * FROM seats"
+    clean = script(first_check, ann, f"{second_check} -> 1 row")
+    failed = script(first_check, "app@1 delayed", f"{second_check} -> nothing", bob, f"{ann} ! race")
+    expected, actual = [row("seats", "ann")], [row("seats", "ann"), row("seats", "bob")]
+    assert finding_of(clean, failed, expected, actual).cause.key == cause
