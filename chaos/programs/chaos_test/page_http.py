@@ -56,7 +56,8 @@ def http_section(page: Page, test: UserTest, http: HttpResult) -> Html:
         latency.append(Series(f"{prefix}median", steps.latencies(measured.records, 0.5), tone, DOTTED))
     return section(
         "What the clients saw",
-        "A request has failed if it got a 5xx or no reply. A shaded band is a fault.",
+        "A request has failed if it got a 5xx or no reply. Downtime and recovery count only failed and stalled "
+        "requests, so a short failover may show only in the latency. A shaded band is a fault.",
         _expectations_table(http),
         element("h3", "Requests per second, by the time at which they ended"),
         page.chart(LineChart("HTTP requests per second", answered + failed)),
