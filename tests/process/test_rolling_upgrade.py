@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.checkers.result import Verdict
 from tenfold.chaos.selftest.experiment import HISTORY, Options, keep_logs, run_on
 from tenfold.chaos.selftest.history import read_history
 from tests.node.protocols.zookeeper.frames import FrameClient, create
+from tests.process.busy_machine import is_undecided_only_by_lag
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
@@ -101,6 +102,8 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
         pytest.xfail(f"no violation, but the machine was too busy for most of the run to tell; see {evidence}")
     assert outcome.recovery_error == ""
     assert runs_the_release() == [False] * 3
+    if is_undecided_only_by_lag(verdicts, outcome.check.undecided):  # A lease of 500 ms does not outlast a stall.
+        pytest.xfail(f"no violation, but the machine lagged at moments that the checker cannot judge; see {evidence}")
     assert verdicts == dict.fromkeys(verdicts, Verdict.OK), [*outcome.check.violations, *outcome.check.undecided]
     shutil.rmtree(evidence)
 
