@@ -57,10 +57,13 @@ def write_page(
 ) -> None:
     """Write the report on the program `name`. `replays` has an entry for each finding."""
     sections: list[Content] = []
-    for number, (finding, replay) in enumerate(zip(exploration.findings, replays, strict=True), 1):
-        sections.append(finding_section(f"Finding {number}", finding, replay))
-    for number, (warning, replay) in enumerate(zip(exploration.warnings, warning_replays, strict=True), 1):
-        sections.append(finding_section(f"Warning {number}", warning, replay))
+    for level, entries, own_replays in (
+        ("Finding", exploration.findings, replays),
+        ("Warning", exploration.warnings, warning_replays),
+    ):
+        for number, (entry, replay) in enumerate(zip(entries, own_replays, strict=True), 1):
+            title = level if exploration.is_of_test else f"{level} {number}"  # The suite's page has the numbers.
+            sections.append(finding_section(title, entry, replay))
     if exploration.race_notes or exploration.unjudged:
         sections.append(_other_races_section(exploration))
     if exploration.failed_clean_run:
@@ -100,7 +103,11 @@ def _heading(name: str, exploration: Exploration) -> Heading:
 
 
 def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
-    """Return all that the page says about one finding."""
+    return section(title, "", finding_content(finding, replay))
+
+
+def finding_content(finding: Finding, replay: Replay) -> Content:
+    """Return all that a page says about one finding."""
     evidence = finding.evidence
     differences = finding.damage
     rows = [
@@ -111,9 +118,7 @@ def finding_section(title: str, finding: Finding, replay: Replay) -> Html:
     variants = (element("li", describe_plan(plan)) for plan in finding.variants[:ROWS_MAX])
     variants_title = f"{format_count(len(finding.variants), 'other plan')} with the same cause"
     recurrence = f"It failed in {finding.failures} of {format_count(finding.runs, 'run')}. To replay it:"
-    return section(
-        title,
-        "",
+    return (
         element("p.summary", finding.headline),
         _numbered(finding.story),
         [element("p", "In a clean run:"), _numbered(finding.clean_story)] if finding.clean_story else None,

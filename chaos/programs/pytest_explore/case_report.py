@@ -1,10 +1,11 @@
 """Report the finished search of one test: its folder of files, and its result for pytest.
 
 build/chaos/pytest-20260101-120000-4711/
-    report.json                 of the whole suite; pytest's process writes this one
+    report.json, report.html    of the whole suite; pytest's process writes these
     test_deposit-93c1d2/
         report.json, report.html
         finding-1.yaml          and warning-1.yaml, for --tenfold-replay
+        finding-1.part          its markup, for `suite_page.py`
 """
 
 from __future__ import annotations
@@ -17,9 +18,10 @@ from dataclasses import dataclass
 from itertools import dropwhile
 from pathlib import Path
 
+from tenfold.chaos.base.report.markup import render
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.page import Replay
+from tenfold.chaos.programs.explore.page import Replay, finding_content
 from tenfold.chaos.programs.explore.reports import Report
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.explore.sentences import describe_failure
@@ -27,12 +29,12 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseR
 from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS, PASSES_ANYWAY
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.replay_file import write_replay
+from tenfold.chaos.programs.pytest_explore.suite_page import PART_SUFFIX
 
 NAME_CHARACTERS_MAX = 60
 """Parameters can make the name of a test longer than that of a file may be."""
 NAME_DIGEST_DIGITS = 6
 """Tell apart the tests whose shortened names are equal."""
-FINDING_NUMBER = re.compile(r"(?<=^finding )\d+")
 COPIED_FIELDS = (
     "reason",
     "complete",
@@ -57,8 +59,6 @@ class CaseReport:
     """Returns where the request of a finding's last fault was sent from."""
     commits: bool
     """Whether the reruns have left out the transactions of Django's TestCase."""
-    earlier_findings: int
-    """How many findings the tests before this one have. The terminal numbers them once for the whole suite."""
 
     def write(self) -> CaseResult:
         """Write the test's folder, and return its result."""
@@ -71,11 +71,16 @@ class CaseReport:
         report = Report(self.case.node_id, exploration, directory, replays, warning_replays)
         report.write_files()
         document = report.document()
-        for finding, entry in zip(exploration.findings, document["findings"], strict=True):
-            entry |= {"defect": self.defect_of(finding), "also_in": []}
-        for warning, entry, replay in zip(exploration.warnings, document["warnings"], warning_replays, strict=True):
-            entry |= {"defect": self.defect_of(warning), "also_in": [], "replay_command": replay.command}
-            entry["headline"] = warning.headline
+        entries = zip(
+            [*exploration.findings, *exploration.warnings],
+            [*document["findings"], *document["warnings"]],
+            [*replays, *warning_replays],
+            strict=True,
+        )
+        for entry, fields, replay in entries:
+            replay.path.with_suffix(PART_SUFFIX).write_text(render(finding_content(entry, replay)), encoding="utf-8")
+            fields |= {"defect": self.defect_of(entry), "also_in": [], "replay_command": replay.command}
+            fields |= {"headline": entry.headline, "severity": list(entry.severity)}
         fails_test = bool(exploration.findings) or (self.case.strict and bool(exploration.warnings))
         return CaseResult(
             self.case.node_id,
@@ -133,8 +138,7 @@ class CaseReport:
         # pytest shows the first line in its list of failures, and the suite's summary says what is incomplete.
         summary = report.summary().splitlines()
         lines = list(dropwhile(lambda line: not line.startswith(("finding", "warning")), summary))
-        lines = [FINDING_NUMBER.sub(lambda number: str(self.earlier_findings + int(number[0])), line) for line in lines]
-        for number, finding in enumerate(self.exploration.findings, self.earlier_findings + 1):
+        for number, finding in enumerate(self.exploration.findings, 1):
             if callers := self.origin_of(finding).callers:
                 lines += ["", f"The request of finding {number} was sent from:"]
                 lines += [f"  {site.path}:{site.line} in {site.function}" for site in reversed(callers)]

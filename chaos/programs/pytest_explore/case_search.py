@@ -248,16 +248,13 @@ class CaseSearch:
     def _origin_of(self, finding: Finding) -> Origin:
         return self._runner.origin_of(_last_hit(finding))
 
-    def finish(self, counted_calls: set[str], earlier_findings: int = 0) -> CaseResult:
+    def finish(self, counted_calls: set[str]) -> CaseResult:
         """Write the test's report and return its result.
 
         `counted_calls` has the untried plans that other tests' results already count. This test's are added to it.
         """
         untried = self._open_candidates()
-        if self._is_started:
-            result = self._finish_search(earlier_findings)
-        else:
-            result = self._result_without_rerun(untried, counted_calls)
+        result = self._finish_search() if self._is_started else self._result_without_rerun(untried, counted_calls)
         if result.status is not CaseStatus.UNREPEATABLE:  # More time would not help such a test.
             result.first_round_complete = all(candidate.round is not Round.FIRST for candidate in untried)
         result.runs = self._runner.run_count
@@ -275,7 +272,7 @@ class CaseSearch:
         counted_calls.update(calls)
         return CaseResult(self.case.node_id, CaseStatus.NO_TIME, planned=len(own_calls), complete=False)
 
-    def _finish_search(self, earlier_findings: int) -> CaseResult:
+    def _finish_search(self) -> CaseResult:
         exploration = self.exploration
         for candidate in filter(self._is_covered, self._search.candidates()):
             self._search.skip(candidate)
@@ -290,7 +287,6 @@ class CaseSearch:
             self.defect_of,
             self._origin_of,
             self._runner.commits,
-            earlier_findings,
         )
         return report.write()
 

@@ -196,11 +196,9 @@ class SuiteSearch:
         other_tests = self._merge_findings() | self._merge_races()
         counted_calls: set[str] = set()
         half_done_sites: set[str] = set()
-        finding_count = 0
         results = []
         for search in self._searches:
-            result = search.finish(counted_calls, earlier_findings=finding_count)
-            finding_count += len(result.findings)
+            result = search.finish(counted_calls)
             for finding in (*result.findings, *result.warnings):
                 finding["also_in"] = other_tests.get(finding["defect"], [])
             result.half_done = [text for site, text in search.half_done.items() if site not in half_done_sites]

@@ -34,17 +34,15 @@ from .adapters import Adapters
 from .adapters.advice import describe_tried_ports
 from .item_run import ItemRun, ignore_leaks
 from .item_runner import ItemRunner, release
-from .link import ExplorerLink
+from .link import ExplorerLink, read_launch
 from .marker import Marker, marker_error, read_marker
 from .messages import (
-    LAUNCH_VARIABLE,
     Case,
     CaseResult,
     CaseStatus,
     CheckFaults,
     Cluster,
     Explore,
-    Launch,
     Leave,
     Refused,
     Restart,
@@ -74,7 +72,7 @@ class ExploreHooks:
         self._initial_variables: set[str] = set()
         self._waiting: dict[str, ItemRun] = {}  # the ordinary runs whose reports are held back
         self._adapters: Adapters | None = None
-        self._launch = _read_launch(typed_words)
+        self._launch = read_launch(typed_words)
         self._link = ExplorerLink(self._launch)
         self._resources.callback(self._link.close)
         self._web = WebContext()
@@ -263,13 +261,6 @@ class ExploreHooks:
             for report in reports:
                 item.ihook.pytest_runtest_logreport(report=report)
             item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
-
-
-def _read_launch(typed_words: Sequence[str]) -> Launch:
-    """Return what `tenfold pytest` has passed. Without that command, Tenfold is installed in this interpreter."""
-    if passed := os.environ.get(LAUNCH_VARIABLE):
-        return Launch(*json.loads(passed))
-    return Launch(sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest", *typed_words])
 
 
 def _turn_into_failure(run: ItemRun, text: str) -> None:

@@ -13,19 +13,21 @@ Tests replace sockets and threads, as gevent does, so this uses bare file descri
 from __future__ import annotations
 
 import _thread
+import json
 import os
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from contextlib import suppress
 from os import read, write
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .messages import Launch, Origin, Probe, encode, parse
+from .messages import LAUNCH_VARIABLE, Launch, Origin, Probe, encode, parse
 from .stacks import TimedOut
 
 if TYPE_CHECKING:
@@ -37,6 +39,13 @@ INTERRUPT_SIGNAL = signal.SIGRTMIN + 3
 LOG_BYTES_MAX = 4000
 """How much of the end of the explorer's output is shown if it fails."""
 READ_BYTES = 1 << 16
+
+
+def read_launch(typed_words: Sequence[str]) -> Launch:
+    """Return what `tenfold pytest` has passed. Without that command, Tenfold is installed in this interpreter."""
+    if passed := os.environ.get(LAUNCH_VARIABLE):
+        return Launch(*json.loads(passed))
+    return Launch(sys.executable, os.environ.get("PYTHONPATH", ""), ["pytest", *typed_words])
 
 
 class _Connection:

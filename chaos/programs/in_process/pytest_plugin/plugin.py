@@ -77,6 +77,8 @@ class ExplorationResults:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         if not self._results or hasattr(session.config, "workerinput"):
             return
+        from .link import read_launch
+        from .presentation import order_failures, write_page
         from .summary import Summary, Verdict
         from .terminal import closing_line, section_lines
 
@@ -88,7 +90,9 @@ class ExplorationResults:
             requires_complete=session.config.option.tenfold_require_complete,
         )
         summary.write()
-        self._lines = section_lines(summary)
+        self._lines = [*section_lines(summary), f"page:    {write_page(summary, read_launch(()))}"]
+        if terminal := session.config.pluginmanager.get_plugin("terminalreporter"):
+            order_failures(summary, terminal.stats.get("failed", []))
         self._closing_line = closing_line(summary)
         if session.exitstatus == pytest.ExitCode.OK and (summary.verdict is Verdict.UNKNOWN or session.shouldstop):
             session.exitstatus = pytest.ExitCode.INTERRUPTED

@@ -167,6 +167,7 @@ class Summary:
             "reason": self.reason,
             "runs": sum(result.runs for result in self.results),
             "complete": self.is_complete,
+            "first_round_complete": self.has_ended_first_round,
             "coverage": {
                 "planned": self.planned,
                 "tried": self.tried,
@@ -194,17 +195,22 @@ class Summary:
 
 
 def _merge_entries(entries: Iterable[tuple[CaseResult, dict[str, Any]]]) -> list[dict[str, Any]]:
-    """Return one finding or warning for each defect.
+    """Return one finding or warning for each defect, the worst first.
 
     An explorer has already merged those of its own tests. Marked tests and the workers of xdist each report their own.
     """
     merged: dict[str, dict[str, Any]] = {}
-    for result, entry in entries:
+    for result, entry in sorted(entries, key=lambda pair: _rank(pair[1])):
         first = merged.setdefault(entry["defect"], {"test": result.test, **entry})
         first["ids"] = sorted({*first["ids"], *entry["ids"]})
         first["routes"] = sorted({*first["routes"], *entry["routes"]})
         first["also_in"] = sorted({*first["also_in"], *entry["also_in"], result.test} - {first["test"]})
     return list(merged.values())
+
+
+def _rank(entry: dict[str, Any]) -> tuple[bool, list[int]]:
+    """Return a key that sorts the worst entry first. One that is in doubt comes last, whatever its harm."""
+    return entry["intermittent"] or entry["may_be_intended"], entry["severity"]
 
 
 def _unjudged_races(results: list[CaseResult]) -> dict[str, str]:

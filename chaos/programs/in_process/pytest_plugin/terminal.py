@@ -8,6 +8,7 @@ the failure of its test.
     coverage: 3 of 3 request sites got a fault
     verdict: ok: nothing was found in 12 of 12 plans
     report:  build/chaos/pytest-20260101-120000-4711/report.json
+    page:    build/chaos/pytest-20260101-120000-4711/report.html
 """
 
 from __future__ import annotations
