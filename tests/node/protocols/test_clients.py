@@ -3,6 +3,9 @@
 Each program in `clients/` knows only the variables of `tenfold env`. Its function `before` runs, a node is killed, and
 then `after` runs in a new process. It must find everything that was acknowledged, and be able to continue. The programs
 share a cluster, except those that need Postgres or kcat, which not every host has.
+
+Programs that share a cluster run alone, because they start several protocols on three nodes at once. If a node stalls
+for three seconds, the others close the connections of the Redis and Memcached clients that wait for it.
 """
 
 import asyncio
@@ -24,6 +27,7 @@ GROUPS = {
 }
 """Each of these groups of programs has a cluster of its own."""
 TIMEOUT_S = 300
+LOG_LINES_MAX = 15
 
 
 async def run_step(program, step, variables):
@@ -48,27 +52,37 @@ async def run_step(program, step, variables):
     return f"{program.name} {step}:\n{output.decode()}" if process.returncode else ""
 
 
+def describe_trouble(cluster):
+    """Return the nodes' last warnings and errors, since their logs are deleted with the cluster."""
+    lines = []
+    for node in cluster.addresses:
+        logged = cluster.layout.log_path(node).read_text(errors="replace").splitlines()
+        lines += [f"{node}: {line}" for line in logged if '"info"' not in line][-LOG_LINES_MAX:]
+    return "\n".join(lines)
+
+
 async def run_across_a_kill(programs, protocols=None, **settings):
     async with LocalCluster(nodes=3, protocols=protocols, **settings) as cluster:
         variables = cluster.env() | {"TENFOLD_DIR": str(cluster.layout.root)}
-        failures = await asyncio.gather(*(run_step(program, "before", variables) for program in programs))
-        assert not any(failures), "\n".join(failures)
-        await cluster.kill("n1")
-        failures = await asyncio.gather(*(run_step(program, "after", variables) for program in programs))
-        assert not any(failures), "\n".join(failures)
+        for step in ("before", "after"):
+            if step == "after":
+                await cluster.kill("n1")
+            failures = await asyncio.gather(*(run_step(program, step, variables) for program in programs))
+            if any(failures):
+                pytest.fail("\n".join([describe_trouble(cluster), *failures]), pytrace=False)
 
 
 async def test_redis_and_kafka_clients_keep_working_when_a_node_dies():
     await run_across_a_kill([CLIENTS / "redis_py.py", CLIENTS / "kafka_confluent.py"], ["redis", "kafka"], shards=3)
 
 
-@pytest.mark.long
+@pytest.mark.alone
 async def test_unmodified_clients_keep_working_when_a_node_dies():
     elsewhere = {POSTGRES_PROGRAM.stem, KCAT_PROGRAM.stem}.union(*GROUPS.values())
     await run_across_a_kill([program for program in PROGRAMS if program.stem not in elsewhere])
 
 
-@pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.parametrize("group", GROUPS)
 async def test_more_clients_keep_working_when_a_node_dies(group):
     await run_across_a_kill([CLIENTS / f"{name}.py" for name in GROUPS[group]])
