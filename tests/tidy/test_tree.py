@@ -22,6 +22,7 @@ PACKAGE_INDEX = re.compile(
     re.IGNORECASE,
 )
 LOCAL_PATH = re.compile(r"(?<![\w.~])/(?:work|root|home)/|\.\./sha" + "red")
+CONFLICT_MARKER = re.compile(r"^(?:<{7}|>{7}) ", re.MULTILINE)
 
 
 def matching_lines(pattern, names):
@@ -40,8 +41,9 @@ def matching_lines(pattern, names):
         (UNFINISHED_WORK, ["# TO" + "DO later"]),
         (PACKAGE_INDEX, ["--index" + "-url https://x"]),
         (LOCAL_PATH, ['open("/home' + '/me/x")', "see ../sha" + "red/x.md"]),
+        (CONFLICT_MARKER, ["text\n" + "<" * 7 + " HEAD", ">" * 7 + " main"]),
     ],
-    ids=["unfinished work", "a package index", "a local path"],
+    ids=["unfinished work", "a package index", "a local path", "a conflict marker"],
 )
 def test_no_file_contains(pattern, examples):
     assert all(map(pattern.search, examples)) and not matching_lines(pattern, tree.text_files())
@@ -84,7 +86,7 @@ def test_links_to_headings_resolve():
 
 
 def test_the_formats_on_disk_are_listed():
-    rows = re.findall(r"^\| (.+?) \| (\d+) \| [0-9a-f]{7} \|$", tree.read("CONTRIBUTING.md"), re.MULTILINE)
+    rows = re.findall(r"^\| (.+?) \| (\d+) \| [0-9a-f]{7} \|$", tree.read("docs/internals/formats.md"), re.MULTILINE)
     assert layout.NODE_FORMAT == config.FORMAT
     assert [int(number) for _, number in rows] == [
         cluster_file.FORMAT,
