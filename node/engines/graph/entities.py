@@ -16,6 +16,7 @@ Properties = dict[str, object]
 Changes = dict[int, bytes]
 """Encoded entities by key, with DELETED for a deleted one."""
 
+DEFAULT_GRAPH = "neo4j"
 DELETED = b""
 """Takes the place of the encoding of a deleted entity."""
 KIND_BITS = 2

@@ -14,7 +14,9 @@ from typing import Any
 from msgspec import msgpack
 
 from tenfold.node.engines.graph import limits
+from tenfold.node.engines.graph.element_ids import ElementIds
 from tenfold.node.engines.graph.entities import (
+    DEFAULT_GRAPH,
     DELETED,
     Changes,
     EntityKind,
@@ -37,7 +39,8 @@ Adjacency = defaultdict[int, IdIndex[str]]
 class GraphCopy:
     """One graph. After a method has raised GraphError, the transaction must not continue."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str = DEFAULT_GRAPH) -> None:
+        self.element_ids = ElementIds.of_graph(name)
         self.nodes: EntityTable[Node] = EntityTable()
         self.relationships: EntityTable[Relationship] = EntityTable()
         # These are not part of the nodes, because a relationship can be loaded before its nodes.

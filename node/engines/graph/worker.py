@@ -12,7 +12,6 @@ import resource
 import signal
 import socket
 import sys
-from collections import defaultdict
 from contextlib import suppress
 
 import msgspec
@@ -37,7 +36,7 @@ class Copies:
     """The copies of graphs in this process."""
 
     def __init__(self) -> None:
-        self._copies: defaultdict[str, GraphCopy] = defaultdict(GraphCopy)
+        self._copies: dict[str, GraphCopy] = {}
 
     def handle(self, request: Request) -> Reply:
         """Carry out a request. Only an error in a query is returned; any other ends the process."""
@@ -47,6 +46,8 @@ class Copies:
                 del forgotten
                 gc.collect()  # Compiled queries have reference cycles, which keep their graph alive.
             return Done()
+        if request.graph not in self._copies:
+            self._copies[request.graph] = GraphCopy(request.graph)
         copy = self._copies[request.graph]
         if isinstance(request, Apply):
             copy.apply_committed(request.changes)

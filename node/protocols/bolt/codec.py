@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
+from tenfold.node.engines.graph.element_ids import ElementIds
 from tenfold.node.engines.graph.errors import GraphError, Status
 from tenfold.node.engines.graph.messages import Extension, ResultNode, ResultPath, ResultRelationship
 from tenfold.node.protocols.bolt import packstream
@@ -123,9 +125,9 @@ def failure(status: Status, message: str) -> bytes:
     return _encode(FAILURE, {"code": status.value, "message": message})
 
 
-def records(rows: Iterable[bytes]) -> bytes:
+def records(rows: Iterable[bytes], ids: ElementIds) -> bytes:
     """Return a RECORD message for each of the engine's result rows."""
-    decoder = msgspec.msgpack.Decoder(ext_hook=_to_structure)
+    decoder = msgspec.msgpack.Decoder(ext_hook=partial(_to_structure, ids))
     try:
         return b"".join(_encode(RECORD, decoder.decode(row)) for row in rows)
     except RecursionError:
@@ -142,29 +144,30 @@ def _encode(tag: int, *fields: object) -> bytes:
     return to_chunks(packstream.encode(Structure(tag, *fields)))
 
 
-def _to_structure(code: int, data: memoryview) -> Structure:
+def _to_structure(ids: ElementIds, code: int, data: memoryview) -> Structure:
     """Convert the engine's MessagePack extension `code` to Bolt's form."""
+    hook = partial(_to_structure, ids)
     if code == Extension.NODE:
-        return _node(msgspec.msgpack.decode(data, type=ResultNode, ext_hook=_to_structure))
+        return _node(ids, msgspec.msgpack.decode(data, type=ResultNode, ext_hook=hook))
     if code == Extension.PATH:
-        return _path(msgspec.msgpack.decode(data, type=ResultPath, ext_hook=_to_structure))
+        return _path(ids, msgspec.msgpack.decode(data, type=ResultPath, ext_hook=hook))
     if code == Extension.RELATIONSHIP:
-        return _relationship(msgspec.msgpack.decode(data, type=ResultRelationship, ext_hook=_to_structure))
-    return Structure(code, *msgspec.msgpack.decode(data, ext_hook=_to_structure))
+        return _relationship(ids, msgspec.msgpack.decode(data, type=ResultRelationship, ext_hook=hook))
+    return Structure(code, *msgspec.msgpack.decode(data, ext_hook=hook))
 
 
-def _relationship(edge: ResultRelationship) -> Structure:
+def _relationship(ids: ElementIds, edge: ResultRelationship) -> Structure:
     """Return a relationship in Bolt's form, which repeats its own ID and those of its nodes as string element IDs."""
-    element_ids = map(str, (edge.id, edge.start, edge.end))
+    element_ids = ids.relationship(edge.id), ids.node(edge.start), ids.node(edge.end)
     return Structure(RELATIONSHIP, edge.id, edge.start, edge.end, edge.type, edge.properties, *element_ids)
 
 
-def _node(node: ResultNode) -> Structure:
+def _node(ids: ElementIds, node: ResultNode) -> Structure:
     """Return a node in Bolt's form, which repeats its numeric ID as a string element ID."""
-    return Structure(NODE, node.id, node.labels, node.properties, str(node.id))
+    return Structure(NODE, node.id, node.labels, node.properties, ids.node(node.id))
 
 
-def _path(path: ResultPath) -> Structure:
+def _path(ids: ElementIds, path: ResultPath) -> Structure:
     """Return a path in Bolt's form: its distinct nodes, its relationships, and two indexes for each step.
 
     The first index is that of the step's relationship, counted from 1. It is negative if the step goes against the
@@ -175,7 +178,7 @@ def _path(path: ResultPath) -> Structure:
     edges = []
     steps = []
     for edge, origin, destination in zip(path.relationships, path.nodes, path.nodes[1:], strict=False):
-        edges.append(Structure(UNBOUND_RELATIONSHIP, edge.id, edge.type, edge.properties, str(edge.id)))
+        edges.append(Structure(UNBOUND_RELATIONSHIP, edge.id, edge.type, edge.properties, ids.relationship(edge.id)))
         edge_index = len(edges) if edge.start == origin.id else -len(edges)
         steps += [edge_index, node_indexes[destination.id]]
-    return Structure(PATH, list(map(_node, nodes.values())), edges, steps)
+    return Structure(PATH, [_node(ids, node) for node in nodes.values()], edges, steps)

@@ -12,9 +12,9 @@ from typing import Annotated, Literal, TypeVar
 
 import msgspec
 
+from tenfold.node.engines.graph.entities import DEFAULT_GRAPH
 from tenfold.node.engines.graph.errors import GraphError, Status, unsupported
 
-DEFAULT_GRAPH = "neo4j"
 GRAPH_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 ALL_ROWS = -1
 LAST_QUERY = -1

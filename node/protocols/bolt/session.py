@@ -21,6 +21,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.graph import limits
 from tenfold.node.engines.graph.cypher.classification import Operation
+from tenfold.node.engines.graph.element_ids import ElementIds
 from tenfold.node.engines.graph.errors import GraphError, Status
 from tenfold.node.engines.graph.messages import NEO4J_VERSION, Result
 from tenfold.node.engines.graph.transaction import Transaction
@@ -265,18 +266,19 @@ class Session:
 
     async def _send_rows(self, rows: list[bytes]) -> None:
         """Send rows in small batches, between which other tasks run and a slow client is waited for."""
+        ids = ElementIds.of_graph(self._options.graph)
         batch: list[bytes] = []
         batch_bytes = 0
         for row in rows:
             if batch and batch_bytes + len(row) > ROW_BATCH_BYTES:
-                self._writer.write(await _offload_if_large(batch_bytes, codec.records, batch))
+                self._writer.write(await _offload_if_large(batch_bytes, codec.records, batch, ids))
                 await self._writer.drain()
                 await asyncio.sleep(0)
                 batch = []
                 batch_bytes = 0
             batch.append(row)
             batch_bytes += len(row)
-        self._writer.write(await _offload_if_large(batch_bytes, codec.records, batch))
+        self._writer.write(await _offload_if_large(batch_bytes, codec.records, batch, ids))
 
     def _end_transaction(self) -> None:
         """Discard all unread results, and close any transaction, which rolls it back unless it has committed."""

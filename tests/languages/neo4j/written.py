@@ -4,6 +4,8 @@
 
 SCRIPTS = r"""
 CREATE (p:Person) SET p:Admin RETURN labels(p) ;; MATCH (p:Admin) RETURN labels(p)
+MATCH (a)-[r]->() RETURN elementId(a) =~ ('4:[0-9a-f-]{36}:' + id(a)) AS node, elementId(r) =~ ('5:[0-9a-f-]{36}:' + id(r)) AS edge, split(elementId(a), ':')[1] = split(elementId(r), ':')[1] AS same
+MATCH (a)-[r]->() WITH collect(elementId(r)) AS ids MATCH (n) WHERE elementId(n) IN ids RETURN count(n)
 MATCH (a:P {n: 1}) SET a:Boss RETURN labels(a)[0]
 MATCH p = shortestPath((a:P)-[*]-(b:P)) RETURN length(p)
 MATCH (a {n: 1}) MATCH p = shortestPath((a)-[*]-(a)) RETURN p

@@ -20,11 +20,11 @@ def to_document(value: object) -> object:
     if isinstance(value, Temporal):
         return value.iso_format()
     if isinstance(value, Node):
-        return {"id": value.element_id, "labels": sorted(value.labels), "properties": to_document(dict(value))}
+        return {"id": _id(value), "labels": sorted(value.labels), "properties": to_document(dict(value))}
     if isinstance(value, Relationship):
-        start, end = (None if node is None else node.element_id for node in value.nodes)
+        start, end = (None if node is None else _id(node) for node in value.nodes)
         properties = to_document(dict(value))
-        return {"id": value.element_id, "type": value.type, "start": start, "end": end, "properties": properties}
+        return {"id": _id(value), "type": value.type, "start": start, "end": end, "properties": properties}
     if isinstance(value, Path):
         return {"nodes": to_document(value.nodes), "relationships": to_document(value.relationships)}
     if isinstance(value, dict):
@@ -34,6 +34,11 @@ def to_document(value: object) -> object:
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
     return value
+
+
+def _id(entity: Entity) -> str:
+    """Return what `id()` returns, as a string. It is the last part of the element id."""
+    return entity.element_id.rpartition(":")[2]
 
 
 def to_text(value: object) -> object:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial, singledispatch
+from itertools import pairwise
 from operator import itemgetter
 
 from msgspec.structs import replace
@@ -13,6 +14,7 @@ from tenfold.node.engines.graph.cypher.aggregates import AGGREGATES, find_aggreg
 from tenfold.node.engines.graph.cypher.functions import FUNCTIONS, Function, is_volatile
 from tenfold.node.engines.graph.cypher.scope import Evaluate, Row, Scope
 from tenfold.node.engines.graph.cypher.syntax import Expression
+from tenfold.node.engines.graph.element_ids import short_form
 from tenfold.node.engines.graph.errors import GraphError, Status, syntax_error, unsupported
 from tenfold.node.engines.graph.limits import check_integer
 from tenfold.node.engines.graph.values.comparison import Membership, combine, equals
@@ -21,7 +23,10 @@ from tenfold.node.engines.graph.values.types import (
     ENTITY,
     MAP_LIKE,
     NUMBER,
+    RUNTIME_TYPES,
     TEMPORAL,
+    ElementId,
+    ElementIdList,
     Path,
     Types,
     Value,
@@ -30,11 +35,14 @@ from tenfold.node.engines.graph.values.types import (
     type_mismatch,
 )
 
+Test = Callable[[Value, Value], bool | None]
+
 RESULT_TYPES: Mapping[type, type] = {
     **dict.fromkeys((syntax.ListLiteral, syntax.Comprehension, syntax.PatternComprehension), list),
     **dict.fromkeys((syntax.MapLiteral, syntax.MapProjection), dict),
     **dict.fromkeys((syntax.Logical, syntax.Comparison, syntax.HasLabels, syntax.Quantifier), bool),
 }
+EQUALITIES = ("=", "<>", "!=")
 REFUSED_FUNCTIONS = ("point", "distance", "vector", "valuetype", "normalize", "file", "linenumber")
 """Functions of Neo4j that are missing here, as are the unknown ones with a namespace. Other names are mistakes."""
 
@@ -69,9 +77,12 @@ def _compile_list(expression: Expression, scope: Scope, user: str) -> Evaluate:
 def check_type(expression: Expression, scope: Scope, expected: Types, user: str) -> bool:
     """Return whether an expression is sure to have one of the types. Raises GraphError if it is sure not to."""
     actual = static_type(expression, scope)
-    if actual is not None and actual not in expected:
+    if actual is None:
+        return False
+    actual = RUNTIME_TYPES.get(actual, actual)
+    if actual not in expected:
         raise type_mismatch(user, expected, actual, Status.SYNTAX_ERROR)
-    return actual is not None
+    return True
 
 
 def static_type(expression: Expression, scope: Scope) -> type | None:
@@ -81,6 +92,8 @@ def static_type(expression: Expression, scope: Scope) -> type | None:
             return scope.variables.get(name)
         case syntax.Literal(value, value_type) if value is not None:
             return value_type
+        case _ if _lists_element_ids(expression, scope):
+            return ElementIdList
         case syntax.FunctionCall(name):
             return FUNCTIONS[name].result if name in FUNCTIONS else {"count": int, "collect": list}.get(name)
         case syntax.Operator(symbol) if symbol in PREDICATES or symbol == "IN":
@@ -92,6 +105,16 @@ def static_type(expression: Expression, scope: Scope) -> type | None:
             if types.issubset(NUMBER):
                 return float if float in types or "^" in symbols else int
     return RESULT_TYPES.get(type(expression))
+
+
+def _lists_element_ids(expression: Expression, scope: Scope) -> bool:
+    match expression:
+        case syntax.ListLiteral(elements) | syntax.FunctionCall("collect", elements):
+            return bool(elements) and all(static_type(element, scope) is ElementId for element in elements)
+        case syntax.Comprehension(result=result) | syntax.PatternComprehension(result=result):
+            # The result has a scope of its own, in which a variable may mean something else.
+            return isinstance(result, syntax.FunctionCall) and static_type(result, scope) is ElementId
+    return False
 
 
 def _compile_each(expressions: Sequence[Expression], scope: Scope) -> list[Evaluate]:
@@ -201,14 +224,44 @@ def _satisfies(labels: tuple[str, ...], test: syntax.Labels | str) -> bool:
 def _operator(expression: syntax.Operator, scope: Scope) -> Evaluate:
     if expression.symbol == "IN":
         value, elements = expression.operands
-        return _apply(Membership(), [compile_expression(value, scope), compile_in_list(elements, scope)])
+        contains: Test = Membership()
+        # A list of element ids has the short forms itself, and that of a node must not match a relationship's.
+        if static_type(value, scope) is ElementId and static_type(elements, scope) is not ElementIdList:
+            contains = partial(_contains_element_id, contains)
+        return _apply(contains, [compile_expression(value, scope), compile_in_list(elements, scope)])
     return _apply(OPERATORS[expression.symbol], _compile_each(expression.operands, scope))
+
+
+def _contains_element_id(contains: Test, element_id: str | None, elements: Value) -> bool | None:
+    return contains(element_id, elements) or contains(element_id and short_form(element_id), elements)
+
+
+def _with_short_forms(element_ids: list[str | None] | None) -> list[str | None] | None:
+    return element_ids and [*element_ids, *map(short_form, filter(None, element_ids))]
+
+
+def _accepting_short_form(test: Test, left: Expression, right: Expression, scope: Scope) -> Test:
+    """Adapt `=` or `<>` to its operands: beside a string of digits, an element id counts as its short form."""
+
+    def test_element_id(element_id: str | None, other: Value) -> bool | None:
+        is_short = type(other) is str and other.isdecimal()
+        return test(short_form(element_id) if element_id and is_short else element_id, other)
+
+    if static_type(left, scope) is ElementId:
+        return test_element_id
+    if static_type(right, scope) is ElementId:
+        return lambda other, element_id: test_element_id(element_id, other)
+    return test
 
 
 def compile_in_list(expression: Expression, scope: Scope) -> Evaluate:
     """Compile the list after IN. It stays the same object while its inputs do, so it is built and hashed once."""
     evaluate = _compile_list(expression, scope, "IN")
-    if isinstance(expression, syntax.Variable | syntax.Parameter) or is_volatile(expression):
+    if static_type(expression, scope) is ElementIdList:
+        evaluate = _apply(_with_short_forms, [evaluate])
+    elif isinstance(expression, syntax.Variable | syntax.Parameter):
+        return evaluate
+    if is_volatile(expression):
         return evaluate
     names = [*(syntax.mentioned_variables(expression) & scope.variables.keys()), *scope.computed.values()]
     return scope.context.remember_last(evaluate, lambda row: list(map(row.get, names)))
@@ -237,7 +290,10 @@ def _arithmetic(expression: syntax.Arithmetic, scope: Scope) -> Evaluate:
 
 @_compile.register
 def _comparison(expression: syntax.Comparison, scope: Scope) -> Evaluate:
-    tests = [PREDICATES[symbol] for symbol in expression.symbols]
+    tests = [
+        _accepting_short_form(PREDICATES[symbol], left, right, scope) if symbol in EQUALITIES else PREDICATES[symbol]
+        for symbol, (left, right) in zip(expression.symbols, pairwise(expression.operands), strict=True)
+    ]
 
     def compare_chain(*values: Value) -> bool | None:
         return combine((test(*values[index : index + 2]) for index, test in enumerate(tests)), decisive=False)
@@ -247,17 +303,21 @@ def _comparison(expression: syntax.Comparison, scope: Scope) -> Evaluate:
 
 @_compile.register
 def _case(expression: syntax.Case, scope: Scope) -> Evaluate:
-    subject = compile_expression(expression.subject or syntax.literal(True), scope)
+    tested = expression.subject or syntax.literal(True)
+    subject = compile_expression(tested, scope)
     compile_test = compile_expression if expression.subject else partial(compile_condition, user="WHEN")
     branches = []
     for tests, result in expression.branches:
         compiled_result = compile_expression(result, scope)
-        branches += [(compile_test(test, scope), compiled_result) for test in tests]
+        branches += [
+            (_accepting_short_form(equals, tested, test, scope), compile_test(test, scope), compiled_result)
+            for test in tests
+        ]
     default = compile_expression(expression.default, scope)
 
     def evaluate(row: Row) -> Value:
         value = subject(row)
-        return next((result for test, result in branches if equals(value, test(row))), default)(row)
+        return next((result for matches, test, result in branches if matches(value, test(row))), default)(row)
 
     return evaluate
 

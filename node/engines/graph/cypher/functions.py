@@ -28,6 +28,8 @@ from tenfold.node.engines.graph.values.types import (
     NUMBER,
     PRINTABLE,
     TYPE_NAMES,
+    ElementId,
+    Entity,
     Node,
     Path,
     Relationship,
@@ -68,6 +70,10 @@ class Function(NamedTuple):
 def is_volatile(tree: syntax.Tree) -> bool:
     names = (part.name for part in syntax.walk(tree) if isinstance(part, syntax.FunctionCall))
     return any(name in FUNCTIONS and FUNCTIONS[name].is_volatile for name in names)
+
+
+def _element_id(graph: GraphCopy, entity: Entity) -> str:
+    return graph.element_ids.node(entity.id) if type(entity) is Node else graph.element_ids.relationship(entity.id)
 
 
 def _labels(node: Node) -> list[str]:
@@ -237,7 +243,7 @@ def _moment_functions() -> Iterator[tuple[str, Function]]:
 
 FUNCTIONS: Mapping[str, Function] = {
     "id": Function(operator.attrgetter("id"), (ENTITY,), int),
-    "elementid": Function(lambda entity: str(entity.id), (ENTITY,), str),
+    "elementid": Function(_element_id, (ENTITY,), ElementId, context_field="graph"),
     "labels": Function(_labels, ((Node,),), list),
     "type": Function(lambda relationship: relationship.labels[0], ((Relationship,),), str),
     "startnode": Function(_start_node, ((Relationship,),), Node, context_field="graph"),

@@ -13,13 +13,14 @@ from msgspec.structs import replace
 
 from tenfold.node.engines.graph.cypher import syntax
 from tenfold.node.engines.graph.cypher.aggregates import AGGREGATES
-from tenfold.node.engines.graph.cypher.expressions import compile_expression, compile_in_list
+from tenfold.node.engines.graph.cypher.expressions import compile_expression, compile_in_list, static_type
 from tenfold.node.engines.graph.cypher.functions import is_volatile
 from tenfold.node.engines.graph.cypher.scope import Row, Scope
 from tenfold.node.engines.graph.cypher.syntax import Expression, Variable
+from tenfold.node.engines.graph.element_ids import short_form
 from tenfold.node.engines.graph.entity_table import EntityTable
 from tenfold.node.engines.graph.errors import GraphError
-from tenfold.node.engines.graph.values.types import NUMBER, Entity, Value
+from tenfold.node.engines.graph.values.types import NUMBER, ElementId, Entity, Value
 
 LOOK_AHEAD_CLAUSES_MAX = 8
 ID_CHARS_MAX = 20
@@ -80,9 +81,15 @@ class SeekFinder:
         has_subquery = any(isinstance(part, SUBQUERIES) for part in syntax.walk(value))
         return not (has_subquery or is_volatile(value) or self._variable.name in syntax.mentioned_variables(value))
 
+    def _is_element_id(self, value: Expression) -> bool:
+        return static_type(value, self._scope) is ElementId
+
     def _for_condition(self, condition: Expression) -> Iterator[Seek]:
         for target, value in self._equalities(condition):
-            if look_up := self._look_up(target):
+            look_up = self._look_up(target)
+            if look_up and self._is_element_id(value):  # A property may hold its short form.
+                yield self._for_list(look_up, syntax.ListLiteral((value,)))
+            elif look_up:
                 yield self._for_value(look_up, value)
         match condition:
             case syntax.Operator("IN", [target, values]) if self._is_usable(values):
@@ -110,7 +117,11 @@ class SeekFinder:
     def _composite(self) -> Iterator[Seek]:
         """Yield one seek by all equalities of properties, if there are several: each alone may select many."""
         pairs = chain.from_iterable(map(self._equalities, self._conditions))
-        values = {key: value for target, value in pairs if (key := self._key(target)) is not None}
+        values = {
+            key: value
+            for target, value in pairs
+            if (key := self._key(target)) is not None and not self._is_element_id(value)  # That has two forms.
+        }
         if len(values) > 1:
             keys = tuple(sorted(values))
             combined = syntax.ListLiteral(tuple(values[key] for key in keys))
@@ -154,8 +165,8 @@ class SeekFinder:
     def _by_id(self, value: Value) -> Sequence[int]:
         if isinstance(value, Entity):
             value = value.id
-        elif isinstance(value, str) and value.isdecimal() and len(value) <= ID_CHARS_MAX:
-            value = int(value)
+        elif isinstance(value, str) and (digits := short_form(value)).isdecimal() and len(digits) <= ID_CHARS_MAX:
+            value = int(digits)
         entity = self._table.by_id.get(value) if type(value) in NUMBER else None
         return () if entity is None or entity.is_deleted else (entity.id,)
 

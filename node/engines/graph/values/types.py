@@ -54,6 +54,15 @@ class Path(msgspec.Struct, frozen=True):
     relationships: tuple[Relationship, ...]
 
 
+class ElementId:
+    """The static type of a string that comes from `elementId()`. No value has this type."""
+
+
+class ElementIdList:
+    """The static type of a list of those strings. No value has this type."""
+
+
+RUNTIME_TYPES: dict[type, type] = {ElementId: str, ElementIdList: list}
 NUMBER = (int, float)
 ENTITY = (Node, Relationship)
 MAP_LIKE = (dict, *ENTITY)

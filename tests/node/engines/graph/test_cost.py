@@ -39,6 +39,7 @@ def count_calls(copy, query):
         "MATCH (a:P), (b:P) WHERE a.id = b.id + 1 RETURN a LIMIT 3",
         "MATCH (n) WHERE n:Hub RETURN n",
         "MATCH (a), (b) WHERE elementId(a) = '3' AND id(b) IN $ids RETURN a",
+        "MATCH (a:P {id: 3}) MATCH (b) WHERE elementId(b) = elementId(a) RETURN b",
         "MATCH (n:P) WITH n AS m, n.id AS id WHERE id = 3 RETURN m",
         "MATCH (a:P) MATCH (b:P) WHERE a.id = 3 AND b.id = 4 RETURN a",
         "MATCH (a:P), (b:P) WHERE a.id = b.id + 1 AND b.id = 4 RETURN a",

@@ -1,6 +1,7 @@
 """Transactions, limits and access through the neo4j driver, on two servers that share a shard."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -52,6 +53,19 @@ def there(world):
 
 def value(runner, query, **parameters):
     return runner.run(query, parameters).single(strict=True)[0]
+
+
+def test_element_ids_have_the_form_of_neo4j_in_values_and_in_queries_on_every_node(world, here, there):
+    create = "CREATE p = (a)-[r:K]->(b) RETURN p, r, [elementId(a), elementId(r), elementId(b)]"
+    path, edge, ids = here.run(create).single()
+    assert re.fullmatch(r"4:([0-9a-f-]{36}):1 5:\1:1 4:\1:2", " ".join(ids))
+    assert [path.start_node.element_id, path.relationships[0].element_id, path.end_node.element_id] == ids
+    assert [edge.start_node.element_id, edge.element_id, edge.end_node.element_id] == ids
+    assert value(there, "MATCH (n) WHERE elementId(n) IN $ids RETURN count(n)", ids=ids) == 2
+    with world.drivers[0].session(database="elsewhere") as elsewhere:
+        node, element_id = elsewhere.run("CREATE (n) RETURN n, elementId(n)").single()
+        elsewhere.run("DROP DATABASE elsewhere").consume()
+    assert node.element_id == element_id != ids[0]
 
 
 # -- transactions ------------------------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from neo4j._codec.packstream import Structure as DriverStructure
 from neo4j._codec.packstream.v1 import PackableBuffer, Packer
 
+from tenfold.node.engines.graph.element_ids import ElementIds
 from tenfold.node.engines.graph.errors import GraphError
 from tenfold.node.engines.graph.messages import Extension, ResultNode
 from tenfold.node.protocols.bolt import codec
@@ -68,8 +69,9 @@ def test_temporal_and_spatial_values_reach_the_engine_and_return():
     parameters = msgspec.msgpack.decode(codec.encode_parameters(decode(packed_by_driver(properties))))
     assert parameters["day"] == msgspec.msgpack.Ext(ord("D"), msgspec.msgpack.encode([18_262]))
     node = msgspec.msgpack.Ext(Extension.NODE.value, msgspec.msgpack.encode(ResultNode(1, [], parameters)))
-    record = DriverStructure(b"\x71", [properties, DriverStructure(b"N", 1, [], properties, "1")])
-    assert codec.records([codec.encode_row([parameters, node])]) == to_chunks(packed_by_driver(record))
+    record = DriverStructure(b"\x71", [properties, DriverStructure(b"N", 1, [], properties, "4:graph:1")])
+    encoded = codec.records([codec.encode_row([parameters, node])], ElementIds("graph"))
+    assert encoded == to_chunks(packed_by_driver(record))
     with pytest.raises(GraphError, match="tag 0x01"):  # It would pass for one of the engine's nodes.
         codec.encode_parameters({"node": Structure(Extension.NODE)})
 
