@@ -156,9 +156,7 @@ class Report:
         """Return the text for the terminal."""
         exploration = self.exploration
         lines = [f"incomplete: {exploration.shortfall}", ""] if exploration.shortfall else []
-        for number, (finding, replay) in enumerate(zip(exploration.findings, self.replays, strict=True), 1):
-            lines += [f"finding {number}: {finding.headline}", *_finding_lines(finding, replay), ""]
-        lines += self._race_lines()
+        lines += [*self._entry_lines(), *self._race_lines()]
         lines += [f"accepted {identifier}: {summary}" for identifier, summary in exploration.accepted.items()]
         lines += self._excuse_lines()
         lines += [f"note: {text}" for text in list(exploration.notes.values())[:TERMINAL_NOTES_MAX]]
@@ -166,27 +164,38 @@ class Report:
             output = failure.run.output.splitlines()[-TERMINAL_OUTPUT_LINES_MAX:] or ["(nothing)"]
             lines += [f"last output of {failure.run.name}:", *(f"  {printable(line)}" for line in output)]
         lines += self._closing_lines()
-        # The lines quote the data of the program, which must not move the cursor or forge a line of the report.
-        return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
+        return _join_for_terminal(lines)
+
+    def entries(self) -> str:
+        """Return only the findings and the warnings of the summary."""
+        return _join_for_terminal(self._entry_lines()).rstrip()
+
+    def _entry_lines(self) -> list[str]:
+        """Return each finding in full, and a line for each warning."""
+        exploration = self.exploration
+        lines = []
+        for number, (finding, replay) in enumerate(zip(exploration.findings, self.replays, strict=True), 1):
+            lines += [f"finding {number}: {finding.headline}", *_finding_lines(finding, replay), ""]
+        return lines + [
+            f"warning {number}: {warning.headline} Id {' '.join(warning.ids)}; replay with {replay.command}"
+            for number, (warning, replay) in enumerate(zip(exploration.warnings, self.warning_replays, strict=True), 1)
+        ]
 
     def _closing_lines(self) -> list[str]:
         """Return the verdict and the path of the page. A search that has not tried each fault once never says `ok`."""
         exploration = self.exploration
         verdict = f"verdict: {exploration.verdict}: {exploration.reason}"
         page = f"report:  {self.directory / HTML_REPORT}"
-        if not exploration.ran_out_in_first_round or exploration.is_of_test:  # A suite has one closing line for all.
+        if not exploration.ran_out_in_first_round:
             return [verdict, page]
         if exploration.verdict is Verdict.OK:
             return [page, f"incomplete: {exploration.reason}"]
         return [verdict, page, "incomplete: the budget ended before each fault was tried once"]
 
     def _race_lines(self) -> list[str]:
-        """Return a line for each warning, a count of the notes, and the races that could not be judged."""
+        """Return a count of the notes, and the races that could not be judged."""
         exploration = self.exploration
-        lines = [
-            f"warning {number}: {warning.headline} Id {' '.join(warning.ids)}; replay with {replay.command}"
-            for number, (warning, replay) in enumerate(zip(exploration.warnings, self.warning_replays, strict=True), 1)
-        ]
+        lines = []
         if exploration.race_notes:
             lines.append(f"note: the report lists {format_count(len(exploration.race_notes), 'harmless race')}")
         unjudged = list(exploration.unjudged.items())[:TERMINAL_NOTES_MAX]
@@ -202,6 +211,11 @@ class Report:
             heading = "differs, and may be intended" if rule in MAY_BE_INTENDED else "excused"
             lines.append(f"{heading} ({rule}): {first.text}" + (f" (and {len(others):,} more)" if others else ""))
         return lines[:TERMINAL_EXCUSES_MAX]
+
+
+def _join_for_terminal(lines: Sequence[str]) -> str:
+    """The lines quote the data of the program, which must not move the cursor or forge a line of the report."""
+    return "\n".join(CONTROL_CHARACTERS.sub("", line.replace("\n", " ")) for line in lines)
 
 
 def _finding_lines(finding: Finding, replay: Replay) -> list[str]:

@@ -15,7 +15,6 @@ import re
 import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import dropwhile
 from pathlib import Path
 
 from tenfold.chaos.base.report.markup import render
@@ -135,9 +134,7 @@ class CaseReport:
 
     def _failure_text(self, report: Report) -> str:
         """Return the text with which the test fails: each finding, its stack, and the traceback of its run."""
-        # pytest shows the first line in its list of failures, and the suite's summary says what is incomplete.
-        summary = report.summary().splitlines()
-        lines = list(dropwhile(lambda line: not line.startswith(("finding", "warning")), summary))
+        lines = [report.entries()]  # The verdict, the excuses and the notes come once, in the suite's summary.
         for number, finding in enumerate(self.exploration.findings, 1):
             if callers := self.origin_of(finding).callers:
                 lines += ["", f"The request of finding {number} was sent from:"]
