@@ -158,6 +158,13 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """The URL of the emulator for other AWS services. It is stored only if there is one."""
     further_ports: dict[int, str] | msgspec.UnsetType = msgspec.UNSET
     """The protocol of each port that is served besides `ports`. Only the temporary cluster of a test has any."""
+    sql_superuser: bool | msgspec.UnsetType = msgspec.UNSET
+    """Stored only if it is True. It is fixed when the cluster is created."""
+
+    @property
+    def has_sql_superuser(self) -> bool:
+        """Whether the default role of Postgres is a superuser, so that only the cluster's own user may use SQL."""
+        return self.sql_superuser is True
 
     @property
     def admits_only_own_user(self) -> bool:
@@ -272,4 +279,5 @@ def update_settings(
         msgspec.UNSET if deduplicate_retries else False,
         standard_ports or msgspec.UNSET,
         aws_fallback=previous.aws_fallback if aws_fallback is None else aws_fallback or msgspec.UNSET,
+        sql_superuser=previous.sql_superuser,
     )

@@ -11,6 +11,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Self
 
+import msgspec
+
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import READY_TIMEOUT_S as READY_TIMEOUT_S  # first released in this module
 from tenfold.cluster.handle import ClusterHandle
@@ -30,7 +32,8 @@ from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.rolling import Report, Restarted, RollingRestart
 from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_snapshot, take_snapshot
-from tenfold.cluster.protocols import Login, parse_service_names, update_settings
+from tenfold.cluster.local.sql_superuser import choose_sql_superuser
+from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.cluster.wire import channel
 from tenfold.proto.gen import node_pb2
@@ -67,6 +70,8 @@ class LocalCluster(MemberOperations, ClusterHandle):
       operating-system user who runs the cluster. It is kept for later starts.
     - `aws_fallback` is the URL of an emulator on loopback, such as moto's server, which gets the requests for AWS
       services that Tenfold lacks. It is kept for later starts, and "" removes it.
+    - `sql_superuser=True` makes the Postgres role `tenfold` a superuser, and refuses the SQL connections of the host's
+      other users. It is fixed at creation. The default is TENFOLD_SQL_SUPERUSER (0 or 1), or else True without `dir`.
     - `transport` is how the nodes talk to each other: "grpc", as on several hosts, or the faster "socket". It is kept
       for later starts, and is "grpc" in a new cluster.
 
@@ -98,6 +103,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         doors: Iterable[str] | None = None,
         closed: bool | None = None,
         aws_fallback: str | None = None,
+        sql_superuser: bool | None = None,
     ) -> None:
         require_linux()
         self._node_count = nodes
@@ -117,9 +123,13 @@ class LocalCluster(MemberOperations, ClusterHandle):
         _, auth = resolve_argument("auth", auth, closed)
         services = None if protocols is None else parse_service_names(protocols)
         aws_fallback = aws_fallback and parse_aws_fallback(aws_fallback)
-        self.launcher.choose_settings = lambda stored: update_settings(
-            stored, services, auth, deduplicate_retries, standard_ports, aws_fallback
-        )
+
+        def choose_settings(stored: ProtocolSettings | None) -> ProtocolSettings:
+            settings = update_settings(stored, services, auth, deduplicate_retries, standard_ports, aws_fallback)
+            superuser = choose_sql_superuser(stored, sql_superuser, is_temporary=dir is None)
+            return msgspec.structs.replace(settings, sql_superuser=superuser)
+
+        self.launcher.choose_settings = choose_settings
         self.launcher.tls = tls
         self.launcher.transport = None if transport is None else parse_transport(transport)
 

@@ -49,7 +49,7 @@ async def cluster(tmp_path):
         find(tmp_path)
     except LookupError as error:
         pytest.skip(str(error))
-    async with LocalCluster(nodes=3, shards=1, protocols=["sql"]) as cluster:
+    async with LocalCluster(nodes=3, shards=1, protocols=["sql"], sql_superuser=False) as cluster:
         yield cluster
 
 

@@ -114,6 +114,14 @@ AwsFallback = Annotated[
         "`tenfold reset` empties only moto. Default: the previous choice; '' removes it.",
     ),
 ]
+SqlSuperuser = Annotated[
+    bool | None,
+    typer.Option(
+        "--sql-superuser/--no-sql-superuser",
+        help="Make the Postgres role `tenfold` a superuser, as fixtures and migrations expect, and serve SQL only to "
+        "your own user. Fixed at creation. Default: off, unless TENFOLD_SQL_SUPERUSER is 1.",
+    ),
+]
 NoAuth = Annotated[
     bool,
     typer.Option("--no-auth", help="Turn off authentication. Use this only if no one else can reach this host."),
@@ -144,6 +152,7 @@ async def up(
     deduplicate_retries: DeduplicateRetries = None,
     standard_ports: StandardPorts = None,
     aws_fallback: AwsFallback = None,
+    sql_superuser: SqlSuperuser = None,
     timeout: Annotated[
         float, typer.Option(help="Wait at most this many seconds for every shard to have a leader.", min=1)
     ] = 60.0,
@@ -174,6 +183,7 @@ async def up(
             deduplicate_retries=deduplicate_retries,
             standard_ports=standard_ports,
             aws_fallback=aws_fallback,
+            sql_superuser=sql_superuser,
         )
         # `tenfold.main` has started this process early, so that nodes can be forked from it with their imports done.
         cluster.launcher.fork_server = context.obj

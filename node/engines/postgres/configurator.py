@@ -129,7 +129,7 @@ class Configurator:
             return f"{name} is not installed for Postgres {self._server.major}; install it on every host"
         for (database,) in await query(path, CONNECTABLE_DATABASES, [MAINTENANCE_DATABASE]):
             try:
-                statement = roles.compose_install_extensions([name])
+                statement = roles.compose_install_extensions([name], is_superuser=self._server.has_superuser_clients)
                 await query(path, statement, database=database, lock_timeout="10s", **EXTENSION_SESSION)
             except ServerError as error:
                 return f"cannot create {name} in the database {database!r}: {error}"

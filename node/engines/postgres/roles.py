@@ -2,6 +2,9 @@
 
 The *default role* is the Postgres role that the cluster creates for its clients. It owns the *default database*, which
 has the same name. A *term* is the period in which one elected server is the primary (see election.py).
+
+The default role is a superuser only in a cluster that was created for that (see cluster/local/sql_superuser.py). The
+argument `is_superuser` says so.
 """
 
 from __future__ import annotations
@@ -29,11 +32,11 @@ INSTALL_EXTENSIONS = sql.SQL("""
         end loop;
     end $$;
     reset role;
-    alter role {role} nosuperuser
+    alter role {role} {superuser_attribute}
 """)
 """Installs extensions as the default role, which must own them to dump and restore them.
 
-The role is a superuser only within this transaction.
+An ordinary role is a superuser only within this transaction.
 """
 
 RESTRICT_FILE_ROLES = sql.SQL("""
@@ -47,7 +50,7 @@ Before Postgres 16, CREATEROLE may grant any role but a superuser.
 
 RESET_DEFAULT_ROLE = (
     sql.SQL("alter role {role} password {password}"),
-    sql.SQL("alter role {role} createrole"),
+    sql.SQL("alter role {role} createrole {superuser_attribute}"),
     sql.SQL("grant pg_monitor, pg_signal_backend, pg_read_all_data, pg_write_all_data to {role} with admin option"),
 )
 """The statements that restore the password and the privileges of the default role."""
@@ -68,16 +71,33 @@ TERM_RECORD = sql.SQL("""
 """)
 """The first transaction of a new primary, which stores the number of its election term.
 
-The term is a setting of the superuser, so a standby can read it and no client can change it.
+The term is a setting of the superuser, so a standby can read it and no ordinary role can change it.
 """
 
 
-def compose_install_extensions(names: Iterable[str]) -> sql.Composed:
+def compose_install_extensions(names: Iterable[str], *, is_superuser: bool) -> sql.Composed:
     """Return the transaction that creates those of the extensions that the host has."""
-    return INSTALL_EXTENSIONS.format(role=DEFAULT_ROLE, extensions=sql.SQL(", ").join(map(sql.Literal, names)))
+    return INSTALL_EXTENSIONS.format(
+        role=DEFAULT_ROLE,
+        extensions=sql.SQL(", ").join(map(sql.Literal, names)),
+        superuser_attribute=_superuser_attribute(is_superuser),
+    )
 
 
-def compose_term_record(term: int, secret: str) -> sql.Composed:
+def compose_default_role_reset(secret: str, *, is_superuser: bool) -> list[sql.Composed]:
+    """Return the statements of `RESET_DEFAULT_ROLE`. If `secret` is empty, the role gets no password."""
+    password = sql.Literal(secret or None)
+    return [
+        statement.format(role=DEFAULT_ROLE, password=password, superuser_attribute=_superuser_attribute(is_superuser))
+        for statement in RESET_DEFAULT_ROLE
+    ]
+
+
+def _superuser_attribute(is_superuser: bool) -> sql.SQL:
+    return sql.SQL("superuser" if is_superuser else "nosuperuser")
+
+
+def compose_term_record(term: int, secret: str, *, is_superuser: bool) -> sql.Composed:
     """Return the transaction that stores `term` and resets the password and privileges of the default role.
 
     Clients may have renamed, dropped or locked that role, which must not stop a failover. The transaction therefore
@@ -86,11 +106,8 @@ def compose_term_record(term: int, secret: str) -> sql.Composed:
 
     `secret` is the role's password. If it is empty, the role gets none.
     """
-    password = sql.Literal(secret or None)
-    blocks = [
-        TRY_STATEMENT.format(statement=statement.format(role=DEFAULT_ROLE, password=password))
-        for statement in RESET_DEFAULT_ROLE
-    ]
+    statements = compose_default_role_reset(secret, is_superuser=is_superuser)
+    blocks = [TRY_STATEMENT.format(statement=statement) for statement in statements]
     body = sql.SQL("begin {blocks} end").format(blocks=sql.Composed(blocks))
     return TERM_RECORD.format(
         restrict_file_roles=RESTRICT_FILE_ROLES,

@@ -48,7 +48,10 @@ RELATIONS_DIGEST = sql.SQL("""
 FIND_OBSTACLES = """
     select 'the materialized view ' || relname from pg_class where relkind = 'm' and relispopulated
     union all select 'the temporary table ' || relname from pg_class where relkind = 'r' and relpersistence = 't'
-    union all select 'the replica trigger ' || tgname from pg_trigger where tgenabled in ('A', 'R')"""
+    union all select 'the replica trigger ' || tgname from pg_trigger where tgenabled in ('A', 'R')
+    union all select 'a disabled constraint on ' || tgrelid::regclass from pg_trigger
+        where tgisinternal and tgenabled = 'D'"""
+"""The last is left by `DISABLE TRIGGER ALL`. pg_dump omits it, so a restore would enable the constraint."""
 
 
 @dataclass

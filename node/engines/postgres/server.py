@@ -48,6 +48,9 @@ NEW_DATA = FOLDER / "new"
 """A data directory that is being created or copied."""
 OLD_DATA = FOLDER / "old"
 """The previous data directory, while the new one takes its place."""
+ALTER_SYSTEM_DRAFT = DATA / "postgresql.auto.conf.tmp"
+"""ALTER SYSTEM writes this file first, so it fails if a directory has that name. Its settings would override the
+quorum, and only versions from 17 on have `allow_alter_system`. Base backups omit the name."""
 EXTENSION_PATH_SINCE_MAJOR = 18
 """From this version on, `extension_control_path` lets the node mark extensions as trusted."""
 STOP_WITHIN_S = 10.0
@@ -88,18 +91,25 @@ class Server:
     """Controls the Postgres server of `node`. `secret` is the clients' password; if empty, none is required.
 
     `tunnels` lead to the other nodes' servers, and are None if all nodes run on this host. `faults` holds the network
-    and disk faults that are injected into this node. The methods raise ServerError if the server or one of its programs
-    fails.
+    and disk faults that are injected into this node. With `has_superuser_clients`, the default role is a superuser. The
+    methods raise ServerError if the server or one of its programs fails.
     """
 
     def __init__(
-        self, node: str, secret: str, faults: NodeFaults | None = None, tunnels: Tunnels | None = None
+        self,
+        node: str,
+        secret: str,
+        faults: NodeFaults | None = None,
+        tunnels: Tunnels | None = None,
+        *,
+        has_superuser_clients: bool = False,
     ) -> None:
         """Prepare the Postgres folder and find the programs, without starting the server. Needs a running event loop.
 
         This also recovers from an interrupted replacement of the data directory, and writes the authentication rules.
         """
         self.node = node
+        self.has_superuser_clients = has_superuser_clients
         self._tunnels = tunnels
         self._faults = faults or NodeFaults(node)
         self._faults.on_change.append(self._update_apply_delay)
@@ -267,6 +277,8 @@ class Server:
         """
         if not as_primary:
             (DATA / "standby.signal").touch()
+        if self.has_superuser_clients:
+            ALTER_SYSTEM_DRAFT.mkdir(exist_ok=True)
         self.configure(IMPOSSIBLE_QUORUM)
         options = ["-D", f"{self._folder}/{DATA.name}", "-c", f"config_file={self._folder}/tenfold.conf"]
         self._process = await self._spawn("postgres", *options, death_signal=signal.SIGQUIT)
@@ -391,7 +403,7 @@ class Server:
         if self._programs.major < EXTENSION_PATH_SINCE_MAJOR:
             await query(
                 self.socket_path,
-                roles.compose_install_extensions(roles.EXTRA_TRUSTED_EXTENSIONS),
+                roles.compose_install_extensions(roles.EXTRA_TRUSTED_EXTENSIONS, is_superuser=False),
                 database="template1",
                 search_path="public",
                 synchronous_commit="local",
@@ -406,7 +418,7 @@ class Server:
         """
         [(errors,)] = await query(
             self.socket_path,
-            roles.compose_term_record(term, secret),
+            roles.compose_term_record(term, secret, is_superuser=self.has_superuser_clients),
             lock_timeout="500ms",
             log_min_error_statement="panic",  # this and the next keep the password out of postgres.log
             log_error_verbosity="terse",

@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 SUPERUSER = "postgres"
-"""The role of the node itself. No client ever gets it."""
+"""The role of the node itself. No client can log in with it."""
+CLIENT_CONNECTIONS_MAX = 101
+"""`max_connections` without `superuser_reserved_connections`, which the election and the barriers need."""
 IMPOSSIBLE_QUORUM = "ANY 1 (nobody)"
 """No standby has this name, so a server with this quorum acknowledges no commit."""
 

@@ -29,6 +29,7 @@ SESSION_SETTINGS = {
     # These override what a client has set for its database.
     "default_transaction_read_only": "off",
     "role": "none",
+    "session_replication_role": "replica",  # turns off the event triggers of a superuser, which may refuse a DROP
     "lock_timeout": "2s",  # A session has taken a lock meanwhile. The next attempt ends that session.
     "client_min_messages": "warning",
     "log_min_error_statement": "panic",  # keeps the password out of postgres.log
@@ -124,12 +125,11 @@ class ServerWiper:
 
         `drop_owned` is the statement that drops what the roles own in the current database.
         """
-        password = sql.Literal(self.secret or None)
         statements = [
             drop_owned,
             *(sql.SQL("drop role {}").format(role) for role in other_roles),
             RESTORE_DEFAULT_ROLE,
-            *(statement.format(role=roles.DEFAULT_ROLE, password=password) for statement in roles.RESET_DEFAULT_ROLE),
+            *roles.compose_default_role_reset(self.secret, is_superuser=self._server.has_superuser_clients),
             sql.SQL("select txid_current() + 1"),
         ]
         [(next_id,)] = await _run(path, _join(*statements))
@@ -149,7 +149,8 @@ class ServerWiper:
         if self._server.major < EXTENSION_PATH_SINCE_MAJOR:  # In these versions, clients cannot create them.
             extensions += roles.EXTRA_TRUSTED_EXTENSIONS
         if extensions:
-            statements += [sql.SQL("set local search_path = public"), roles.compose_install_extensions(extensions)]
+            install = roles.compose_install_extensions(extensions, is_superuser=self._server.has_superuser_clients)
+            statements += [sql.SQL("set local search_path = public"), install]
         try:
             await _run(path, _join(*statements), database=USER)
         except ServerError as error:

@@ -70,6 +70,7 @@ def _create_edge(
     edge.machine_names = machine_names(sock.getsockname()[0])
     if settings is not None and settings.serves("s3") and "aws" in settings.ports:  # routes may serve buckets
         edge.policies.s3 = S3Endpoint(f"{HOST}:{settings.ports['aws']}", settings.secret)
+    edge.tunnels_only_own_user = settings is not None and settings.has_sql_superuser
     edge.directory = Layout(directory).root
     # Register with the cluster's other processes on this host, with which the edge shares its TCP ports.
     edge.shared_ports.join(cluster_key(client.cluster_id, Path(directory)), f"edge worker {os.getpid()}")

@@ -57,6 +57,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
     if endpoints.settings.serves("s3") and "aws" in endpoints.addresses:
         edge.policies.s3 = S3Endpoint(endpoints.addresses["aws"], cluster_secret)
+    edge.tunnels_only_own_user = endpoints.settings.has_sql_superuser
     edge.address = endpoints.addresses["edge"]
     edge.machine_names = endpoints.host_names
     edge.peer_streams = endpoints.peer_streams

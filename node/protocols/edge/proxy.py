@@ -93,6 +93,7 @@ class Proxy:
         self.peer_streams: PeerStreams | None = None  # opens connections to shields on other hosts
         self.shared_ports = SharedPorts()
         self.unavailable_ports: set[int] = set()  # configured TCP ports that could not be opened
+        self.tunnels_only_own_user = False  # whether the TCP ports refuse the host's other users; see `tcp_ports`
         self.directory: Path | None = None  # the cluster's directory, which identifies its other processes
 
     def spawn(self, work: Coroutine[object, object, object]) -> asyncio.Task[object]:

@@ -7,6 +7,9 @@ The edge runs in every node, and in *workers*, which are processes that run only
 *siblings* if they belong to the same cluster and host. Siblings pass a port's socket to each other, and all accept from
 it (see `shared_ports`). The socket has SO_REUSEPORT for the sake of older releases. Linux would let it share the port
 with any other program of the same user that set this option, so a port is only bound if all its listeners are siblings.
+
+To its server, a tunnel comes from the cluster's own user. If that user is a superuser in Postgres, a tunnel would pass
+the privilege on, so the ports then refuse the host's other users.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from functools import partial
 from pathlib import Path
 from time import monotonic
 
@@ -25,6 +29,7 @@ from tenfold.node.engines.edge.balance import LiveService, Server
 from tenfold.node.protocols.edge.proxy import CONNECT_TIMEOUT_S, Proxy
 from tenfold.node.protocols.edge.tunnel import PendingEnd, open_tunnel
 from tenfold.node.protocols.endpoints.listeners import SharedPort
+from tenfold.node.protocols.endpoints.own_user import OwnUserOnly
 
 RETRY_S = 5.0  # between attempts to open an unavailable port
 WORKER_MODULE = __name__.rpartition(".")[0]  # this package, which is on the command line of an edge worker
@@ -94,7 +99,8 @@ async def serve_port(proxy: Proxy, port: int) -> None:
     try:
         await _acquire_socket(proxy, shared)
         proxy.unavailable_ports.discard(port)
-        shared.serve(lambda: TcpClient(proxy, port))
+        factory = partial(TcpClient, proxy, port)
+        shared.serve(partial(OwnUserOnly, factory) if proxy.tunnels_only_own_user else factory)
         await asyncio.Event().wait()  # until cancelled
     finally:  # the port is no longer configured, or the edge is stopping
         proxy.unavailable_ports.discard(port)

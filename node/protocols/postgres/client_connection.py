@@ -19,6 +19,7 @@ from functools import partial
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.formats import postgres_messages as messages
 from tenfold.cluster.formats.postgres_messages import LENGTH_BYTES, STARTUP_HEADER_BYTES
+from tenfold.cluster.security.local_user import is_own_user
 from tenfold.node.engines.postgres.errors import CANNOT_CONNECT_NOW
 from tenfold.node.engines.postgres.relay import ForwardingConnection
 from tenfold.node.engines.postgres.sockets import peer_of
@@ -32,6 +33,7 @@ from tenfold.node.faults.hook import INJECTED
 from tenfold.node.faults.ticket import Dropped, Origin, Ticket
 from tenfold.node.protocols.postgres.errors import (
     ADMIN_SHUTDOWN,
+    INVALID_AUTHORIZATION,
     PROTOCOL_VIOLATION,
     TOO_MANY_CONNECTIONS,
     TRANSACTION_RESOLUTION_UNKNOWN,
@@ -61,6 +63,11 @@ WAIT_FOR_SERVER_S = 90.0
 """How long a client waits for a server. The first base backups can take this long on a busy machine."""
 WAIT_WHILE_ISOLATED_S = 10.0
 """How long a client waits for a primary at a node that has no contact with a majority."""
+
+OWN_USER_ONLY = (
+    "this cluster has a superuser, so it serves SQL only to the operating-system user who runs it; "
+    "to admit others, create it with TENFOLD_SQL_SUPERUSER=0"
+)
 
 
 class ClientConnection(ForwardingConnection):
@@ -181,8 +188,12 @@ class ClientConnection(ForwardingConnection):
     async def _start_session(self, startup_message: bytes) -> None:
         """Connect the client to a server or hand it off, or else send it an error.
 
-        The error reports an injected throttle, an invalid startup message, or that no server was available in time.
+        The error reports another user of the host, too many clients, an invalid startup message, or that no server was
+        available in time.
         """
+        if self._proxy.has_superuser_clients and not self._is_own_user():
+            self.fail(PostgresError(INVALID_AUTHORIZATION, OWN_USER_ONLY))
+            return
         hook = self._proxy.hook
         # The node that has handed a client off has already taken it through the pipeline.
         if hook.is_active and not self._handoff_data and not await self._passes_pipeline():
@@ -194,6 +205,9 @@ class ClientConnection(ForwardingConnection):
                 server = await self._wait_for_server(startup_message)
         except ValueError as error:
             self.fail(PostgresError(PROTOCOL_VIOLATION, str(error)))
+        except PostgresError as error:
+            hook.count("CONNECT", time.monotonic() - started_at, failed=True)
+            self.fail(error)
         except TimeoutError:
             hook.count("CONNECT", time.monotonic() - started_at, failed=True)
             self.fail(PostgresError(CANNOT_CONNECT_NOW, "there is no primary: a majority of the nodes is needed"))
@@ -201,6 +215,11 @@ class ClientConnection(ForwardingConnection):
             if server is not None:
                 hook.count("CONNECT", time.monotonic() - started_at, failed=False)
                 self._pair_with(server)
+
+    def _is_own_user(self) -> bool:
+        """Return whether the client certainly runs on this host, as the same user as the node."""
+        transport = self.transport
+        return is_own_user(transport.get_extra_info("peername") or (), transport.get_extra_info("sockname") or ())
 
     async def _passes_pipeline(self) -> bool:
         """Return whether the client may connect. Otherwise it has been refused or dropped."""
@@ -251,7 +270,7 @@ class ClientConnection(ForwardingConnection):
     async def _wait_for_server(self, startup_message: bytes) -> ServerConnection | None:
         """Try until a server answers. Return None if the primary's node has taken the client instead.
 
-        Raises ValueError if the startup message is malformed or too long.
+        Raises ValueError if the startup message is malformed or too long, and PostgresError if the server is full.
         """
         version = startup_message[LENGTH_BYTES:STARTUP_HEADER_BYTES]
         parameters = messages.parse_startup_message(startup_message)
@@ -319,13 +338,18 @@ class ClientConnection(ForwardingConnection):
         barrier = None if route.to_standby else self._proxy.get_barrier(route.server)
         if barrier is not None and not await barrier.wait_until_open():
             return None
+        if self._proxy.is_full(route.server):
+            raise PostgresError(TOO_MANY_CONNECTIONS, "sorry, too many clients already")
         server = ServerConnection(self._proxy, route, barrier)
         # The wrapper applies injected network faults to a connection that leaves this node.
         connection = with_network_faults(self._proxy.network.route(peer_of(route.server)), server)
         try:
             await asyncio.get_running_loop().create_unix_connection(lambda: connection, route.server)
-        except OSError:
-            return None
+        except BaseException as error:  # also if the attempt is interrupted
+            server.release()
+            if isinstance(error, OSError):
+                return None
+            raise
         usable = False
         try:
             server.transport.write(message)

@@ -29,12 +29,12 @@ from tenfold.node.protocols.endpoints.listeners import Listener, listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import REQUIRES_TLS
 from tenfold.node.protocols.postgres.client_connection import ClientConnection
-from tenfold.node.protocols.postgres.errors import PostgresError
+from tenfold.node.protocols.postgres.errors import INVALID_AUTHORIZATION, PostgresError
 from tenfold.node.protocols.postgres.handoff import HandoffListener
 from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy
 from tenfold.node.protocols.postgres.reset import PostgresReset
 
-PLAINTEXT_REFUSAL = PostgresError("28000", REQUIRES_TLS.decode()).encode()  # invalid authorization
+PLAINTEXT_REFUSAL = PostgresError(INVALID_AUTHORIZATION, REQUIRES_TLS.decode()).encode()
 LEAVE_TO_PEERS_S = 10.0
 """How long a restarted node leaves new clients to the other nodes while it does not know the primary."""
 
@@ -44,7 +44,10 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     node = endpoints.node
     await stop_inherited_server()  # A node that has restarted itself with execve still has its old server.
     tunnels = None if endpoints.peer_streams is None else Tunnels(endpoints.peer_streams)
-    server = Server(node.config.node, endpoints.settings.secret, node.faults, tunnels)
+    settings = endpoints.settings
+    server = Server(
+        node.config.node, settings.secret, node.faults, tunnels, has_superuser_clients=settings.has_sql_superuser
+    )
     endpoints.serve_peers(SERVICE, partial(connect_to_own_server, server.socket_path))
     proxy = _create_proxy(endpoints, server)
     relay = Relay(node.faults.network)
@@ -96,6 +99,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     """Return a proxy that uses the node's clock, its view of the other nodes, and its injected faults."""
     node = endpoints.node
     proxy = Proxy(partial(_list_servers, endpoints, server), server.socket_path)
+    proxy.has_superuser_clients = server.has_superuser_clients
     proxy.is_isolated = lambda: endpoints.shared.isolated
     proxy.hook = endpoints.hook("postgres")
     proxy.now = node.ports.clock.monotonic

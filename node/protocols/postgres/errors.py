@@ -7,6 +7,7 @@ from tenfold.cluster.formats import postgres_messages as messages
 # SQLSTATE codes, from the appendix "PostgreSQL Error Codes" of the manual.
 TRANSACTION_RESOLUTION_UNKNOWN = "08007"
 PROTOCOL_VIOLATION = "08P01"
+INVALID_AUTHORIZATION = "28000"
 SERIALIZATION_FAILURE = "40001"
 INSUFFICIENT_RESOURCES = "53000"
 TOO_MANY_CONNECTIONS = "53300"

@@ -2,11 +2,13 @@
 
 Every node runs a Postgres server, which is the primary or a standby, and a proxy that connects SQL clients to the right
 server. A commit barrier is a connection to the primary that confirms that a majority of the nodes has its commits on
-disk. The default role, `USER`, is an ordinary role that always exists.
+disk. The default role, `USER`, always exists.
 
 Invariants of the proxy as a whole:
 
 - No client is a superuser. It gets the role that it names if that is an ordinary one, and otherwise the default role.
+- The exception is a cluster with `has_superuser_clients`. It serves only the operating-system user who runs it,
+  whatever the role, because a superuser can let any role become one. The node's own role is still replaced.
 - A response is forwarded only if its server was certainly the only primary when the response arrived. A session on a
   standby instead gets a setting that says how stale it may be.
 - A commit is reported only when a majority has it (see node/engines/postgres/barrier.py).
@@ -18,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol
 
@@ -27,6 +30,7 @@ from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.protocols import USER
 from tenfold.node.engines.postgres.barrier import Barrier
 from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.settings import CLIENT_CONNECTIONS_MAX, SUPERUSER
 from tenfold.node.engines.postgres.sockets import peer_of
 from tenfold.node.engines.postgres.superuser import query
 from tenfold.node.faults.hook import RequestHook
@@ -56,6 +60,7 @@ SYNCHRONOUS_COMMIT = {b"synchronous_commit": b"on"}
 """As a startup parameter, this overrides the role, the database and `options`, and is what RESET returns to."""
 
 FIND_ORDINARY_ROLE = "select rolname from pg_roles where not rolsuper and rolname = %s"
+FIND_CLIENT_ROLE = f"select rolname from pg_roles where rolname <> '{SUPERUSER}' and rolname = %s"
 STANDBY_LAG_QUERY = """
     select round(extract(epoch from clock_timestamp() - greatest(
         pg_last_xact_replay_timestamp(),
@@ -113,6 +118,10 @@ class Proxy:
         self.list_servers = list_servers
         self.hook = RequestHook("postgres")
         """Injects faults and counts requests. The endpoint replaces this default with the node's own hook."""
+        self.has_superuser_clients = False
+        """Whether the default role is a superuser."""
+        self.server_connections = Counter[str]()
+        """How many connections this node has to each server for clients, including those that are being opened."""
         self.primary: str | None = None
         self.lease_valid_until = 0.0
         """The monotonic time until which `primary` is certainly the only primary."""
@@ -148,6 +157,13 @@ class Proxy:
         """Return what the dashboard needs to show a failover and the connections that it broke."""
         tenure = self._local_tenures if self.has_local_primary else 0
         return PostgresStatus(tenure=tenure, has_lease=self.has_valid_lease, connections=len(self.sessions))
+
+    def is_full(self, server: str) -> bool:
+        """Return whether another client would take one of the connections that the election needs.
+
+        Postgres itself keeps only ordinary roles away from those.
+        """
+        return self.has_superuser_clients and self.server_connections[server] >= CLIENT_CONNECTIONS_MAX
 
     def can_reach(self, server: str) -> bool:
         """Return False if an injected network partition separates this node from a server."""
@@ -245,7 +261,7 @@ class Proxy:
     async def _route_to(
         self, server: str | None, parameters: StartupParameters, *, to_standby: bool = False
     ) -> Route | None:
-        """Return a route to `server`, with the default role in place of a superuser or an unknown role.
+        """Return a route to `server`, with the default role in place of a forbidden or an unknown role.
 
         The route always turns `synchronous_commit` on. Returns None if `server` is None or cannot be reached. Raises
         ServerError if the role cannot be looked up.
@@ -254,7 +270,8 @@ class Proxy:
             return None
         role = parameters.get(b"user", b"").decode(errors="replace")
         if role != USER:
+            find_role = FIND_CLIENT_ROLE if self.has_superuser_clients else FIND_ORDINARY_ROLE
             async with self._role_lookups:
-                if not await query(server, FIND_ORDINARY_ROLE, [role]):
+                if not await query(server, find_role, [role]):
                     role = USER
         return Route(server, parameters | SYNCHRONOUS_COMMIT | {b"user": role.encode()}, to_standby)

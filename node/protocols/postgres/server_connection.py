@@ -73,6 +73,8 @@ class ServerConnection(ForwardingConnection):
         self._reading_paused = False
         self._disconnected = False
         self._saw_fatal_error = False
+        self._is_counted = True
+        proxy.server_connections[route.server] += 1
 
     @property
     def read_only(self) -> bool:
@@ -88,6 +90,12 @@ class ServerConnection(ForwardingConnection):
     def between_messages(self) -> bool:
         """Whether what the server has sent so far ends with a whole message."""
         return self._splitter.between_messages
+
+    def release(self) -> None:
+        """Stop counting this connection towards its server's limit. Further calls do nothing."""
+        if self._is_counted:
+            self._is_counted = False
+            self._proxy.server_connections[self._server_path] -= 1
 
     def send(self, data: bytes) -> None:
         """Send the client's bytes to the server."""
@@ -139,6 +147,7 @@ class ServerConnection(ForwardingConnection):
         The held messages may say why the server ended it. The client gets them only if their commits are confirmed and,
         for a session on the primary, the lease is valid.
         """
+        self.release()
         self.on_lost()
         self._disconnected = True
         if not self.can_serve.done():

@@ -62,7 +62,7 @@ def describe_trouble(cluster):
 
 
 async def run_across_a_kill(programs, protocols=None, **settings):
-    async with LocalCluster(nodes=3, protocols=protocols, **settings) as cluster:
+    async with LocalCluster(nodes=3, protocols=protocols, sql_superuser=False, **settings) as cluster:
         variables = cluster.env() | {"TENFOLD_DIR": str(cluster.layout.root)}
         for step in ("before", "after"):
             if step == "after":

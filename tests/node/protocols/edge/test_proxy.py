@@ -2,11 +2,13 @@
 
 import asyncio
 import json
+import os
 import socket
 import threading
 from contextlib import suppress
 from time import monotonic
 
+import pytest
 import uvloop
 
 from tenfold.cluster.local.free_ports import free_ports
@@ -197,6 +199,24 @@ async def connect_when_open(port):
     while True:
         with suppress(ConnectionRefusedError):
             return await asyncio.open_connection("127.0.0.1", port)
+
+
+@pytest.mark.parametrize(("uid_offset", "reply"), [(0, b"welcome"), (1, b"")])
+async def test_a_tcp_port_does_not_lend_the_identity_of_an_sql_superuser(monkeypatch, uid_offset, reply):
+    def greet(_, writer):
+        writer.write(b"welcome")
+        writer.close()
+
+    monkeypatch.setattr("os.geteuid", lambda: os.getuid() + uid_offset)
+    monkeypatch.setattr("tenfold.cluster.security.closed_clients.kernel_keeps_owner", lambda: False)
+    port = free_ports(1)[0]
+    async with await asyncio.start_server(greet, "127.0.0.1") as server, Harness() as harness, asyncio.timeout(10):
+        harness.edge.tunnels_only_own_user = True
+        address = "{}:{}".format(*server.sockets[0].getsockname())
+        harness.configure(service={"sql": {"servers": {address: 1}}}, port={port: "sql"})
+        reader, writer = await connect_when_open(port)
+        assert await reader.read() == reply
+        writer.close()
 
 
 def test_a_tcp_port_relays_both_directions_and_survives_configuration_changes():

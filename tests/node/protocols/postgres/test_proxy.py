@@ -5,6 +5,7 @@ import contextlib
 import os
 import socket
 from functools import partial
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 from tenfold.client.cli.commands.sql.replication import query_standby_lags
 from tenfold.cluster.formats.postgres_messages import encode, encode_startup_message, parse_startup_message
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.security import local_user
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.sockets import HANDOFF_SOCKET, SERVER_SOCKET
 from tenfold.node.engines.postgres.superuser import query
@@ -127,6 +129,45 @@ async def test_the_default_role_does_not_wait_for_the_lookups_of_other_roles():
         await proxy._role_lookups.acquire()
     route = await asyncio.wait_for(proxy.choose_route({b"user": b"tenfold"}), 1)
     assert route.server == "primary"
+
+
+@pytest.fixture
+async def superuser_proxy(tmp_path):
+    proxy = FakeBarrierProxy()
+    proxy.has_superuser_clients = True
+    proxy.lease_valid_until = float("inf")
+    async with contextlib.AsyncExitStack() as stack:
+        await start_fake_server(HELLO, tmp_path / "primary", stack)
+        proxy.set_primary(str(tmp_path / "primary"))
+        yield proxy
+
+
+@pytest.mark.parametrize("first_message", [DEFAULT_STARTUP, startup(user=b"app", database=b"shop@standby")])
+@pytest.mark.parametrize(
+    "stranger",
+    [("os", SimpleNamespace(geteuid=lambda: os.geteuid() + 1)), ("_find_peer_socket", lambda *_: None)],
+    ids=["another user", "the kernel cannot tell"],
+)
+async def test_with_a_superuser_only_the_own_user_is_served(superuser_proxy, monkeypatch, first_message, stranger):
+    async with asyncio.timeout(TIMEOUT_S), contextlib.AsyncExitStack() as stack:
+        reader, _ = await connect_client(superuser_proxy, stack)
+        assert await reader.readexactly(len(HELLO)) == HELLO
+        monkeypatch.setattr(local_user, *stranger)
+        reader, _ = await connect_client(superuser_proxy, stack, first_message)
+        assert b"C28000\0Mthis cluster has a superuser" in await reader.read(1000)
+
+
+async def test_superusers_leave_the_reserved_connections_free(superuser_proxy, monkeypatch):
+    monkeypatch.setattr("tenfold.node.protocols.postgres.proxy.CLIENT_CONNECTIONS_MAX", 2)
+    async with asyncio.timeout(TIMEOUT_S), contextlib.AsyncExitStack() as stack:
+        clients = await asyncio.gather(*(connect_client(superuser_proxy, stack) for _ in range(4)))
+        replies = [await reader.read(1000) for reader, _ in clients]
+        assert (replies.count(HELLO), sum(b"C53300" in reply for reply in replies)) == (2, 2)
+        clients[replies.index(HELLO)][1].close()
+        while superuser_proxy.is_full(superuser_proxy.primary):
+            await asyncio.sleep(0.01)
+        reader, _ = await connect_client(superuser_proxy, stack)
+        assert await reader.read(1000) == HELLO
 
 
 async def test_a_client_that_connects_during_a_failover_receives_only_from_the_new_primary(tmp_path):
