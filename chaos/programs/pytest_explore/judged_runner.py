@@ -39,6 +39,7 @@ from tenfold.chaos.programs.pytest_explore.excuses import (
 from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, Leftovers, find_leftovers
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pause, Resources
+from tenfold.chaos.programs.pytest_explore.units import Unit
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
 HANGS = "the test hangs"
@@ -244,10 +245,12 @@ class JudgedRunner(CaseRunner):
         if step not in self._data_around:
             usual = self._data_around[step] = _DataAroundStep()
             for _ in range(OBSERVED_RUNS):
-                clean = await self.attempt((), pacing, checkpoints=(step, step + 1))
-                if clean.has_passed and step in clean.checkpoints and clean.run.data is not None:
-                    usual.before.append(clean.checkpoints[step])
-                    usual.after.append(clean.checkpoints.get(step + 1, clean.run.data))  # The last step has no next.
+                unit = Unit(is_http=False, number=step)
+                clean = await self.attempt((), pacing, checkpoints=(unit.start, unit.end))
+                before, after = clean.checkpoints.values()
+                if clean.has_passed and before is not None and clean.run.data is not None:
+                    usual.before.append(before)
+                    usual.after.append(clean.run.data if after is None else after)  # The last step has no next.
         return self._data_around[step]
 
     def damage_of(self, run: Run, dumps: Sequence[Dump]) -> Sequence[Difference]:

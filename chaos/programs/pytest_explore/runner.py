@@ -50,6 +50,7 @@ from tenfold.chaos.programs.pytest_explore.http_source import PytestSource
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.transactions import Enclosure
+from tenfold.chaos.programs.pytest_explore.units import Boundary, Moment
 from tenfold.client.client import Client
 from tenfold.client.dump import dump
 from tenfold.cluster.errors import TenfoldError
@@ -93,8 +94,8 @@ class Attempt:
     """The part of its time that went into shared fixtures, which a rerun does not need again."""
     had_old_fixtures: bool
     """Whether it used a shared fixture that an earlier run had set up."""
-    checkpoints: dict[int, Dump] = field(default_factory=dict)
-    """The data before each of the steps that were asked for."""
+    checkpoints: dict[Boundary, Dump | None] = field(default_factory=dict)
+    """The data at each boundary that was asked for. It is None if the run did not get there, or the dump failed."""
 
     @property
     def has_passed(self) -> bool:
@@ -129,12 +130,12 @@ class CaseRunner:
         *,
         is_rerun: bool = True,
         is_fresh: bool = False,
-        checkpoints: Collection[int] = (),
+        checkpoints: Collection[Boundary] = (),
         pause: Pause | None = None,
     ) -> Attempt:
         """Run the test. pytest reports the last attempt that is no rerun, and lets it take any time.
 
-        `is_fresh` sets up all fixtures again. The data is dumped before each of the steps in `checkpoints`.
+        `is_fresh` sets up all fixtures again. The data is dumped at each of the `checkpoints`.
         """
         process, fixtures = self._resources.process, self._resources.fixtures
         test = self._case.node_id
@@ -149,7 +150,8 @@ class CaseRunner:
         process.begin_run()
         process.before_request = None if pause is None else partial(_wait_at, pause, run.trace)
         is_observed = is_rerun and not sends_pair
-        command = RunTest(test, is_rerun, has_short_backoff, list(checkpoints), is_observed, self.commits)
+        steps = [boundary.number for boundary in checkpoints if boundary.moment is Moment.BEFORE_STEP]
+        command = RunTest(test, is_rerun, has_short_backoff, steps, is_observed, self.commits)
         http = PytestSource(
             process,
             self._resources.cluster,
@@ -159,7 +161,7 @@ class CaseRunner:
             pacing,
             has_background_work=self._has_background_work,
         )
-        dumps: dict[int, Dump] = {}
+        dumps: dict[Boundary, Dump | None] = dict.fromkeys(checkpoints)
         start_s = time.time()
         async with open_gates(self._resources.cluster, driver), driver.running():
             watchdog = asyncio.create_task(self._interrupt_when_late(driver, http)) if is_rerun else None
@@ -188,7 +190,7 @@ class CaseRunner:
         )
 
     async def _follow(
-        self, command: RunTest, run: Run, dumps: dict[int, Dump], http: PytestSource
+        self, command: RunTest, run: Run, dumps: dict[Boundary, Dump | None], http: PytestSource
     ) -> tuple[Ending, Enclosure]:
         """Have the test run, and fill in `run.data` and the `dumps` of checkpoints.
 
@@ -202,12 +204,13 @@ class CaseRunner:
                 case Ending():
                     return message, enclosure
                 case HttpSubmitted():
+                    await self._dump_at(Boundary(Moment.BEFORE_HTTP_REQUEST, len(run.trace.http) + 1), dumps)
                     await http.on_submitted(message)
                 case HttpEnded():
+                    await self._dump_at(Boundary(Moment.AFTER_HTTP_REQUEST, message.number), dumps)
                     http.on_ended(message)
                 case Checkpoint():
-                    if (data := await self._dump()) is not None:
-                        dumps[message.step] = data
+                    await self._dump_at(Boundary(Moment.BEFORE_STEP, message.step), dumps)
                     process.send(Continue())
                 case PhaseChange():
                     has_body_ended = process.phase is Phase.BODY and message.phase is Phase.TEARDOWN
@@ -236,6 +239,10 @@ class CaseRunner:
     def set_commits(self, commits: bool) -> None:
         self.commits = commits
         self._compares_data = None
+
+    async def _dump_at(self, boundary: Boundary, dumps: dict[Boundary, Dump | None]) -> None:
+        if boundary in dumps:
+            dumps[boundary] = await self._dump()
 
     async def _dump(self) -> Dump | None:
         with suppress(TenfoldError):  # The test's assertions are the check, and the data only adds to them.

@@ -313,6 +313,9 @@ class Origin:
     """Whether another process than pytest's has sent it. Its place is then unknown."""
     is_from_other_thread: bool = False
     """Whether it is known to come from another thread than the test's."""
+    own_callers: tuple[Site, ...] = ()
+    """Those of the callers that the user can change, or all if there is none. Within an HTTP request, the code that
+    has called the test client is left out."""
 
 
 @dataclass(frozen=True)
@@ -328,6 +331,8 @@ class ClientError:
     has_reached_test: bool = False
     """Whether it, or an exception that it caused, came to the test function."""
     has_ended_thread: bool = False
+    was_caught_by_helper: bool = False
+    """Whether it came to another function in a file of tests, which then returned as usual."""
 
 
 class Value(str, Enum):

@@ -153,6 +153,11 @@ class Observer:
                 [replace(seen, has_ended_thread=True) for seen in self._client_errors_in(arguments.exc_value)]
             )
 
+    def note_caught(self, frame: FrameType, errors: list[ClientError]) -> None:
+        """Record that a function has returned although these errors had come to it."""
+        if self._stacks.classify(frame)[0] is Source.TESTS and frame.f_code is not self._stacks.test_code:
+            self.add_errors([replace(error, was_caught_by_helper=True) for error in errors])
+
     def note_lost_child(self, error: ClientError) -> None:
         """Record the error that ends a forked child. This runs in the child, and writes to shared memory."""
         if self._child_error is not None:
@@ -254,6 +259,8 @@ class _CallTracer:
         """Python reports a `return`, a `yield` and an escaping exception alike. The instruction tells which."""
         has_returned = opname[frame.f_code.co_code[frame.f_lasti]].startswith("RETURN_")
         if has_returned:
+            if self._errors:
+                self.observer.note_caught(frame, self._errors)
             self.observer.note_return(frame, value, self._first_request)
             return
         has_yielded = value is not None

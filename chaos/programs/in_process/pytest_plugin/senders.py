@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from .messages import Layer, Origin
-from .stacks import TRANSPORTS, Frame, Source, Stacks, is_in_client, own_frames
+from .stacks import TRANSPORTS, Frame, Source, Stacks, is_in_client, own_callers, own_frames
 
 LINK_MODULE = f"{__package__}.link"
 CONNECTION_HOLDERS = ("cursor", "connection", "dbapi_connection")
@@ -150,7 +150,8 @@ def _origin_of(stack: _Stack) -> Origin | None:
     # The ids of findings rest on this context. It has no line numbers, so that it survives edits of the file.
     names = [frame.site.function for frame in callers if frame.source is sender.source and not _is_comprehension(frame)]
     context = " ".join((sender.text, *names))
-    return Origin(layer, sender.site, context, tuple(frame.site for frame in callers), stack.thread)
+    sites = tuple(frame.site for frame in callers)
+    return Origin(layer, sender.site, context, sites, stack.thread, own_callers=own_callers(stack.frames, callers))
 
 
 def _innermost_layer(own: list[Frame]) -> tuple[Layer, list[Frame]]:

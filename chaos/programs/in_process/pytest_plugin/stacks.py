@@ -53,6 +53,8 @@ STANDARD_LIBRARY = (sysconfig.get_path("stdlib"), "<")
 TEST_FILES = ("test_*.py", "*_test.py", "tests.py", "conftest.py", "tests/__init__.py")
 OWN_PACKAGE = __name__.rpartition(".pytest_plugin.")[0]
 """Tenfold's in-process code has two names, depending on whether Tenfold is installed beside pytest."""
+WEB_ADAPTERS = f"{Path(__file__).with_name('web')}/"
+"""How the file names of the code begin that stands between a test client and the application."""
 
 
 class TimedOut(BaseException):
@@ -160,6 +162,14 @@ def own_frames(frames: list[Frame]) -> list[Frame]:
     inside_runner = takewhile(lambda frame: frame.source is not Source.RUNNER, frames)
     shown = [frame for frame in inside_runner if frame.source is not Source.PYTHON]
     return [frame for frame in _without_spies(shown) if frame.source is not Source.CLIENT]
+
+
+def own_callers(frames: list[Frame], callers: list[Frame]) -> tuple[Site, ...]:
+    """Return `Origin.own_callers`. `callers` are among the `frames` of a stack."""
+    within_request = set(takewhile(lambda frame: not frame.filename.startswith(WEB_ADAPTERS), frames))
+    inner = [frame for frame in callers if frame in within_request]
+    in_project = [frame for frame in inner if frame.source is Source.PROJECT]
+    return tuple(frame.site for frame in in_project or inner)
 
 
 def _without_spies(frames: list[Frame]) -> list[Frame]:
