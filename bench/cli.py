@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import MappingProxyType
+
 import typer
 
 from tenfold.bench import (
@@ -20,8 +22,18 @@ from tenfold.bench import (
 from tenfold.bench.explore import command as explore
 from tenfold.bench.paired import command as paired
 from tenfold.bench.space import growth, soak
+from tenfold.client.cli.typer_classes import SectionedGroup
 
-app = typer.Typer()
+USERS_BENCHMARKS = ("replication", "quorums", "scale", "failover", "compare")
+"""These answer a question about system design. The others guard Tenfold's own performance."""
+
+
+class BenchGroup(SectionedGroup):
+    sections = MappingProxyType({"Explore a design": USERS_BENCHMARKS})
+    last_heading = "For work on Tenfold itself"
+
+
+app = typer.Typer(cls=BenchGroup)
 app.add_typer(failover.app)
 app.add_typer(explore.app)
 app.add_typer(fixture.app)

@@ -239,6 +239,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
         from tenfold.client.cli.cluster import (
             dashboard,
             diagnostics,
+            docs,
             explain,
             lifecycle,
             node_control,
@@ -271,6 +272,7 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             pytest_command,
             demo_command,
             learn,
+            docs,
         ):
             app.add_typer(module.app)
     import_all = complete or COMPLETION_VARIABLE in os.environ

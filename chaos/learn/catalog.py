@@ -38,7 +38,7 @@ def _simulated_lesson(bug: str) -> Lesson:
         introduction=source.rule,
         steps=(step,),
         conclusion=f"Open the page below in a browser. {source.hint}",
-        reading=("simulator.md", "internals/raft.md"),
+        reading=("simulator", "internals/raft"),
         keeps=("run.html",),
     )
 

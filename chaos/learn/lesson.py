@@ -44,7 +44,7 @@ class Lesson(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     `needs` names the programs that it uses besides bash, Python, awk and the GNU text and file tools. `ports`
     names shell variables that are set to free ports. `keeps` names files that outlast the run.
-    `reading` has pages of the manual.
+    `reading` has pages of the manual, by the names that `tenfold docs` takes.
     """
 
     topic: str

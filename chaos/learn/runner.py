@@ -14,7 +14,7 @@ from tenfold.chaos.learn.lesson import Lesson, Step, fill_in, split_commands, un
 from tenfold.chaos.learn.shell import Shell, open_shell
 from tenfold.client.cli.output import Exit, fail
 from tenfold.cluster.local.free_ports import free_ports
-from tenfold.cluster.manual import manual_page
+from tenfold.cluster.manual import docs_command
 
 TEXT_COLUMNS = 100
 INDENT = "    "
@@ -39,7 +39,7 @@ async def run_lesson(name: str, lesson: Lesson, pause: bool) -> None:
         for file in lesson.keeps:
             copy = shutil.copy(shell.directory / file, create_run_directory(None, name).absolute())
             _print(f"{INDENT}{copy}\n")
-        _print("\n".join(["Further reading:", *(f"{INDENT}{manual_page(page)}" for page in lesson.reading)]))
+        _print("\n".join(["Further reading:", *(f"{INDENT}{docs_command(page)}" for page in lesson.reading)]))
         if pause:
             await _wait_for_enter("Press Enter to delete the directory and its cluster.")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from tenfold.cluster.manual import manual_page
+from tenfold.cluster.manual import docs_command
 
 SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         "Start here": ("up", "env", "status", "kill", "down"),
-        "Learn": ("learn", "demo", "example", "explain"),
+        "Learn": ("learn", "docs", "demo", "example", "explain"),
         "Test under faults": ("pytest", "chaos", "fault", "pause", "resume", "heal", "sim"),
         "Observe and measure": ("ui", "trace", "logs", "ring", "bench", "doctor"),
         "Use a service": (
@@ -23,7 +23,7 @@ SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
 )
 """The top-level commands under each heading of the help, in order. Every command belongs to one section."""
 
-CHOOSING_FAULTS = f"Which way to cause faults suits which question? See the top of {manual_page('faults.md')}"
+CHOOSING_FAULTS = f"To choose a way to cause faults, see the top of `{docs_command('faults')}`."
 
 EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
     {
@@ -35,6 +35,8 @@ EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
         "ps": "status",
         "info": "status",
         "dashboard": "ui",
+        "man": "docs",
+        "manual": "docs",
         "version": "--version",
         "explore": "chaos explore",
         "test": "chaos test",

@@ -7,8 +7,9 @@ Typer does not export the types of its contexts, parameters and parsers, so they
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from copy import copy
-from typing import Any
+from typing import Any, ClassVar
 
 from typer.core import TyperCommand, TyperGroup
 
@@ -42,19 +43,28 @@ class Group(TyperGroup):
         return ""
 
 
-class RootGroup(Group):
-    """The `tenfold` command, whose help lists the commands in the sections of `overview.SECTIONS`."""
+class SectionedGroup(Group):
+    """A group whose help lists the commands under the headings of `sections`, and any others under `last_heading`."""
+
+    sections: ClassVar[Mapping[str, Sequence[str]]]
+    last_heading: ClassVar[str | None] = None
 
     def list_commands(self, ctx: Any) -> list[str]:
-        in_sections = [name for names in SECTIONS.values() for name in names if name in self.commands]
+        in_sections = [name for names in self.sections.values() for name in names if name in self.commands]
         return [*in_sections, *(name for name in self.commands if name not in in_sections)]
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
-        headings = {name: heading for heading, names in SECTIONS.items() for name in names}
+        headings = {name: heading for heading, names in self.sections.items() for name in names}
         for name, command in self.commands.items():
             if isinstance(command, TyperCommand | TyperGroup):
-                command.rich_help_panel = headings.get(name)
+                command.rich_help_panel = headings.get(name, self.last_heading)
         super().format_help(ctx, formatter)
+
+
+class RootGroup(SectionedGroup):
+    """The `tenfold` command."""
+
+    sections = SECTIONS
 
     def advise(self, word: str) -> str:
         from tenfold.cluster.faults.kinds import Kind  # Imported late to keep start-up fast.

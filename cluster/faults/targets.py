@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.behaviours import UNIVERSAL_KINDS, Behaviour, faults_file
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.manual import manual_page
+from tenfold.cluster.manual import docs_command
 from tenfold.cluster.protocols import CATALOGUES
 
 LISTED_OPERATIONS_MAX = 30
@@ -116,7 +116,7 @@ def _named_operations(kind: Kind, protocol: str, op: str) -> tuple[str, ...]:
     if any(name.lower() == op.lower() for name in TARGETS[protocol].operations):
         raise invalid("op", f"{kind} does not affect {protocol} {op}; choose from {', '.join(names)}")
     is_short = len(names) <= LISTED_OPERATIONS_MAX
-    choices = f"choose from {', '.join(names)}" if is_short else f"see {manual_page('endpoint-faults.md')}"
+    choices = f"choose from {', '.join(names)}" if is_short else f"see `{docs_command('endpoint-faults')}`"
     raise invalid("op", f"{op!r} is not an operation of {protocol} that can fail; {_suggest(op, list(names))}{choices}")
 
 

@@ -9,13 +9,13 @@ import tempfile
 from enum import StrEnum
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.manual import manual_page
+from tenfold.cluster.manual import docs_command
 
 CONTROL_VARIABLE = "TENFOLD_NODE_CONTROL"
 TIMEOUT_S = 60.0
 NO_CONTROL_MESSAGE = (
     "the nodes' processes run on other hosts; "
-    f"to let experiments kill and pause them, set {CONTROL_VARIABLE} (see {manual_page('several-hosts.md')})"
+    f"to let experiments kill and pause them, set {CONTROL_VARIABLE} (see `{docs_command('several-hosts')}`)"
 )
 
 

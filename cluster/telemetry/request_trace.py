@@ -11,7 +11,7 @@ import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.targets import PROTOCOL_ALIASES
-from tenfold.cluster.manual import manual_page
+from tenfold.cluster.manual import docs_command
 from tenfold.cluster.ports import ChannelBroken, Dial
 from tenfold.cluster.protocols import CATALOGUES
 from tenfold.proto.gen.trace_pb2 import FinishedRequest, WatchRequestsRequest
@@ -71,8 +71,8 @@ def build_filters(protocol: str = "", op: str = "", resource: str = "") -> Watch
         raise invalid("protocol", f"{protocol!r} is unknown; choose from {', '.join(CATALOGUES)}")
     catalogues = [CATALOGUES[protocol]] if protocol else CATALOGUES.values()
     if op and not any(op.lower() == name.lower() for catalogue in catalogues for name in catalogue.operations):
-        page = manual_page("endpoint-faults.md")
-        raise invalid("op", f"{op!r} is not an operation of {protocol or 'any protocol'}; see {page}")
+        command = docs_command("endpoint-faults")
+        raise invalid("op", f"{op!r} is not an operation of {protocol or 'any protocol'}; see `{command}`")
     if not resource.isprintable():
         raise invalid("resource", "must be printable text")
     return WatchRequestsRequest(protocol=protocol, op=op, resource=resource)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.command import LIMIT_S, REPOSITORY
+from tests.tidy import tree
 from tests.tidy.test_documents import runnable
 
 OLD = Path(__file__).with_name("of_311a8cd")
@@ -88,12 +89,12 @@ def test_the_wheel_is_typed_has_the_manual_and_needs_no_extra_for_search(install
     program = """
 from importlib import metadata, resources
 assert (resources.files("tenfold") / "py.typed").is_file() and "site-packages" in str(resources.files("tenfold"))
-from tenfold.cluster.manual import manual_page
-assert manual_page("internals/raft.md").is_file() and "site-packages" in str(manual_page("faults.md"))
 assert any(line.startswith("tantivy") and "extra" not in line for line in metadata.requires("tenfold"))
 assert "search" in metadata.metadata("tenfold").get_all("Provides-Extra")
 """
     run(["python", "-c", program], tmp_path, installed)
+    assert run(["tenfold", "docs", "internals/raft"], tmp_path, installed) == tree.read("docs/internals/raft.md")
+    assert "locks" in run(["tenfold", "docs", "--search", "fencing token"], tmp_path, installed)
 
 
 def test_an_old_directory_keeps_its_keys_and_locks(users_folder, installed):

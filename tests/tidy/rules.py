@@ -68,6 +68,7 @@ FILE_OPENERS = (
     "node/storage/",
     "cluster/faults/behaviours.py",
     "cluster/faults/journal.py",
+    "cluster/manual.py",
     "cluster/protocols.py",
     "cluster/local/",
     "cluster/security/host_directory.py",

@@ -46,4 +46,4 @@ conclusion: >
   The ring moved <<ring>> of the 1000 keys, and none was lost. A fifth is the least that fills a fifth node. Modulo
   would move <<modulo>>, most of them between the old nodes: in a cache, each of them would be a miss. After any
   `tenfold node add`, `tenfold explain moves` says which shards moved, and why.
-reading: [explain.md, internals/placement.md, operations.md]
+reading: [explain, internals/placement, operations]

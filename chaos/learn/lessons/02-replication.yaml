@@ -34,4 +34,4 @@ steps:
 conclusion: >
   The write survived, although the majority is now n1 and n3 instead of n1 and n2. Any two majorities share a replica,
   and only a replica with all committed writes can be elected. Three replicas tolerate one failure, and five tolerate two.
-reading: [explain.md, internals/raft.md, quorums.md]
+reading: [explain, internals/raft, quorums]

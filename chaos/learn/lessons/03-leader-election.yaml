@@ -45,4 +45,4 @@ steps:
 conclusion: >
   <<old>> learned of a term after its own term <<old_term>>, and copied the write that it had missed. A timeout cannot
   tell a dead leader from an unreachable one. Elections are safe anyway, because they rest on majorities.
-reading: [internals/raft.md, faults.md, dashboard.md]
+reading: [internals/raft, faults, dashboard]

@@ -44,4 +44,4 @@ conclusion: >
   <<follower>> has caught up. That is all that "eventually" promises: once writes stop and messages arrive, the replicas agree.
   Here they only lag, because every write goes through one leader. Leaderless stores also let replicas diverge, which
   `tenfold bench quorums` simulates.
-reading: [keys.md, quorums.md]
+reading: [keys, quorums]

@@ -41,4 +41,4 @@ steps:
 conclusion: >
   Indexes are not free. These two take <<indexes>> beside a table of <<table>>, and every insert must update them.
   Postgres also has hash indexes for equality, and GiST indexes for locations.
-reading: [postgres.md]
+reading: [postgres]

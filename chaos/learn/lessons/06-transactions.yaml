@@ -55,4 +55,4 @@ steps:
 conclusion: >
   A standby took over from <<primary>>, and has the transfer. That is durability: the commit had waited until a standby
   had it on disk. With asynchronous replication, a failover can lose the last commits.
-reading: [postgres.md, items.md]
+reading: [postgres, items]

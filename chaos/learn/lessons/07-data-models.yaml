@@ -44,4 +44,4 @@ steps:
 conclusion: >
   Each model makes some questions cheap. A partition key serves one access pattern, and each further pattern costs an
   index, which every write must update. SQL and graphs answer new questions, but are harder to shard.
-reading: [items.md, mongodb.md, cassandra.md, graph.md]
+reading: [items, mongodb, cassandra, graph]

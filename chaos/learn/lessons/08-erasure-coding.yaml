@@ -48,4 +48,4 @@ steps:
 conclusion: >
   One fragment is not enough. 2+1 survives one loss, while three copies survive two. Wider codes do better: 4+2 survives
   two losses at 1.5 times the size, but needs six nodes, and a repair must read four fragments.
-reading: [blobs.md, internals/blobs.md]
+reading: [blobs, internals/blobs]

@@ -49,4 +49,4 @@ conclusion: >
   The finished object reuses <<kept>> of its 8 parts from the first try. The client listed the stored parts, compared
   their checksums with the file, and sent the rest. Parts of abandoned uploads take space until a rule deletes them:
   see `tenfold blob expire --unfinished`.
-reading: [blobs.md, internals/blobs.md]
+reading: [blobs, internals/blobs]

@@ -38,4 +38,4 @@ steps:
 conclusion: >
   Here the master key lies beside the data, so a thief who takes the whole directory has both. Production systems keep
   it in a separate key management service. Encryption in transit is a separate measure: `tenfold up --tls`.
-reading: [blobs.md, access.md]
+reading: [blobs, access]

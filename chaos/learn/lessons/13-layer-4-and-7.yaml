@@ -50,4 +50,4 @@ steps:
 conclusion: >
   Layer 4 never saw a path, so it could not apply the rule. Use layer 7 for routing, authentication, caching and retries.
   Use layer 4 for protocols other than HTTP, or to pass encrypted traffic through unread.
-reading: [edge.md]
+reading: [edge]

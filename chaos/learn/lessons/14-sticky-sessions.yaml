@@ -43,4 +43,4 @@ steps:
 conclusion: >
   Sticky sessions hide state in a server until that server dies or is replaced. Keep sessions in a shared store such as
   Redis instead. Any server can then answer any request, and you can add or remove servers freely.
-reading: [edge.md, redis.md]
+reading: [edge, redis]

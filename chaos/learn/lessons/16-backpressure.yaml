@@ -48,4 +48,4 @@ steps:
 conclusion: >
   The worker did the same 60 jobs, but the last one waited <<short>> turns instead of <<long>>. The <<refused>> others
   were refused at once, so that their senders can retry later or show an error. Only more workers would get more done.
-reading: [queues.md]
+reading: [queues]

@@ -41,4 +41,4 @@ steps:
 conclusion: >
   Delivery is at least once, so a worker must be idempotent: doing a job twice must have the effect of doing it once.
   When the bug is fixed, `tenfold queue redrive dead` sends the dead letters back.
-reading: [queues.md]
+reading: [queues]

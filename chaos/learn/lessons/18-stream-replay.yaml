@@ -33,4 +33,4 @@ steps:
 conclusion: >
   This reader saw an overdraft that never happened. Partitions let many consumers share a topic, so choose as the key the
   thing whose events must stay in order. `tenfold example ledger` is a whole bank that works this way.
-reading: [streams.md, kinesis.md]
+reading: [streams, kinesis]

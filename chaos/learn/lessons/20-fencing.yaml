@@ -34,4 +34,4 @@ steps:
 conclusion: >
   The store refused token <<ann>>, because token <<bob>> had replaced it. A lock alone only avoids duplicate work, as for
   a scheduled job. For correctness, the resource itself must check the token in the same step as the write.
-reading: [locks.md]
+reading: [locks]

@@ -53,4 +53,4 @@ steps:
 conclusion: >
   Both transfers succeeded, one after the other. With one order for all locks, a waiter only ever waits for a later lock,
   so no cycle can form. `client.lock.hold([a, b])` takes several locks in such an order.
-reading: [locks.md]
+reading: [locks]

@@ -59,4 +59,4 @@ steps:
 conclusion: >
   The highest bid won without a lock, at the price of <<conflicts>> refused writes. When conflicts are that common, a
   short lock on the item or a queue for its bids wastes less work.
-reading: [keys.md, locks.md]
+reading: [keys, locks]

@@ -64,4 +64,4 @@ steps:
 conclusion: >
   The scan flushed the LRU cache, which fell to <<flooded>>%. LFU kept <<lfu>>% and S3-FIFO <<s3fifo>>%, because a key
   that was read once cannot displace one that was read often. In return, LFU is slow to forget keys that used to be popular.
-reading: [redis.md]
+reading: [redis]

@@ -47,4 +47,4 @@ steps:
 conclusion: >
   Write-back acknowledged the price 99 and lost it. Write-through reported an error instead. Write-back is fast because
   it does not wait for the disk, so use it only for data whose last changes you can afford to lose, such as view counts.
-reading: [redis.md, benchmarks.md]
+reading: [redis, benchmarks]

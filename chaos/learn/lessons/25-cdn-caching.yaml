@@ -38,4 +38,4 @@ steps:
 conclusion: >
   A long TTL spares the origin, and a short one limits how stale a response can be. A purge does not reach the caches of
   browsers. Sites therefore give each version of a file a new name, such as logo.3f2a.png, and cache it for a year.
-reading: [edge.md]
+reading: [edge]

@@ -56,4 +56,4 @@ steps:
 conclusion: >
   America noticed that Europe is down, and served the file itself in <<fallback>> s. Losing an edge costs its users time,
   but not the service. Until the health checks notice, clients are still sent to the dead edge.
-reading: [edge.md, endpoint-faults.md]
+reading: [edge, endpoint-faults]

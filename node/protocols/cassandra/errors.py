@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import IntEnum
 
+from tenfold.cluster.manual import docs_command
+
 MESSAGE_CHARS_MAX = 1000
 
 
@@ -64,4 +66,4 @@ def function_failure(function: str, argument_types: Sequence[str], reason: str) 
 
 def unsupported(feature: str) -> CassandraError:
     """Return the error that refuses a feature of Cassandra by name."""
-    return invalid_request(f"Tenfold does not support {feature}; see docs/cassandra.md")
+    return invalid_request(f"Tenfold does not support {feature}; see `{docs_command('cassandra')}`")

@@ -9,6 +9,7 @@ import pytest
 
 from tenfold.chaos.learn.catalog import load_lessons
 from tenfold.chaos.learn.lesson import COMPARISONS, NUMBER, PLACEHOLDER
+from tenfold.cluster import manual
 from tests.tidy import tree
 from tests.tidy.command_lines import parse
 
@@ -55,7 +56,7 @@ def test_a_lesson_declares_its_programs_and_is_in_the_manual(name):
     commands = "\n".join(step.run for step in lesson.steps)
     assert ("curl " in commands) == ("curl" in lesson.needs)
     assert ("tenfold sql" in commands) == ("postgres" in lesson.needs)
-    assert all((tree.ROOT / "docs" / page).is_file() for page in lesson.reading)
+    assert set(lesson.reading) <= set(manual.page_names())
     assert f"`{name}`" in tree.read("docs/learn.md")
 
 

@@ -42,7 +42,7 @@ def test_every_command_is_in_one_section_of_the_help():
 @pytest.mark.parametrize("line", ["--help", "-h", "help"])
 def test_the_help_starts_with_the_five_first_commands(line, run):
     code, text = run(line)
-    assert code == 0 and "docs/faults.md" in text
+    assert code == 0 and "`tenfold docs faults`" in text
     assert re.findall(r"^│ ([a-z]+) ", text, re.MULTILINE)[:5] == ["up", "env", "status", "kill", "down"]
     assert re.findall(r"^╭─ (.+?) ─", text, re.MULTILINE) == ["Options", *overview.SECTIONS]
 

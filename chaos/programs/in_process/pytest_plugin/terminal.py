@@ -79,7 +79,7 @@ def _broken_test_lines(summary: Summary) -> list[str]:
         return []
     heading = (
         f"note: {format_count(sum(errors.values()), 'test')} failed without faults; if that is new, the cluster "
-        "answers unlike your usual server or mock, as docs/compatibility.md may explain"
+        "answers unlike your usual server or mock, as `tenfold docs compatibility` may explain"
     )
     return [heading, *(f"  {count:,} with {error}" for error, count in errors.most_common(COMMON_ERRORS_MAX))]
 

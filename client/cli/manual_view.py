@@ -1,0 +1,62 @@
+"""Formats a page of the manual for a terminal."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+
+from rich.console import Console, ConsoleOptions, RenderResult
+from rich.markdown import Markdown, TableElement
+from rich.table import Table
+
+from tenfold.cluster.manual import Page
+
+COLUMNS_MAX = 140
+"""Longer lines are hard to read, and the manual's widest tables fit."""
+
+
+class _FoldedTable(TableElement):
+    """A table that wraps a word that is too long for its column. Rich would cut it off, which loses names."""
+
+    def __rich_console__(self, console: Console, options: ConsoleOptions) -> RenderResult:
+        for part in super().__rich_console__(console, options):
+            if isinstance(part, Table):
+                for column in part.columns:
+                    column.overflow = "fold"
+            yield part
+
+
+class _PageView(Markdown):
+    elements = Markdown.elements | {"table_open": _FoldedTable}
+
+
+def format_page(page: Page) -> Markdown:
+    """Return the page for Rich to print. Each link is followed by the name that `tenfold docs` takes for its target."""
+    view = _PageView(page.markdown, hyperlinks=False, code_theme="ansi_dark")
+    for token in view.parsed:
+        for child in token.children or ():
+            if child.type == "link_open":
+                child.attrs["href"] = _name_of_target(page, str(child.attrs["href"]))
+    return view
+
+
+def _name_of_target(page: Page, target: str) -> str:
+    """Return a link's target as the name of a page, as a path in the repository, or unchanged if it is a URL."""
+    if re.match(r"https?:", target):
+        return target
+    own_name = page.name.partition("#")[0]
+    if target.startswith("#"):
+        return own_name + target
+    path = posixpath.normpath(posixpath.join(posixpath.dirname(own_name), target))
+    if path.startswith("../"):
+        return f"{path.removeprefix('../')} in the source"
+    return re.sub(r"\.md(?=#|$)", "", path)
+
+
+def show_in_pager(page: Page) -> None:
+    # As Git does: less passes colours on, ends at once if the page fits, and leaves it on the screen.
+    os.environ.setdefault("LESS", "FRX")
+    console = Console()
+    with console.pager(styles=True):
+        console.print(format_page(page), width=min(console.width, COLUMNS_MAX))
