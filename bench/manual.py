@@ -14,24 +14,11 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from tenfold.bench.labels import LABELS
 from tenfold.bench.report import Document
 
-TARGET_COLUMNS = ("measurement", "result", "lowest and highest round", "better")
+TARGET_COLUMNS = ("what was measured", "result", "lowest and highest round", "better if")
 BETTER_BY_BOUND = {"at least": "higher", "below": "lower"}
-LABELS = {
-    "stream, those of a Kafka client against three files": (
-        "stream, throughput of a Kafka client, against three synced files"
-    ),
-    "stream, a record at a Kafka client, after its acknowledgement (p99)": (
-        "stream, p99 from a record's acknowledgement to its delivery"
-    ),
-    "blob, objects of 64 MiB stored, against three files": (
-        "blob, throughput of 64 MiB puts, against three synced files"
-    ),
-    "blob, objects of 64 MiB read, against plain TCP": "blob, throughput of 64 MiB gets, against plain TCP",
-    "batches of 100, against the log alone": "batches of 100 puts, throughput against the write-ahead log alone",
-}
-"""Clearer labels for some targets. Their names stay, because programs find a target in `--json` by its name."""
 TABLE_HEADER_LINES = 2
 """The headings of a Markdown table, and the rule below them."""
 MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "counts", "modes")

@@ -64,7 +64,7 @@ GRID_COLUMNS = (
 )
 GRID_NOTE = (
     "The table above adds up the rounds of each case, and those below show the median round. The question on replicas "
-    "has longer rounds of its own. The figures of one case therefore differ by noise."
+    "has longer rounds of its own. One case can therefore have several figures."
 )
 QUICK_CAUTION = "This was a short trial, so its figures are noisy. Leave out --quick for figures to quote."
 

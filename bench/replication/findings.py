@@ -34,10 +34,10 @@ from tenfold.bench.replication.ratios import CONFIDENCE, Ratio
 from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Figure, Results
 from tenfold.bench.replication.testbed import BLOB_BYTES, READ_KEYS
 
-NOISE = "a difference within this run's noise"
+NO_CLEAR_DIFFERENCE = "and the rounds show no clear difference"
 UNCONFIRMED = "but the rounds vary too much to confirm that difference"
 LARGE_RATIO = 1.25
-"""Medians that are this far apart may well differ, so overlapping rounds do not make them noise."""
+"""Medians that are this far apart may well differ, even if their rounds overlap."""
 TOLERANCE = f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms"
 WAITED_SHARE_MIN = 0.25
 """A request has waited for a delayed node if it has become slower by at least this share of the delay."""
@@ -81,7 +81,7 @@ def compare_rates(figure: Figure, baseline: Figure, *, noun: str = "puts") -> st
 def _caveat(figure: Figure, baseline: Figure) -> str:
     """Return what to say about two figures whose rounds do not show a difference."""
     lower, higher = sorted((figure.median, baseline.median))
-    return UNCONFIRMED if higher > LARGE_RATIO * lower else NOISE
+    return UNCONFIRMED if higher > LARGE_RATIO * lower else NO_CLEAR_DIFFERENCE
 
 
 def _describe_change(ratio: float, above: str, below: str, multiple: str) -> str:
@@ -101,7 +101,7 @@ def _describe_ratio(ratio: Ratio, multiple: str) -> str:
     """Return a phrase such as "1.25 times as long (95% confidence: 1.20 to 1.31, from 14 rounds)"."""
     interval = f"{CONFIDENCE:.0%} confidence: {ratio.low:.2f} to {ratio.high:.2f}, from {ratio.pairs} rounds"
     phrase = f"{ratio.median:.2f} times {multiple} ({interval})"
-    return phrase if ratio.is_significant else f"{phrase}, {NOISE}"
+    return phrase if ratio.is_significant else f"{phrase}, {NO_CLEAR_DIFFERENCE}"
 
 
 def describe_anomalies(mode: str, tally: Tally) -> str:

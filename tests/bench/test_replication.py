@@ -19,7 +19,7 @@ from tenfold.bench.replication import runner
 from tenfold.bench.replication import testbed as beds
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import Counts
-from tenfold.bench.replication.findings import NOISE, UNCONFIRMED, compare_latencies
+from tenfold.bench.replication.findings import NO_CLEAR_DIFFERENCE, UNCONFIRMED, compare_latencies
 from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshness
 from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
 from tenfold.bench.replication.page import build_sections, write_page
@@ -115,7 +115,7 @@ def test_the_sentences_answer_the_three_questions(run):
     assert "instead of 3, a put takes 1.67 times as long (95% confidence: 1.67 to 1.67" in findings(report, "replicas")
     assert "64 callers get 0.60 times as many" in findings(report, "replicas")
     assert "a put takes 43.0 ms instead of 3.0 ms (14 times as long)" in findings(report, "rtt")
-    assert f"40 ms slower, a put takes 3.0 ms against 3.0 ms, {NOISE}" in findings(report, "followers")
+    assert f"40 ms slower, a put takes 3.0 ms against 3.0 ms, {NO_CLEAR_DIFFERENCE}" in findings(report, "followers")
     assert "no kind of write was clearly slower" in findings(report, "followers")
     assert len(report["checks"]) == 24 and all(check["within"] for check in report["checks"])
 
@@ -123,7 +123,10 @@ def test_the_sentences_answer_the_three_questions(run):
 def test_a_cost_of_hot_keys_is_reported_for_the_mix_that_has_it(run):
     report = run("--mix=a,c", model=lambda case: 4.0 if case.is_zipfian and case.work is Work.MIX_A else 2.0)
     first, second = next(section["findings"] for section in report["sections"] if section["topic"] == "mixes")
-    assert "YCSB A, 50% reads” gets 16,000 operations per second instead of 32,000" in first and NOISE in second
+    assert (
+        "YCSB A, 50% reads” gets 16,000 operations per second instead of 32,000" in first
+        and NO_CLEAR_DIFFERENCE in second
+    )
 
 
 async def test_a_mix_has_its_share_of_reads_and_zipfian_keys_are_skewed():
@@ -174,7 +177,7 @@ async def test_a_far_follower_is_stale_at_first_and_the_mixes_run_on_a_real_clus
 
 
 def test_equal_replication_factors_are_not_called_different(run):
-    assert f"1.00 to 1.00, from 6 rounds), {NOISE}" in findings(run(model=lambda case: 2.0), "replicas")
+    assert f"1.00 to 1.00, from 6 rounds), {NO_CLEAR_DIFFERENCE}" in findings(run(model=lambda case: 2.0), "replicas")
 
 
 @pytest.mark.parametrize(("pairs", "ranks"), [(6, (1, 6)), (9, (2, 8)), (20, (6, 15)), (100, (40, 61))])
