@@ -1,0 +1,44 @@
+# Runs .ci/run, which holds every step of continuous integration. This file only gives it a machine.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60 # .ci/run has 45, and the image and packages must be downloaded.
+    container:
+      # The script installs Debian's packages, and some tests need root. In CI, a skipped test fails.
+      image: python:3.11-bookworm
+      # Tests create network namespaces. They also kill processes, whose orphans an init process must reap.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # The upgrade tests take earlier releases from the history.
+          persist-credentials: false
+      - name: Let root use the checkout, which belongs to the runner's user
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install micromamba, for the programs and Pythons that Debian lacks
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/run
+      - name: Keep the histories of failed experiments
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: chaos
+          path: build/chaos
+          if-no-files-found: ignore
