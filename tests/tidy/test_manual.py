@@ -45,6 +45,7 @@ def test_no_message_help_text_or_lesson_names_a_page_by_its_path():
     in_code = [name for name in mentions if name.endswith(".py")]
     assert not [name for name in in_code if any(map(PATH_OF_A_PAGE.search, visible_strings(tree.syntax(name))))]
     assert not [name for name in mentions if name.startswith("chaos/learn/lessons/")]
+    assert not [name for name in mentions if re.match(r"examples/\w+/README", name)], "`tenfold example` copies these"
 
 
 def test_the_help_of_a_command_is_visible_and_other_docstrings_are_not():
