@@ -13,6 +13,8 @@ FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py)))
 FUZZ_SECONDS ?= 600
 ROTATION ?= $(shell date -u +%F)
 ROTATION_SECONDS ?= 90
+# Two minutes on two cores, which leaves the set-up and the collection enough of the five that `make test` may take.
+TEST_CPU_SECONDS ?= 240
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -77,8 +79,8 @@ $(COMPILED): $(READY)
 	@touch $@
 
 # Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get four.
-test: $(COMPILED) ## run the quick tests (about five minutes of CPU time)
-	@$(PYTEST) -n 3 -m "not long and not compatibility"
+test: $(COMPILED) ## run the quick tests, and compare their CPU time with its budget
+	@$(BIN)/python -m pytest -n 3 -m "not long and not compatibility" -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
 
 test-long: $(COMPILED) ## run the long tests: sweeps of seeds, and real clusters under load and faults
 	@$(PYTEST) -n 4 -m "long and not extended and not alone"

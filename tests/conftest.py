@@ -70,6 +70,8 @@ LONG_PATHS = (
 )
 """The same by path. Each needs a cluster of its own, for a feature that also has quick tests at a lower level."""
 
+SLOW_FUNCTIONS = HERE / "slow.txt"
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
@@ -88,12 +90,14 @@ def pytest_collection():
 
 
 def pytest_collection_modifyitems(items):
+    slow_functions = set(SLOW_FUNCTIONS.read_text().splitlines())
     for item in items:
         is_experiment = item.path.stem in EXPERIMENTS and HERE / "process" in item.path.parents
         is_sweep = is_hypothesis_test(item.obj)
         is_marked = any(map(item.get_closest_marker, ("extended", "alone")))
         is_listed = item.path.stem in LONG or item.path.as_posix().endswith(LONG_PATHS)
-        if is_experiment or is_sweep or is_marked or is_listed:
+        is_slow = item.nodeid.partition("[")[0] in slow_functions
+        if is_experiment or is_sweep or is_marked or is_listed or is_slow:
             item.add_marker(pytest.mark.long)
 
 

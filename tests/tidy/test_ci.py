@@ -32,6 +32,7 @@ def test_body():
 @pytest.mark.parametrize(("ci", "code", "summary"), [("true", 1, "1 failed, 3 errors"), ("", 0, "4 skipped")])
 def test_a_skip_is_a_failure_in_ci(tmp_path, ci, code, summary):
     shutil.copy(ROOT / "tests/conftest.py", tmp_path)
+    shutil.copy(ROOT / "tests/slow.txt", tmp_path)
     (tmp_path / "test_skips.py").write_text(SKIPPING_TESTS)
     (tmp_path / "test_module.py").write_text("import pytest\npytest.importorskip('no_such_library')\n")
     command = [sys.executable, "-m", "pytest", "-q", "--continue-on-collection-errors"]
@@ -73,3 +74,32 @@ def test_the_rotation_depends_on_the_date_and_ends_when_its_time_is_used_up(tmp_
     first, second = run("2030-01-01", 600), run("2030-01-02", 600)
     assert first != second and sorted(first) == sorted(second) and len(first) == 8
     assert run("2030-01-01", 0) == first[:1]
+
+
+def test_every_slow_function_exists():
+    """A renamed test would otherwise return to the quick tests unnoticed."""
+    listed = [line.split("::") for line in (ROOT / "tests/slow.txt").read_text().splitlines()[1:]]
+    assert [name for path, *_, name in listed if f"def {name}(" not in (ROOT / path).read_text()] == []
+
+
+BURNING_TESTS = """
+import subprocess, sys, time
+
+def test_waits():
+    time.sleep(0.3)
+
+def test_burns_in_a_child():
+    subprocess.run([sys.executable, "-c", "import time\\nwhile time.process_time() < 0.5: pass"])
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("budget_s", "is_over"), [(0.4, True), (60, False)])
+def test_the_tests_that_outgrow_their_budget_are_named(tmp_path, budget_s, is_over):
+    (tmp_path / "test_burning.py").write_text(BURNING_TESTS)
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    options = ["-p", "xdist.plugin", "-n1", "-p", "tests.cpu_budget", f"--cpu-budget={budget_s}"]
+    command = [sys.executable, "-m", "pytest", *options]
+    result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
+    assert result.returncode == 0 and "s of CPU time" in result.stdout, result
+    assert bool(re.search(r"over budget.*\n.* s  test_burning.py::test_burns_in_a_child", result.stdout)) is is_over
