@@ -5,7 +5,12 @@ Peers tell by them whether a member's release is too old for a feature.
 
 from __future__ import annotations
 
-from tenfold.node.engines.cache.machine import FEATURE_FIELD_EXPIRY, FEATURE_MEMCACHED, FEATURE_REDIS_7
+from tenfold.node.engines.cache.machine import (
+    FEATURE_FIELD_EXPIRY,
+    FEATURE_MEMCACHED,
+    FEATURE_REDIS_7,
+    FEATURE_TRACKING,
+)
 from tenfold.node.engines.database.deltas import FEATURE_LZ4_DELTAS, FEATURE_PIECE_DELTAS
 from tenfold.node.engines.stream.catalog import FEATURE_SETTINGS_VERSIONS
 
@@ -68,6 +73,7 @@ FEATURES = (
     FEATURE_WIDE_COLUMNS,
     FEATURE_SOURCE_GENERATIONS,
     FEATURE_MEMCACHED,
+    FEATURE_TRACKING,
     FEATURE_SNS_EVENTS,
     FEATURE_USER_TYPES,
     FEATURE_GRAPHS,

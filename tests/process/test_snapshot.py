@@ -6,7 +6,9 @@ from contextlib import closing
 
 import psycopg
 import pytest
+import redis
 from confluent_kafka import Consumer, Producer
+from redis.cache import CacheConfig
 
 from tenfold import SyncLocalCluster
 from tenfold.cluster.local.snapshot import SnapshotRefused
@@ -111,6 +113,20 @@ def test_changes_of_the_schema_the_roles_and_the_databases_are_undone(cluster, c
         assert connection.execute(probe).fetchall() != expected
         cluster.restore(snapshot)
         assert connection.execute(probe).fetchall() == expected
+
+
+@pytest.mark.parametrize("variable", ["REDIS_URL", "REDIS_CACHE_URL"])
+def test_a_reset_and_a_restore_empty_the_caches_of_redis_clients(cluster, variable):
+    with redis.Redis.from_url(cluster.env()[variable], protocol=3, cache_config=CacheConfig()) as caching:
+        caching.set("greeting", "saved")
+        snapshot = cluster.snapshot()
+        assert caching.get("greeting") == b"saved"
+        cluster.reset()
+        assert caching.get("greeting") is None
+        caching.set("greeting", "later")
+        assert caching.get("greeting") == b"later"
+        cluster.restore(snapshot)
+        assert caching.get("greeting") == b"saved"
 
 
 def test_a_folder_is_restored_with_the_data(cluster, tmp_path):

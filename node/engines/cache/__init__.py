@@ -11,6 +11,7 @@ durable/         databases in which every command is committed to one shard's lo
 transactions/    MULTI and EXEC, scripts, and commands whose keys are on several nodes
 scripting/       the Lua interpreter and its libraries
 peer_connection  serves the commands that other nodes forward
+change_feed      reports changed keys to the nodes whose clients cache them; `change_follower` is their end
 shared_config    the settings that apply to the whole cache, such as `notify-keyspace-events`
 reply            replies that have not arrived yet
 resp, wire       encoding and decoding RESP, and writing it to a socket

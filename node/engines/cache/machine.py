@@ -25,6 +25,8 @@ FEATURE_FIELD_EXPIRY = "redis hash field expiry"
 """Announced in the same way. A node without it cannot read a hash whose fields have expiry times."""
 FEATURE_MEMCACHED = "memcached items"
 """Announced in the same way. A node without it can neither serve memcached items nor take them over as leader."""
+FEATURE_TRACKING = "redis client tracking"
+"""Announced in the same way. A node without it does not report the keys that change."""
 
 
 class RedisMachine:

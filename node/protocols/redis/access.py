@@ -29,8 +29,13 @@ SESSION_COMMANDS = frozenset(
     PUNSUBSCRIBE SUNSUBSCRIBE""".split()
 )
 """Every credential may send these. The commands of a transaction are checked as they are queued."""
-OWN_CLIENT_SUBCOMMANDS = frozenset((b"ID", b"GETNAME", b"SETNAME", b"SETINFO", b"INFO", b"NO-EVICT", b"NO-TOUCH"))
-"""These subcommands of CLIENT concern only the client's own connection, so they need no right."""
+OWN_CLIENT_SUBCOMMANDS = frozenset(
+    b"ID GETNAME SETNAME SETINFO INFO NO-EVICT NO-TOUCH REPLY TRACKING CACHING TRACKINGINFO GETREDIR".split()
+)
+"""These subcommands of CLIENT concern only the client's own connection, so they need no right.
+
+`invalidations.py` leaves out the keys that a tracking client may not read.
+"""
 SERVER_COMMANDS = frozenset((b"CLIENT", b"CONFIG", b"CACHE", b"MONITOR", b"PUBSUB", b"SCRIPT"))
 """These show or change what all clients share, so they need the admin right. `_check` exempts some subcommands."""
 DESTINATION_POSITIONS = {

@@ -19,9 +19,11 @@ from tenfold.node.engines.cache.machine import FEATURE_FIELD_EXPIRY
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
-from tenfold.node.protocols.redis import monitors
+from tenfold.node.protocols.redis import monitors, tracking_commands
 from tenfold.node.protocols.redis.channels import CHANNEL, PATTERN, SHARD_CHANNEL
 from tenfold.node.protocols.redis.connection import Clients, Connection
+from tenfold.node.protocols.redis.muting import Muting
+from tenfold.node.protocols.redis.tracker import Mode
 
 CLIENT_TYPES = frozenset((b"normal", b"pubsub", b"master", b"replica", b"slave"))
 COMMAND_WORD = re.compile(rb"[\w-]{1,32}")
@@ -30,7 +32,7 @@ VISIBLE_CHARACTERS = re.compile(rb"[!-~]*")
 
 def _matching_clients(clients: Clients, filters: Sequence[bytes]) -> list[Connection]:
     """Return the clients that match all pairs of a field and a value. The field `not-id` excludes a client."""
-    matching = list(clients.connections)
+    matching = list(clients.connections.values())
     for field, value in zip(filters[::2], filters[1::2], strict=True):
         if field == b"not-id":
             matching = [connection for connection in matching if connection.id != int(value)]
@@ -55,7 +57,10 @@ async def on_kill(clients: Clients, context: Context, *filters: bytes) -> bytes:
 
 
 def _flags(connection: Connection) -> bytes:
-    """Return the flags in CLIENT LIST: O for a monitor, P for a subscriber, x inside MULTI, b if blocked, else N."""
+    """Return the flags in CLIENT LIST: O for a monitor, P for a subscriber, x inside MULTI, b if blocked, else N.
+
+    A tracking client has t, then R if its redirect is broken, and B in broadcast mode.
+    """
     flags = b"O" if connection.monitoring else b""
     if connection.channels.subscriptions_of(connection):
         flags += b"P"
@@ -63,6 +68,10 @@ def _flags(connection: Connection) -> bytes:
         flags += b"x"
     if connection.blocked:
         flags += b"b"
+    if (tracker := connection.tracker) is not None:
+        flags += b"tR" if tracker.is_redirect_broken else b"t"
+        if tracker.mode is Mode.BROADCAST:
+            flags += b"B"
     return flags or b"N"
 
 
@@ -97,7 +106,7 @@ def _fields(connection: Connection) -> dict[bytes, bytes]:
         b"events": b"rw" if unsent_bytes else b"r",
         b"cmd": command.lower() or b"NULL",
         b"user": connection.credential.name.encode() if connection.credential else b"default",
-        b"redir": b"-1",
+        b"redir": b"%d" % tracking_commands.redirect_id(connection.tracker),
         b"resp": b"%d" % connection.context.proto,
         b"lib-name": connection.library.get(b"LIB-NAME", b""),
         b"lib-ver": connection.library.get(b"LIB-VER", b""),
@@ -187,11 +196,23 @@ async def _kill(connection: Connection, words: Sequence[bytes]) -> bytes:
     return OK_REPLY if by_address else encode(killed, RESP2)
 
 
-def CLIENT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | Coroutine[None, None, bytes]:
-    """Inspect, name or disconnect clients.
+def _set_reply_mode(connection: Connection, mode: bytes) -> bytes | None:
+    """Run CLIENT REPLY. Only ON has a reply, and SKIP does not end OFF."""
+    mode = keyword(mode, b"ON", b"OFF", b"SKIP")
+    if mode == b"ON":
+        connection.muting = None
+        return OK_REPLY
+    if connection.muting is not Muting.ALL:
+        connection.muting = Muting(mode)
+    return None
 
-    Syntax: `CLIENT ID|GETNAME|SETNAME|SETINFO|INFO|LIST|KILL|NO-EVICT|NO-TOUCH [argument...]`. Lacks CACHING, PAUSE,
-    REPLY, TRACKING, UNBLOCK and NO-TOUCH ON, and the filters USER and MAXAGE of KILL.
+
+def CLIENT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | Coroutine[None, None, bytes] | None:
+    """Inspect, name or disconnect clients, track the keys that they cache, or turn off their replies.
+
+    Syntax: `CLIENT ID|GETNAME|SETNAME|SETINFO|INFO|LIST|KILL|NO-EVICT|NO-TOUCH|REPLY|TRACKING|CACHING|TRACKINGINFO|
+    GETREDIR [argument...]`. Lacks PAUSE, UNBLOCK and NO-TOUCH ON, the filters USER and MAXAGE of KILL, and NOLOOP of
+    TRACKING outside durable databases.
     """
     match [subcommand.upper(), *words]:
         case [b"ID"]:
@@ -204,6 +225,16 @@ def CLIENT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | 
             return _list(connection, words)
         case [b"KILL", _, *_]:
             return _kill(connection, words)
+        case [b"REPLY", mode]:
+            return _set_reply_mode(connection, mode)
+        case [b"TRACKING", switch, *options]:
+            return tracking_commands.set_tracking(connection, switch, options)
+        case [b"TRACKINGINFO"]:
+            return tracking_commands.describe_tracking(connection)
+        case [b"GETREDIR"]:
+            return encode(tracking_commands.redirect_id(connection.tracker), RESP2)
+        case [b"CACHING", choice]:
+            tracking_commands.set_caching(connection.tracker, choice)
         case [b"SETNAME", name]:
             set_name(connection, name)
         case [b"SETINFO", attribute, value]:

@@ -28,8 +28,10 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.errors import wrong_password
 from tenfold.node.protocols.redis.monitors import Monitors
+from tenfold.node.protocols.redis.muting import Muting
 from tenfold.node.protocols.redis.stream import RespStream, log
 from tenfold.node.protocols.redis.tally import CommandTally
+from tenfold.node.protocols.redis.tracker import Tracker
 
 UNSENT_MESSAGE_BYTES_MAX = 32 * MIB
 """A subscriber is disconnected if it falls this far behind."""
@@ -48,7 +50,8 @@ class Clients:
         self.hook = hook
         self.tally = CommandTally(hook.counters)
         self._engine = engine
-        self.connections: dict[Connection, None] = {}  # an ordered set
+        self.connections: dict[int, Connection] = {}  # by id
+        self.trackers: dict[Connection, Tracker] = {}
         self._last_serial = 0
         self.started_at = time.monotonic()
         self.run_id = secrets.token_hex(20)
@@ -101,6 +104,10 @@ class Connection(RespStream):
         """The watched keys by database, each with the token from WATCH by which EXEC detects that it has changed."""
         self.monitoring: asyncio.Task[None] | None = None
         """After MONITOR, the task that sends this client the commands of the others."""
+        self.tracker: Tracker | None = None
+        """Set while CLIENT TRACKING is on."""
+        self.muting: Muting | None = None
+        """Set while CLIENT REPLY turns replies off."""
         self.is_running_kill = False
         """True while this client's CLIENT KILL runs, which may match the client itself."""
         self._quitting = False
@@ -133,7 +140,7 @@ class Connection(RespStream):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self.clients.connections[self] = None
+        self.clients.connections[self.id] = self
 
     def eof_received(self) -> bool:
         """Return True to stay open for the remaining replies, unless the client is blocked and may be gone."""
@@ -142,7 +149,8 @@ class Connection(RespStream):
     def connection_lost(self, error: Exception | None) -> None:
         """Unregister the client, count its last commands, and end its subscriptions and its session."""
         self.ended = True
-        self.clients.connections.pop(self, None)
+        self.clients.connections.pop(self.id, None)
+        self.stop_tracking()
         self.clients.closed_totals.update(self.totals())
         self._revocation.follow(None)
         self.end_sample()
@@ -162,6 +170,8 @@ class Connection(RespStream):
     def reset(self) -> None:
         """Put the connection back into the state of a new one. It keeps its id and the attributes from SETINFO."""
         self.channels.unsubscribe_all(self)
+        self.stop_tracking()
+        self.muting = None
         if self.monitoring is not None:
             self.monitoring.cancel()
             self.monitoring = None
@@ -172,6 +182,10 @@ class Connection(RespStream):
         self._revocation.follow(None)
         self.credential = None
         self.authenticated = not self.engine.secret
+
+    def stop_tracking(self) -> None:
+        self.tracker = None
+        self.clients.trackers.pop(self, None)
 
     def begin_blocking(self, reply: PendingReply) -> None:
         """Record that the client is blocked until `reply` arrives. If it has stopped sending, disconnect it."""
@@ -213,23 +227,28 @@ class Connection(RespStream):
     async def wait_for_earlier_replies(self) -> None:
         """Wait until the replies to the commands before the current one have arrived, or the connection has ended."""
         while not self.ended:
-            earlier = list(self.replies)[:-1]  # The last one is that of the current command.
-            if not any(isinstance(reply, PendingReply) and reply.reply is None for reply in earlier):
+            # The last pending reply is that of the current command. Pushed messages may follow it.
+            earlier = [reply for reply in self.replies if isinstance(reply, PendingReply)][:-1]
+            if all(reply.reply is not None for reply in earlier):
                 return
             await asyncio.sleep(EARLIER_REPLIES_POLL_S)
 
     def push(self, *parts: bytes | int | None) -> None:
         """Send a Pub/Sub message."""
-        message = array([encode(part, self.context.proto) for part in parts])
-        if self.context.proto == RESP3:  # A push is an array with another type marker.
-            message = b">" + message[1:]
-        self.send_unasked(message)
+        self.send_unasked(self.encode_push(*parts))
 
-    def send_unasked(self, message: bytes) -> None:
-        """Send a message that is not the reply to a command, or disconnect a client that is too far behind."""
+    def encode_push(self, *parts: Result) -> bytes:
+        message = array([encode(part, self.context.proto) for part in parts])
+        return b">" + message[1:] if self.context.proto == RESP3 else message  # A push has another type marker.
+
+    def send_unasked(self, message: bytes, *, is_urgent: bool = False) -> None:
+        """Send a message that is not the reply to a command, or disconnect a client that is too far behind.
+
+        It follows the outstanding replies, unless it is urgent.
+        """
         if self.transport.get_write_buffer_size() > UNSENT_MESSAGE_BYTES_MAX:
             log.warning("closed the connection of a subscriber that does not read", bytes=UNSENT_MESSAGE_BYTES_MAX)
             self.transport.abort()
             return
-        self.replies.append(message)
+        (self.replies.appendleft if is_urgent else self.replies.append)(message)
         self.schedule_flush()

@@ -55,6 +55,9 @@ from tenfold.node.protocols.redis import (
 )
 from tenfold.node.protocols.redis.connection import Connection
 from tenfold.node.protocols.redis.errors import authentication_required
+from tenfold.node.protocols.redis.invalidations import Invalidations
+from tenfold.node.protocols.redis.muting import Muting, mute
+from tenfold.node.protocols.redis.tracker import Tracker
 
 COMMAND_GROUPS = (
     ("channels", pubsub),
@@ -120,9 +123,11 @@ class DispatchingConnection(Connection):
         """Return the context for the fast path, or None if commands must be dispatched one by one.
 
         The fast path serves the cluster's owner in a distributed database, outside MULTI and Pub/Sub, while no fault
-        rule is set and nothing is traced or monitored.
+        rule is set and nothing is traced, monitored, tracked or muted.
         """
         if self.hook.is_active or self.credential is not None or self.clients.monitors.unread:
+            return None
+        if self.tracker is not None or self.muting is not None:
             return None
         is_ordinary = self.authenticated and self.queued is None and self not in self.channels.subscriptions
         return self.context if is_ordinary and not self._quitting and not self.durable else None
@@ -130,8 +135,8 @@ class DispatchingConnection(Connection):
     def handle_command(self, args: list[bytes]) -> Reply | None:
         """Start a command, and return its reply or its error.
 
-        Returns None if the command has no reply, is held to be handled again later, follows QUIT, or is the valid
-        `PEER secret` with which another node opens its connection.
+        Returns None if the command has no reply, is muted, is held to be handled again later, follows QUIT, or is the
+        valid `PEER secret` with which another node opens its connection.
         """
         if self._quitting:
             return None
@@ -140,12 +145,30 @@ class DispatchingConnection(Connection):
             return self._become_peer(args[1])
         if name in BEFORE_AUTH and self._hold_for_credential(name, args):
             return None
+        if self.tracker is not None:
+            self._track(self.tracker, args)
+        muting = self.muting
         try:
-            if self.hook.is_active:
-                return self._dispatch_observed(name, args)
-            return self._dispatch(name, args)
+            reply = self._dispatch_observed(name, args) if self.hook.is_active else self._dispatch(name, args)
         except RedisError as failure:
-            return encode(failure, RESP2)
+            reply = encode(failure, RESP2)
+        return reply if muting is None else self._muted(muting, name, reply)
+
+    def _muted(self, muting: Muting, name: bytes, reply: Reply | None) -> Reply | None:
+        """Return what remains of the reply to a command that was started under `muting`."""
+        if self.muting is None:  # The command has turned replies on again.
+            return reply
+        has_set_muting = name == b"CLIENT" and reply is None  # All its other subcommands have a reply.
+        if muting is Muting.NEXT and not has_set_muting:
+            self.muting = None
+        return mute(reply)
+
+    def _track(self, tracker: Tracker, args: list[bytes]) -> None:
+        """Track the keys that a command is about to read."""
+        tracker.note_command(args, self.queued)
+        if tracker.is_full:  # Later, because these invalidations too must follow the command's reply.
+            invalidations = self.engine.host.parts[Invalidations]
+            asyncio.get_running_loop().call_soon(invalidations.evict_oldest_keys, self, tracker)
 
     def _hold_for_credential(self, name: bytes, args: list[bytes]) -> bool:
         """Hold an AUTH or HELLO until this node has loaded the user's credential, and return whether it is held.
@@ -262,7 +285,7 @@ class DispatchingConnection(Connection):
         if spec.blocking is not None:
             return blocking.start(self, spec, args)
         if self.durable and (first := self._as_pipeline_command(args)) is not None:
-            if is_alone:
+            if is_alone or self.muting is Muting.NEXT:
                 return self.engine.spawn_reply(self.session.command(self.context, *first))
             tickets = [self._watch(args)] if self.hook.is_active else []
             return self.engine.spawn_reply(self._run_pipeline(self._read_pipeline(first, tickets), tickets))
@@ -330,6 +353,8 @@ class DispatchingConnection(Connection):
                     break
                 if tickets:
                     tickets.append(self._watch(args))
+                if self.tracker is not None:
+                    self._track(self.tracker, args)
                 commands.append(next_args)
                 size += sum(map(len, next_args))
         return commands
@@ -375,7 +400,7 @@ class DispatchingConnection(Connection):
             return b"-WRONGPASS\r\n"
         peer = PeerConnection(self.engine, self.reader)
         peer.connection_made(self.transport)
-        self.clients.connections.pop(self, None)
+        self.clients.connections.pop(self.id, None)
         self.transport.set_protocol(peer)
         peer.data_received(b"")  # Handles what arrived together with the greeting.
         return None

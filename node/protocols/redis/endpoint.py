@@ -12,11 +12,13 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+from tenfold.node.engines.cache import change_feed
 from tenfold.node.engines.cache.durable.messages import DELIVERY, DELIVERY_QUERY
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.peer_connection import PeerConnection
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import memcached, shard_operations, waits
+from tenfold.node.engines.cache.sharding.change_reports import ChangeReports
 from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, InternalCommand
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
 from tenfold.node.engines.cache.shared_config import RELOAD, SharedConfig
@@ -28,6 +30,7 @@ from tenfold.node.protocols.redis import client_commands, keyspace_commands
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.connection import Clients
 from tenfold.node.protocols.redis.dispatch import DispatchingConnection
+from tenfold.node.protocols.redis.invalidations import INVALIDATE, LOCATE, Invalidations
 from tenfold.node.protocols.redis.reset import RedisReset
 
 PLAINTEXT_REFUSAL = b"-ERR %b\r\n" % REQUIRES_TLS
@@ -38,15 +41,17 @@ HANDOVER_S = 5.0
 
 
 def internal_commands(
-    engine: CacheEngine, clients: Clients, channels: Channels, scripts: ScriptCache
+    engine: CacheEngine, clients: Clients, channels: Channels, scripts: ScriptCache, invalidations: Invalidations
 ) -> dict[bytes, InternalCommand]:
     """Return the handler of each command that nodes send each other, by the command's name.
 
     Nodes of earlier releases send these commands too, so their names and arguments must not change.
     """
+    change_reports = ChangeReports(engine)
     return {
         b"_ACROSS": partial(cross_shard.run_across_nodes, engine),
         b"_ALL": partial(shard_operations.run_on_shard, engine),
+        change_feed.POLL: change_reports.on_poll,
         b"_CLIENTS": partial(client_commands.on_list, clients),
         DELIVERY: engine.durable.report_delivery,
         DELIVERY_QUERY: engine.durable.was_delivered,
@@ -54,8 +59,10 @@ def internal_commands(
         b"_EXEC": partial(multi_exec.on_exec, engine),
         b"_FREE": partial(locks.on_unlock, engine),
         b"_GIVE": engine.on_hand_over,
+        INVALIDATE: invalidations.on_invalidate,
         b"_KILL": partial(client_commands.on_kill, clients),
         b"_LEADS": engine.on_list_led_shards,
+        LOCATE: invalidations.on_locate,
         b"_LOCK": partial(locks.on_lock, engine),
         memcached.FLUSH: partial(memcached.on_flush, engine),
         memcached.STATISTICS: partial(memcached.on_statistics, engine),
@@ -72,6 +79,7 @@ def internal_commands(
         b"_SPUBLISH": channels.on_shard_publish,
         b"_STATS": partial(keyspace_commands.report_statistics, engine),
         b"_SUBSCRIPTIONS": channels.on_list,
+        change_feed.UNFOLLOW: change_reports.on_unfollow,
         b"_UNWAIT": partial(waits.stop_waiting, engine),
         b"_WAIT": partial(waits.wait_for_keys, engine),
         b"_WATCH": partial(multi_exec.on_watch, engine),
@@ -90,11 +98,13 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     client = await endpoints.client()
     config = SharedConfig(engine, client)
     scripts = ScriptCache(engine, config)
-    engine.internal_commands |= internal_commands(engine, clients, channels, scripts)
+    invalidations = Invalidations(engine, clients)
+    engine.internal_commands |= internal_commands(engine, clients, channels, scripts, invalidations)
     maintenance = engine.spawn(engine.run_maintenance())
     settings_watch = SettingsWatch(engine, client, config)
     await settings_watch.load()
     endpoints.parts.add(engine)
+    endpoints.parts.add(invalidations)
     endpoints.reset_hooks["redis"] = RedisReset(engine, scripts, settings_watch)
     endpoints.serve_peers("redis", lambda: PeerConnection(engine))
     servers = [
@@ -123,7 +133,7 @@ async def _drain_clients(clients: Clients) -> None:
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + DRAIN_S
     while clients.connections and loop.time() < deadline_s:
-        for connection in list(clients.connections):
+        for connection in list(clients.connections.values()):
             if not connection.replies:
                 connection.close()
         await asyncio.sleep(RETRY_PAUSE_S)

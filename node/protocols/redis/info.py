@@ -105,14 +105,15 @@ def _server(connection: Connection) -> Section:
 
 
 def _clients(connection: Connection) -> Section:
-    clients = connection.clients.connections
+    clients = connection.clients.connections.values()
     return {
         "connected_clients": len(clients),
         "maxclients": os.sysconf("SC_OPEN_MAX"),
         "blocked_clients": sum(client.blocked for client in clients),
         "pubsub_clients": len(connection.channels.subscriptions),
         "watching_clients": sum(bool(client.watched) for client in clients),
-        **_zeros("cluster_connections tracking_clients"),
+        "tracking_clients": len(connection.clients.trackers),
+        **_zeros("cluster_connections"),
     }
 
 
@@ -139,7 +140,7 @@ def _memory(connection: Connection) -> Section:
 def _statistics(connection: Connection) -> Section:
     clients = connection.clients
     totals = clients.closed_totals.copy()
-    for client in clients.connections:
+    for client in clients.connections.values():
         totals.update(client.totals())
     now, commands = time.monotonic(), totals["total_commands_processed"]
     sampled_at, commands_before = clients.rate_sample

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 from tenfold.client.cache import DATABASES, default_settings
+from tenfold.node.engines.cache.change_feed import wait_for_deliveries
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
@@ -41,6 +42,7 @@ class SavedMemory(SavedState):
             state = await self._engine.wait_for_lease(shard)
             for db, key, expiry_ms, packed_value, tags in keys:
                 state.space(db).import_key(key, expiry_ms, packed_value, list(tags))
+        await _empty_client_caches(self._engine)
 
 
 class RedisReset(ResetHook):
@@ -66,7 +68,10 @@ class RedisReset(ResetHook):
             state.reset_database(db)
         state.scans.clear()
         async with self._engine.durable.keep_closed(replica.shard):
-            yield
+            try:
+                yield
+            finally:
+                await _empty_client_caches(self._engine)
 
     async def drop_caches(self) -> None:
         """Discard the cached scripts, and reload the configuration from the emptied cluster unless it is the default.
@@ -96,6 +101,12 @@ class RedisReset(ResetHook):
                 elif space.uncommitted_keys():
                     raise NotRestorable(f"the Redis database {db} has writes that are not committed yet")
         return saved
+
+
+async def _empty_client_caches(engine: CacheEngine) -> None:
+    """Tell the clients that use CLIENT TRACKING that every key may have changed."""
+    engine.changes.record_everything()
+    await wait_for_deliveries(engine.changes.pending_deliveries())
 
 
 def _export_keys(space: Keyspace, lifetime: Lifetime, now_ms: int) -> Iterator[ExportedKey]:

@@ -456,7 +456,7 @@ class RespStream(asyncio.Protocol):
                     self.transport.close()
                     return
                 # Forward more reads at once while replies are small, but buffer at most about twice the send limit.
-                replies_that_fit = 1 + 2 * UNSENT_BYTES_MAX // len(reply)
+                replies_that_fit = 1 + 2 * UNSENT_BYTES_MAX // (len(reply) or 1)  # A muted reply is empty.
                 self._read_ahead = min(self._read_ahead + 1, READ_AHEAD_MAX, replies_that_fit)
             ready.append(reply)
             replies.popleft()

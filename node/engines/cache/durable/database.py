@@ -24,6 +24,7 @@ import structlog
 from msgspec.structs import replace
 
 from tenfold.cluster.limits import MIB
+from tenfold.node.engines.cache.change_feed import UNKNOWN_AUTHOR, wait_for_deliveries
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.durable import listing
 from tenfold.node.engines.cache.durable.execution import Executor
@@ -87,6 +88,7 @@ class Database:
             count_subscribers,
             table.wall_offset_ms,
             table.require_upgraded_nodes,
+            table.changes,
         )
         self.space = self._executor.space
         self.waiters = self._executor.waiters
@@ -259,7 +261,7 @@ class Database:
         """
         executor = self._executor
         writes_before = self.space.write_count
-        executor.begin_request()
+        executor.begin_request(request.session)
         if request.kind is Kind.BLOCKING:
             return await self._run_blocking(request, proto, is_disconnected)
         if request.kind is Kind.WATCH:  # `commands[0]` is the list of keys, and each reply is a key's watch token.
@@ -376,6 +378,7 @@ class Database:
         """Retry the commands that are blocked on keys that were just written, longest-waiting client first."""
         waiters = self.waiters
         space = self.space
+        session, self._executor.session = self._executor.session, UNKNOWN_AUTHOR  # These writes are other clients'.
         while waiters.ready_keys:  # Serving a client, as with BLMOVE, can make further keys ready.
             key = next(iter(waiters.ready_keys))
             del waiters.ready_keys[key]
@@ -390,6 +393,7 @@ class Database:
                     response = self._try_blocking_command(waiter)
                     if response is not None:
                         waiters.finish(waiter, Outcome(response, space.open_batch))
+        self._executor.session = session
 
     # Commit
 
@@ -413,8 +417,8 @@ class Database:
     async def _write_batch(self) -> None:
         """Replace the open batch with a new one, encode it as records while no request runs, and commit those.
 
-        Keys that have expired are first deleted in the same batch. After the commit, the requests that wait for the
-        batch are woken, and its keyspace notifications are published.
+        Keys that have expired are first deleted in the same batch. Once the batch is committed and its invalidations
+        are delivered, the requests that wait for it are woken, and its keyspace notifications are published.
         """
         space = self.space
         executor = self._executor
@@ -431,11 +435,14 @@ class Database:
             expiries = [ms for ms in (executor.next_expiry_ms, encoder.earliest_expiry_ms) if ms is not None]
             executor.next_expiry_ms = min(expiries, default=None)
         started_s = time.monotonic()
+        deliveries = self._table.changes.pending_deliveries()
         # `atomic` holds the writes that take effect together. `unreferenced` holds new rows that only those refer to.
         if encoder.atomic:
             await self._journal.commit(encoder.unreferenced, encoder.atomic)
         self._has_garbage |= encoder.made_garbage
         self._group_commit.record_commit(batch, space.open_batch, time.monotonic() - started_s)
+        if deliveries:
+            await wait_for_deliveries(deliveries)
         space.committing = None
         batch.end()
         if batch.notifications:

@@ -15,6 +15,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
+from tenfold.node.engines.cache.change_feed import UNKNOWN_AUTHOR, ChangeFeed
 from tenfold.node.engines.cache.commands.arguments import keyword
 from tenfold.node.engines.cache.commands.generic import delete
 from tenfold.node.engines.cache.commands.notifications import run_and_notify
@@ -45,6 +46,7 @@ class Executor:
     - `count_subscribers` returns the number of subscribers of a channel.
     - `wall_offset_ms` returns how far an injected clock fault has moved this node's wall clock.
     - `require_upgraded_nodes` takes a command's name and a feature flag, and raises RedisError if a node lacks it.
+    - `changes` gets the changed keys, for the clients that cache them.
     """
 
     def __init__(
@@ -53,7 +55,13 @@ class Executor:
         count_subscribers: Callable[[bytes], Awaitable[int]],
         wall_offset_ms: Callable[[], int],
         require_upgraded_nodes: Callable[[str, str], None],
+        changes: ChangeFeed,
     ) -> None:
+        self._changes = changes
+        self.session = UNKNOWN_AUTHOR
+        """The session whose commands are running."""
+        self._author = UNKNOWN_AUTHOR
+        """`session` within a write command. A key that expires meanwhile is not that session's change."""
         self._require_upgraded_nodes = require_upgraded_nodes
         self.wall_offset_ms = wall_offset_ms
         self.space = make_space(self._key_written)
@@ -69,9 +77,10 @@ class Executor:
         """Starts at the current time, so that the tokens of an earlier leader do not match new ones."""
         self._yield_deadline = 0.0
 
-    def begin_request(self) -> None:
+    def begin_request(self, session: bytes = UNKNOWN_AUTHOR) -> None:
         """Start a request: read the clock, and clear the publications and the batch that the response must wait for."""
         self.update_clock()
+        self.session = session
         self.space.dependency = None
         self.publications = []
         self._yield_deadline = time.monotonic() + YIELD_INTERVAL_S
@@ -81,12 +90,14 @@ class Executor:
         self.space.now_ms = time.time_ns() // 1_000_000 + self.wall_offset_ms()
 
     def _key_written(self, db: int, key: bytes) -> None:
-        """Break the watch on a changed key, and mark it as ready for the clients that block on it.
+        """Break the watch on a changed key, and report it to the clients that block on it or cache it.
 
         This is the keyspace's `ChangeListener`. `db` is unused, because an executor has only one database.
         """
         self._watched.pop(key, None)
         self.waiters.key_written(key)
+        if self._changes.followers:
+            self._changes.record(key, self._author)
 
     def watch(self, key: bytes) -> int:
         """Start to watch a key, and return a token for `is_unchanged`.
@@ -146,12 +157,13 @@ class Executor:
         """Run a SET without options in a fraction of the time of `call`. Returns whether it did so.
 
         It changes nothing and returns False, so that `call` must be used, if the database has a default TTL, if
-        keyspace notifications are on, or if the key is not in memory but is on disk or has an uncommitted change.
+        keyspace notifications or tracking are on, or if the key is not in memory but is on disk or has an uncommitted
+        change.
 
         Clients that block on the key are not served, which is right because none of them waits for a string.
         """
         space = self.space
-        if space.pool.ttl_ms or space.notifier.enabled:
+        if space.pool.ttl_ms or space.notifier.enabled or self._changes.followers:
             return False
         if key not in space.data:
             if not space.create_string(key, value):
@@ -182,6 +194,10 @@ class Executor:
             return function(space, *args[1:])
         if command.needs_upgrade:
             self._require_upgraded_nodes(command.name, command.needs_upgrade)
+        if self._changes.followers:
+            for key in command.keys(args):
+                self._expire_if_due(key)
+            self._author = self.session
         try:
             if space.notifier.enabled:
                 return run_and_notify(command, function, space, args)
@@ -191,6 +207,7 @@ class Executor:
                 space.finish_write(key, args)
                 if command is xgroup:  # The group of a blocked reader may be gone, or have a new position.
                     self.waiters.key_written(key)
+            self._author = UNKNOWN_AUTHOR
 
     async def _run_on_keys(self, command: Command, args: list[bytes]) -> Result:
         """Load a command's keys and run it. Returns its result, or raises RedisError.
@@ -256,6 +273,7 @@ class Executor:
         for key in [key for key in self._watched if self.space.exists(key)]:
             self._watched.pop(key, None)
         self.space.flush()
+        self._changes.record_everything()
         return OK
 
     async def _drop(self, selector: bytes, name: bytes) -> int:

@@ -150,7 +150,7 @@ class Session:
     def __init__(self, forwarder: Forwarder) -> None:
         self._forwarder = forwarder
         self._table = forwarder.table
-        self._id = os.urandom(SESSION_ID_BYTES)
+        self.id = os.urandom(SESSION_ID_BYTES)
         self._sequence = 0
         self._blocking_context: Context | None = None
         """The context of the blocking command that is in progress, if there is one."""
@@ -159,7 +159,7 @@ class Session:
     def _new_request(self, kind: Kind, commands: list[list[bytes]]) -> Request:
         """Return a request with this session's next sequence number, by which the leader detects repetitions."""
         self._sequence += 1
-        return Request(kind, commands, session=self._id, sequence=self._sequence)
+        return Request(kind, commands, session=self.id, sequence=self._sequence)
 
     async def _execute(self, context: Context, request: Request) -> list[bytes] | None:
         """Send a request, publish the messages that it produced, and return its encoded replies.
@@ -266,7 +266,7 @@ class Session:
         gets it, because the leader may fail before it has committed the report.
         """
         table = self._table
-        report = (self._id, b"%d" % sequence, b"%d" % delivered)
+        report = (self.id, b"%d" % sequence, b"%d" % delivered)
         for node in table.peers.up():
             link = table.link(node)
             link.send(context, [DELIVERY, *report], PendingReply())

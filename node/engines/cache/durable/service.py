@@ -119,7 +119,7 @@ class DurableService:
         """Open a database although no client has asked for it. A failure is ignored: a later tick tries again.
 
         Only an open database resolves recent deliveries, which must happen before the nodes forget their reports. It
-        must also be open to publish notifications about keys that expire.
+        must also be open to report the keys that expire.
         """
         with suppress(RedisError, TimeoutError):
             await self.open(db)
@@ -154,11 +154,12 @@ class DurableService:
     def tick(self) -> None:
         """Close stale databases, maintain the open ones, resolve deliveries, and forget old reports.
 
-        While there are recent reports or keyspace notifications are enabled, this also opens every durable database
-        that this node leads. `_open_without_request` explains why.
+        While there are recent reports, keyspace notifications or tracking clients, this also opens every durable
+        database that this node leads. `_open_without_request` explains why.
         """
         self._close_stale()
-        if (self._deliveries or self._executor.memory.notifier.enabled) and not self._opening.locked():
+        must_report_expiry = self._executor.memory.notifier.enabled or self._executor.changes.followers
+        if (self._deliveries or must_report_expiry) and not self._opening.locked():
             for db in filter(self._leads_unopened, range(DATABASES)):
                 self._executor.spawn(self._open_without_request(db))
         for database in self.databases.values():

@@ -105,7 +105,7 @@ class LocalExecutor(LeaderTable):
         """Run a command on keys of one or more shards without yielding, and then evict keys if memory is full.
 
         `function`, if given, is called in place of the command's own. An error is returned as the reply. The reply is
-        pending if it waits for a commit, or is so long that it is encoded in slices.
+        pending if it waits for a commit or for invalidations, or is so long that it is encoded in slices.
         """
         spaces = {key: state.space(context.db) for key, state in local_keys.items()}
         persisted_keys = _group_persisted_keys(spaces)
@@ -123,6 +123,8 @@ class LocalExecutor(LeaderTable):
         commits = _pending_commits(persisted_keys)
         if self.memory.over_limit:
             self.memory.evict()
+        if self.changes.followers and command.write and context.db != MEMCACHED_DATABASE:
+            commits += self.changes.pending_deliveries()
         if commits:
             return reply_after_all(commits, encode(result, context.proto))
         return self._encode_result(result, context.proto)
@@ -150,7 +152,8 @@ class LocalExecutor(LeaderTable):
         A command has to wait while the keyspace is suspended, and a write also while its key is busy (see
         `find_conflict`). It leaves out three steps of `run_locally`:
 
-        - It publishes no keyspace notifications, so the router does not call it while those are enabled.
+        - It neither publishes keyspace notifications nor waits for invalidations, so the router does not call it while
+          those are needed.
         - It does not check `needs_upgrade`. The command must be `single_key`, which excludes that flag.
         - It does not count a returned value towards the key's size. Only a command on several keys, such as LMOVE,
           stores an element of any size that is not among its arguments. HINCRBYFLOAT and XADD store just a number or

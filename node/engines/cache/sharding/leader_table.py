@@ -28,6 +28,7 @@ from tenfold.cluster.raft.heartbeat import quorum_stamp
 from tenfold.cluster.raft.state import STAMP_SHIFT
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.types import Role
+from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
 from tenfold.node.engines.cache.memory.memcached import MemcachedState
@@ -94,6 +95,7 @@ class LeaderTable:
         self.memcached = MemcachedState()
         self.tokens = count(time.time_ns())
         """Unique numbers for locks, watches and cursors. Starting at the time keeps them unique across restarts."""
+        self.changes = ChangeFeed(self.tokens)
         self.internal_commands: dict[bytes, InternalCommand] = {}
         self.shard_states: list[ShardState | None] = [None] * (self.shard_count + 1)
         """By shard number, or None where this node does not serve. Use `leased_state` before serving from one."""
@@ -188,7 +190,8 @@ class LeaderTable:
                 self._retire(state.replica.shard, state)
 
     def tick(self) -> None:
-        """Do the periodic work that belongs to no shard: evict keys if memory is over its limit."""
+        """Do the periodic work that belongs to no shard: drop silent followers, and evict keys if memory is full."""
+        self.changes.drop_silent_followers()
         if self.memory.over_limit:
             self.memory.evict(BACKGROUND_EVICTION_STEPS)
 

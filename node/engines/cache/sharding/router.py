@@ -264,13 +264,13 @@ class Router(LocalExecutor):
         """Find a shard's route and cache it for this turn. Returns None if its commands must take the slow path.
 
         They must if the shard has parked commands or no usable leader. On this node, they also must if it has locks,
-        watches or blocked clients, or if keyspace notifications are enabled.
+        watches or blocked clients, or if keyspace notifications or tracking clients must see every write.
         """
         if shard in self._parked:
             return None
         route: Route
         if (state := self.leased_state(shard)) is not None:
-            if state.needs_slow_path or self.memory.notifier.enabled:
+            if state.needs_slow_path or self.memory.notifier.enabled or self.changes.followers:
                 return None
             route = state
         else:
@@ -313,12 +313,12 @@ class Router(LocalExecutor):
         """Return whether this is a SET that needs no individual handling.
 
         A SET needs it if it has options or an oversized key or value, if the database uses write-back or a default TTL,
-        or if keyspace notifications are enabled.
+        or if keyspace notifications or tracking clients must see every write.
         """
         if command is not SET or len(args) != 3 or type(args[2]) is not bytes:
             return False
         settings = self.settings[db]
-        if settings.write == "back" or settings.ttl_ms or self.memory.notifier.enabled:
+        if settings.write == "back" or settings.ttl_ms or self.memory.notifier.enabled or self.changes.followers:
             return False
         _, key, value = args
         limits = self.limits

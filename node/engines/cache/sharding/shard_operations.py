@@ -194,7 +194,8 @@ async def _delete_all_keys(state: ShardState, dbs: set[int]) -> bytes:
 
     All keys are deleted before the first wait, because the shard's lease may end during it.
     """
-    commits = []
+    state.host.changes.record_everything()
+    commits = state.host.changes.pending_deliveries()
     for db in dbs:
         space = state.space(db)
         keys = space.keys()

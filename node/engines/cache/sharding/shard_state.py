@@ -22,6 +22,7 @@ from msgspec import msgpack
 from tenfold.client.cache import PERSISTED_MODES, Settings
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.limits import MIB, Limits
+from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.memcached import MemcachedKeyspace, MemcachedState, cas_tokens
 from tenfold.node.engines.cache.memory.stream import Stream
@@ -63,6 +64,7 @@ class ShardHost(Protocol):
     limits: Limits
     memory: NodeMemory
     memcached: MemcachedState
+    changes: ChangeFeed
     settings: list[Settings]
 
     @property
@@ -176,6 +178,15 @@ class ShardState:
         for key_db, key in {*self.watched, *self.blocked_clients}:
             if key_db == db:
                 self.key_changed(db, key)
+        if self.host.changes.followers and db != MEMCACHED_DATABASE:
+            self.host.changes.record_everything()
+            self.listen_to_store()
+
+    def listen_to_store(self) -> None:
+        """Create the keyspaces of all persisted databases, so that the writes of key-value clients are noticed."""
+        for db, settings in enumerate(self.host.settings):
+            if settings.write in PERSISTED_MODES:
+                self.space(db)
 
     def sweep(self) -> None:
         """Delete some expired keys, and some rows of containers that no longer exist."""
@@ -236,7 +247,9 @@ class ShardState:
         return self.space(db).invalidate(selector, name)
 
     def key_changed(self, db: int, key: bytes) -> None:
-        """Break the watch on a key, and wake a client that waits for it."""
+        """Break the watch on a key, wake a client that waits for it, and tell those that cache it."""
+        if self.host.changes.followers and db != MEMCACHED_DATABASE:
+            self.host.changes.record(key)
         self.watched.pop((db, key), None)
         if (db, key) in self.blocked_clients:
             self._schedule_wake((db, key), delay_s=0)

@@ -192,7 +192,7 @@ class RawClient:
         text = line[1:-2]
         if mark in "$=" and text != b"-1":
             return mark, (await self.reader.readexactly(int(text) + 2))[:-2]
-        if mark in "*~%" and text != b"-1":
+        if mark in "*~%>" and text != b"-1":
             return mark, [await self.read() for _ in range(int(text) * (2 if mark == "%" else 1))]
         return mark, text
 
