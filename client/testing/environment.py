@@ -147,6 +147,8 @@ def _libpq_variables(database_url: str | None) -> dict[str, str]:
         "PGUSER": url.username or USER,
         "PGPASSWORD": url.password,
         "PGDATABASE": url.path.removeprefix("/"),
+        # Go's lib/pq insists on TLS by default. A URL that offers TLS has the mode in its query.
+        "PGSSLMODE": None if url.query else "disable",
     }
     return {name: unquote(str(value)) for name, value in parts.items() if value}
 

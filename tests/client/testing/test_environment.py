@@ -67,14 +67,15 @@ def test_clients_resolve_to_the_cluster_and_the_settings_come_back():
 @pytest.mark.parametrize(
     ("protocol", "expected"),
     [
-        ("postgres", [b"127.0.0.1", b"2", b"tenfold", b"secret", b"tenfold"]),
+        ("postgres", [b"127.0.0.1", b"2", b"tenfold", b"secret", b"tenfold", b"disable"]),
         ("redis", [b"postgres-is-not-served.tenfold.invalid"]),
     ],
 )
 def test_libpq_never_falls_back_to_the_hosts_own_server(protocol, expected):
     with ClientEnvironment(cluster_with(protocol)).applied():
         libpq = {option.keyword: option.val for option in Conninfo.get_defaults()}
-    assert [libpq[name] for name in (b"host", b"port", b"user", b"password", b"dbname")][: len(expected)] == expected
+    names = (b"host", b"port", b"user", b"password", b"dbname", b"sslmode")
+    assert [libpq[name] for name in names][: len(expected)] == expected
 
 
 def test_a_program_gets_the_users_grpc_settings_and_none_of_ours(monkeypatch):
