@@ -13,10 +13,19 @@ from flask import Flask, request
 
 app = Flask(__name__)
 store = redis.Redis.from_url(os.environ["REDIS_URL"])
+store.set("started", 1)
+with open("starts", "a") as starts:
+    starts.write(os.environ["TENFOLD_REPLICA"])
+seen = set()
 
 @app.post("/redeem/<code>")
 def redeem(code):
     assert request.headers["Cookie"] == "user=ann" and request.data == b"body"
+    assert store.get("started")
+    if os.environ.get("REMEMBERS"):
+        if code in seen:
+            return "used", 409
+        seen.add(code)
     if os.environ.get("FIXED"):
         if not store.set(f"used:{code}", 1, nx=True):
             return "used", 409
@@ -75,3 +84,20 @@ def test_a_correct_server_passes_also_when_a_fault_makes_it_answer_with_an_error
     result = explore("--env FIXED=1 --faults double-submit,error,crash", "/redeem/C1")
     assert (result["verdict"], result["warnings"]) == ("ok", [])
     assert result["coverage"]["gave_up"] and not result["coverage"]["not_judged"]
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_races_share_their_servers_and_a_finding_is_confirmed_on_new_ones(explore, tmp_path):
+    result = explore("--faults double-submit", "/redeem/C1")
+    assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
+    clean_runs, first_race, confirmation = 3, 1, 1
+    assert (tmp_path / "starts").read_text().count("1") == clean_runs + first_race + confirmation
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore):
+    result = explore("--env REMEMBERS=1 --faults double-submit", "/redeem/C1")
+    assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
+    assert any("POST /redeem/{id} gets 409 if they have served an earlier run" in note for note in result["notes"])

@@ -54,7 +54,11 @@ Preload = Annotated[
     ),
 ]
 NoPreload = Annotated[
-    bool, typer.Option("--no-preload", help="Start each Python command afresh instead of forking it with its imports.")
+    bool,
+    typer.Option(
+        "--no-preload",
+        help="Start each command afresh, instead of forking Python with its imports and keeping servers between races.",
+    ),
 ]
 Thorough = Annotated[
     bool,

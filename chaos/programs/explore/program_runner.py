@@ -16,7 +16,7 @@ skipped. The invariant is checked, and the data is read, since a surplus or a lo
 a server has answered a fault with an error status.
 
 The HTTP requests of the command pass through a `Front`. In a race between them, the run ends with the pair, unless
-there is a check or an invariant to judge the rest.
+there is a check or an invariant to judge the rest. Such runs can share their servers (`kept_servers.py`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -35,6 +35,7 @@ from tenfold.chaos.programs.against.ports import ServerPorts
 from tenfold.chaos.programs.against.servers import RealServer
 from tenfold.chaos.programs.dependencies.gated_server import GatedServer
 from tenfold.chaos.programs.explore.comparison import Dump
+from tenfold.chaos.programs.explore.kept_servers import KeptServers
 from tenfold.chaos.programs.explore.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.explore.runs import Run
@@ -51,6 +52,7 @@ from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
+from tenfold.chaos.programs.runtime.processes import Replica
 from tenfold.chaos.programs.runtime.program import SCRATCH, Program, prepare_commands
 from tenfold.chaos.programs.runtime.warm_up import started_protocols
 from tenfold.client.cli.output import note
@@ -79,9 +81,12 @@ async def program_runner(
 
     The `servers` take the place of the cluster's own services.
     """
-    async with temporary_cluster(experiment, directory) as cluster, create_client(cluster) as client:
-        with closing(ProgramRunner(experiment, cluster, client, directory, servers)) as runner:
-            yield runner
+    async with (
+        temporary_cluster(experiment, directory) as cluster,
+        create_client(cluster) as client,
+        aclosing(ProgramRunner(experiment, cluster, client, directory, servers)) as runner,
+    ):
+        yield runner
 
 
 class ProgramRunner:
@@ -111,25 +116,62 @@ class ProgramRunner:
         self._proxies: Collection[GatedServer] = ()
         self._preloader = Preloader(experiment.explore.preload, experiment.directory, experiment.timeout_s)
         self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
+        self._kept_servers = KeptServers(experiment, cluster, directory / SCRATCH)
 
-    def close(self) -> None:
-        self._ports.close()
-        self._server_ports.close()
-        self._preloader.close()
+    async def aclose(self) -> None:
+        try:
+            await self._kept_servers.stop()
+        finally:
+            self._ports.close()
+            self._server_ports.close()
+            self._preloader.close()
 
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
-        """Restore the data and run the experiment. No command is left when this returns or is cancelled."""
+        """Restore the data and run the experiment. Only kept servers are left when this returns or is cancelled."""
+        kept = self._kept_servers
+        on_kept_servers = None
+        if kept.applies_to(plan, pacing) and not pacing.restarts_servers:
+            on_kept_servers = await self._run_on_kept_servers(plan, pacing)
+            if on_kept_servers is not None and not kept.find_deviation(on_kept_servers):
+                return on_kept_servers
+        await kept.stop()
+        run = await self._run_once(plan, pacing)
+        kept.learn(run)
+        if on_kept_servers is not None:
+            kept.note_deviation(on_kept_servers)
+        run.notes += kept.notes
+        return run
+
+    async def _run_on_kept_servers(self, plan: Plan, pacing: Pacing) -> Run | None:
+        """Return the plan's run, or a run without faults that has deviated, or None if no servers are at hand."""
+        kept = self._kept_servers
+        if kept.needs_trial:
+            if (servers := await kept.restore(pacing)) is None:
+                return None
+            trial = await self._run_once((), replace(pacing, shifts_sequences=False), servers)
+            if kept.find_deviation(trial):
+                return trial
+            kept.needs_trial = False
+        servers = await kept.restore(pacing)
+        return None if servers is None else await self._run_once(plan, pacing, servers)
+
+    async def _run_once(self, plan: Plan, pacing: Pacing, servers: Mapping[str, list[Replica]] | None = None) -> Run:
+        """Perform one run. If the `servers` of an earlier one are given, their data has been restored already."""
         start_s = time.time()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        if servers is None:
+            shutil.rmtree(self._directory, ignore_errors=True)
         shortcuts = Shortcuts(Shortcut.PRELOAD in pacing.shortcuts, Shortcut.SHORT_BACKOFF in pacing.shortcuts)
         experiment = self._experiment
         commands = prepare_commands(experiment, self._cluster, self._directory, self._ports, self._preloader, shortcuts)
-        is_restored = await self._starting_data.prepare(may_restore=Shortcut.SNAPSHOT in pacing.shortcuts)
+        may_restore = Shortcut.SNAPSHOT in pacing.shortcuts
+        is_restored = servers is not None or await self._starting_data.prepare(may_restore=may_restore)
         program = Program(experiment, commands, self._ports, progress=lambda _: None)
+        program.adopt(servers or {})
         actors = ProgramActors(program)
         driver = Driver(plan, actors, pacing, self.observer)
         taken_shortcuts = pacing.shortcuts if is_restored else pacing.shortcuts - {Shortcut.SNAPSHOT}
         run = Run(plan, driver.trace, shortcuts=taken_shortcuts)
+        spared: Collection[Replica] = ()
         try:
             async with (
                 self._ports.dependencies.serving(self._directory / SCRATCH) as proxies,
@@ -139,10 +181,9 @@ class ProgramRunner:
                 self._proxies = [*proxies.values(), *server_proxies]
                 if is_restored or await self._set_up(run, program):
                     await self._perform(run, program, actors, driver, pacing)
+            spared = self._kept_servers.replicas_to_spare(run)
         finally:
-            for replica in program.replicas:
-                replica.stop_restarting()
-            await commands.kill_all()
+            await program.kill(spared)
         self._is_first_run = False
         run.commands = [command.record() for command in commands.started]
         run.own_cost_s = time.time() - start_s - _covered_s(run.commands)
@@ -154,13 +195,17 @@ class ProgramRunner:
             run.setup_failure = program.failures[0]
             return False
         if self._is_first_run:
-            has_called_dependency = any(proxy.request_count for proxy in self._proxies)
-            has_left_process = any(command.processes() for command in program.commands.started)
-            if not has_called_dependency and not has_left_process:  # A snapshot could restore neither.
+            if self._is_restorable(program):
                 await self._starting_data.save()
             with suppress(TenfoldError):  # It only shows the direction in which a number moves.
                 run.initial_data = await self._read_data()
         return True
+
+    def _is_restorable(self, program: Program) -> bool:
+        """Return False if a dependency was called or the setup has left a process. A snapshot restores neither."""
+        has_called_dependency = any(proxy.request_count for proxy in self._proxies)
+        has_left_process = any(command.processes() for command in program.commands.started if command.has_ended())
+        return not has_called_dependency and not has_left_process
 
     async def _perform(self, run: Run, program: Program, actors: ProgramActors, driver: Driver, pacing: Pacing) -> None:
         """Run the program behind the gates, from the start of its processes to its check."""
@@ -170,7 +215,7 @@ class ProgramRunner:
         protocols_before = started_protocols(self._cluster) if self._is_first_run else None
         async with self._gated(driver), driver.running():
             servers = self._create_source(program, driver) if experiment.servers else None
-            if not await program.start(partial(self._on_ready, run, actors, driver, servers, pacing)):
+            if not await program.start(partial(self._on_ready, run, program, actors, driver, servers, pacing)):
                 run.setup_failure = program.failures[0]
                 return
             driver.note_start()
@@ -210,8 +255,16 @@ class ProgramRunner:
         return ServedProcesses(program.front_proxies, self._cluster, settle, self._read_data)
 
     async def _on_ready(
-        self, run: Run, actors: ProgramActors, driver: Driver, servers: ServedProcesses | None, pacing: Pacing
+        self,
+        run: Run,
+        program: Program,
+        actors: ProgramActors,
+        driver: Driver,
+        servers: ServedProcesses | None,
+        pacing: Pacing,
     ) -> None:
+        if self._kept_servers.applies_to(run.plan, pacing) and self._is_restorable(program):
+            await self._kept_servers.save(program, pacing)
         await actors.mark_ready()
         if servers is not None:
             experiment = self._experiment

@@ -52,5 +52,7 @@ class Pacing:
     chain: Plan = ()
     """Further faults, each of which is injected only if retries have absorbed all faults before it (`chain.py`)."""
     shortcuts: frozenset[Shortcut] = frozenset()
+    restarts_servers: bool = False
+    """Whether a race between HTTP requests needs new servers, although those of the last run are still running."""
     shifts_sequences: bool = False
     """Whether the sequences of Postgres skip numbers, which shows the values that come from them."""

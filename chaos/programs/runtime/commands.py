@@ -15,7 +15,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import IO, Literal
@@ -101,9 +101,17 @@ class RunningCommand:
         if self.ending is None:
             asyncio.get_running_loop().remove_reader(self._exit_report.fileno())
             self.ending = ending
-            self._end_s = time.time()
-            self._log_end = self._log.stat().st_size
+            self._end_record()
             self._ended.set()
+
+    def _end_record(self) -> None:
+        self._end_s = time.time()
+        self._log_end = self._log.stat().st_size
+
+    def restart_record(self) -> None:
+        """Leave the time and the output so far out of `record`."""
+        self._end_record()
+        self._start_s, self._log_start = self._end_s, self._log_end
 
     async def wait(self) -> None:
         """Wait until the command has ended. Its background processes may still be running."""
@@ -166,14 +174,15 @@ class RunningCommand:
             return log.read(max(0, self._log_end - start)).decode(errors="replace")
 
     def record(self) -> ProcessRun:
-        """Describe the ended command for the reports."""
-        assert self.ending is not None
+        """Describe the command for the reports. One that outlives its run counts as stopped now."""
+        if self.ending is None:
+            self._end_record()
         return ProcessRun(
             name=self.name,
             command=self._text,
             start_s=self._start_s,
             end_s=self._end_s,
-            ending=self.ending,
+            ending=self.ending or "stopped",
             exit_code=self.exit_code,
             output=self.output(),
             log=f"{self._log.parent.name}/{self._log.name}",
@@ -256,6 +265,11 @@ class Commands:
             start_new_session=True,  # Ctrl-C reaches only the runner, which then stops the commands in order.
         )
 
+    def adopt(self, command: RunningCommand) -> None:
+        """Treat a running command of an earlier run as if it had started now."""
+        command.restart_record()
+        self.started.append(command)
+
     def running(self) -> list[RunningCommand]:
         """Return the commands that have started and not ended."""
         return [command for command in self.started if command.ending is None]
@@ -265,8 +279,8 @@ class Commands:
         await command.kill("stopped")
         self.started.remove(command)
 
-    async def kill_all(self) -> None:
-        await asyncio.gather(*(command.kill("stopped") for command in self.started))
+    async def kill_all(self, spared: Collection[RunningCommand] = ()) -> None:
+        await asyncio.gather(*(command.kill("stopped") for command in self.started if command not in spared))
 
     async def stop_all(self) -> None:
         await asyncio.gather(*(command.stop() for command in self.started))

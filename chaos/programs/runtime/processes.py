@@ -74,6 +74,11 @@ class Replica:
         """Restart it however often it crashes, because faults may be the cause."""
         self._crashes_left = None
 
+    def move_to(self, commands: Commands) -> None:
+        """Become a part of another run, without a restart."""
+        self._commands = commands
+        commands.adopt(self.current)
+
     def _start(self) -> RunningCommand:
         return self._commands.start(self.name, self.process.command, self.variables)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -51,7 +51,7 @@ def prepare_commands(
     logs = out / "logs"
     scratch = out.absolute() / SCRATCH
     logs.mkdir(parents=True, exist_ok=True)
-    scratch.mkdir()
+    scratch.mkdir(exist_ok=True)
     variables = {
         **program_environment(cluster),
         "PATH": search_path(),
@@ -104,6 +104,19 @@ class Program:
     def replicas(self) -> list[Replica]:
         return [replica for replicas in self.replicas_by_name.values() for replica in replicas]
 
+    def adopt(self, replicas_by_name: Mapping[str, list[Replica]]) -> None:
+        """Take over running processes from an earlier run, so that `start` does not start them."""
+        self.replicas_by_name |= replicas_by_name
+        for replica in self.replicas:
+            replica.move_to(self.commands)
+
+    async def kill(self, spared: Collection[Replica] = ()) -> None:
+        """Kill all commands but the `spared` replicas."""
+        for replica in self.replicas:
+            if replica not in spared:
+                replica.stop_restarting()
+        await self.commands.kill_all([replica.current for replica in spared])
+
     def fail(self, command: RunningCommand, problem: str = "") -> None:
         """Record that a command failed the run. `problem` says how, and defaults to the way in which it ended."""
         record = command.record()
@@ -155,7 +168,9 @@ class Program:
             await wait_until_started([self.command] if self.command else [replica.current for replica in self.replicas])
 
     def _start_process(self, name: str, process: Process) -> None:
-        """Start all replicas of a process. A `Replica` starts when it is created."""
+        """Start all replicas of a process, unless it was adopted. A `Replica` starts when it is created."""
+        if name in self.replicas_by_name:
+            return
         self.replicas_by_name[name] = [
             Replica(name, number, process, self.commands, self._ports.replicas.get(replica_name))
             for number, replica_name in enumerate(process.replica_names(name), 1)

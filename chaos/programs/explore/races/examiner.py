@@ -129,7 +129,7 @@ class RaceExaminer:
 
     async def _repeat(self, runner: Runner, fault: PlannedFault) -> RaceFinding | None:
         for repeats in range(1, REPEATS_MAX + 1):
-            run = await self._run(runner, fault)
+            run = await self._clean.run(runner, (fault,), replace(self._clean.pacing, restarts_servers=True))
             if _has_reached(fault, run) and (race := await self._judge(runner, fault, run, SAMPLES + 1)):
                 race.runs = 1 + repeats
                 return race

@@ -1,0 +1,174 @@
+"""Keep the user's servers running from one race between HTTP requests to the next.
+
+A server may need ten seconds to start, and a race with its serial orders takes about five runs. So the first such run
+takes a snapshot once the servers are ready, with what they have written on starting, and the next runs only restore it.
+
+No snapshot restores a server's memory, where it may have a cache, a rate limit or the ids of the requests it has seen.
+Three rules keep that out of the verdicts:
+
+1. An HTTP request that nothing has disturbed must get the same status, and send the same writes, as on new servers.
+   Otherwise its run *deviates*, and is repeated on new servers.
+2. Before the kept servers serve their first race, a whole run without faults must pass on them without deviating.
+3. The run that confirms a race has new servers. So has every run with another fault, which may break a connection pool.
+
+For example, a server that remembers its redeemed coupons answers 409 in the run of rule 2, where a new one answers 200.
+After two such deviations, every run starts its own servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
+from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Plan
+from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
+from tenfold.chaos.programs.runtime.commands import RunningCommand
+from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.processes import Replica
+from tenfold.chaos.programs.runtime.program import Program
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
+
+SETBACKS_MAX = 2
+"""One deviation or refused snapshot may be chance, such as a timer of the server that has just fired."""
+
+
+class Behaviour(NamedTuple):
+    """What an HTTP request has done, without the values that vary from run to run."""
+
+    status: int | None
+    writes: frozenset[tuple[tuple[str, str], int]]
+    """How many writes of each protocol and operation have changed data."""
+
+    @classmethod
+    def of(cls, http: HttpRequest) -> Behaviour:
+        writes = (request.message for request in http.requests if request.message.is_write and request.has_changed_data)
+        return cls(http.status, frozenset(Counter((write.protocol, write.operation) for write in writes).items()))
+
+
+@dataclass
+class _Started:
+    """The servers as they were when they had become ready."""
+
+    replicas: Mapping[str, list[Replica]]
+    executions: Mapping[Replica, RunningCommand]
+    snapshot: Snapshot
+    shortcuts: frozenset[Shortcut]
+
+    @property
+    def is_intact(self) -> bool:
+        return not any(execution.has_ended() for execution in self.executions.values())
+
+
+class KeptServers:
+    """The servers of one runner between its runs. `scratch` is the folder that is saved with the data."""
+
+    def __init__(self, experiment: Experiment, cluster: LocalCluster, scratch: Path) -> None:
+        self.needs_trial = True
+        """Whether the run of rule 2 is still to come."""
+        self._cluster = cluster
+        self._scratch = scratch
+        # A worker would have to restart beside servers whose snapshot has the writes of its last start.
+        self._is_allowed = len(experiment.servers) == len(experiment.processes) and not experiment.explore.no_preload
+        self._started: _Started | None = None
+        self._usual: dict[HttpPoint, set[Behaviour]] = defaultdict(set)  # on new servers
+        self._setbacks: list[str] = []  # a clause for each
+
+    @property
+    def notes(self) -> list[str]:
+        """Why the servers are no longer kept, for the user's report."""
+        has_given_up = len(self._setbacks) >= SETBACKS_MAX
+        return [f"each run starts the servers again, which is slower: {self._setbacks[-1]}"] if has_given_up else []
+
+    def applies_to(self, plan: Plan, pacing: Pacing) -> bool:
+        """Return whether the servers of a run may be kept for the next."""
+        is_race = bool(plan) and all(fault.pairing for fault in plan)
+        may_restore = Shortcut.SNAPSHOT in pacing.shortcuts
+        return is_race and may_restore and self._is_allowed and len(self._setbacks) < SETBACKS_MAX
+
+    # -- runs on new servers -------------------------------------------------------------------------------------------
+
+    async def save(self, program: Program, pacing: Pacing) -> None:
+        """Keep the servers of a program, which have just become ready, unless they are the kept ones."""
+        if self._started is not None:
+            return
+        try:
+            snapshot = await self._cluster.snapshot(self._scratch)
+        except SnapshotRefused as refusal:
+            self._setbacks.append(str(refusal))
+            return
+        executions = {replica: replica.current for replica in program.replicas}
+        self._started = _Started(program.replicas_by_name, executions, snapshot, pacing.shortcuts)
+
+    def learn(self, run: Run) -> None:
+        """Record how new servers behave."""
+        for http in _undisturbed_requests(run.trace):
+            self._usual[http.point].add(Behaviour.of(http))
+
+    # -- runs on kept servers ------------------------------------------------------------------------------------------
+
+    async def restore(self, pacing: Pacing) -> Mapping[str, list[Replica]] | None:
+        """Restore the data with which the servers have started, and return their replicas. None if that fails."""
+        started = self._started
+        if started is None or not started.is_intact or started.shortcuts != pacing.shortcuts:
+            return None
+        try:
+            await self._cluster.restore(started.snapshot)
+        except SnapshotRefused as refusal:
+            self._setbacks.append(str(refusal))
+            return None
+        return started.replicas
+
+    def find_deviation(self, run: Run) -> str | None:
+        """Return a clause that says how a run on kept servers differs from those on new ones, or None."""
+        for http in _undisturbed_requests(run.trace):
+            usual = self._usual.get(http.point)  # A path with a random name gives another point in each run.
+            if usual and Behaviour.of(http) not in usual:
+                is_usual_status = any(behaviour.status == http.status for behaviour in usual)
+                change = "sends other writes" if is_usual_status else f"gets {http.status}"
+                return f"{http.route} {change} if they have served an earlier run"
+        if run.failure is not None and run.trace.pair is None:
+            return f"{run.failure.run.name} fails if they have served an earlier run"
+        return None
+
+    def note_deviation(self, run: Run) -> None:
+        """Count a run as a setback, unless new servers have meanwhile been seen to behave like it."""
+        if deviation := self.find_deviation(run):
+            self._setbacks.append(deviation)
+
+    # -- after a run ---------------------------------------------------------------------------------------------------
+
+    def replicas_to_spare(self, run: Run) -> Collection[Replica]:
+        """Return the replicas that stay after a run. There are none if one has crashed, or is still at a request."""
+        started = self._started
+        is_idle = all(http.status is not None for http in run.trace.http)
+        return started.executions.keys() if started is not None and started.is_intact and is_idle else ()
+
+    async def stop(self) -> None:
+        """Kill the servers, if there are any."""
+        started, self._started = self._started, None
+        if started is not None:
+            for replica in started.executions:
+                replica.stop_restarting()
+            await asyncio.gather(*(replica.current.kill("stopped") for replica in started.executions))
+            with suppress(TenfoldError):  # The node may be gone, and its snapshots with it.
+                await self._cluster.discard_snapshot(started.snapshot)
+
+
+def _undisturbed_requests(trace: Trace) -> Iterator[HttpRequest]:
+    """Yield the HTTP requests that have met the same data as in a run without faults."""
+    for http in trace.http:
+        is_hit = any(hit.http is http for hit in trace.hits.values())
+        if is_hit or http.lane is Lane.B or http.status is None:
+            return
+        yield http
+        if http.lane is Lane.A:
+            return
