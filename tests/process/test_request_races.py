@@ -42,6 +42,10 @@ def claim():
     store.set("claimed", 1)
     return "ok"
 
+@app.post("/broken")
+def broken():
+    raise KeyError("setting")
+
 app.run(port=int(os.environ["PORT"]), threaded=False)
 """
 CLIENT = """\
@@ -49,7 +53,8 @@ import http.client, os, sys
 for path in sys.argv[1:]:
     connection = http.client.HTTPConnection(os.environ["APP_URL"].removeprefix("http://"))
     connection.request("POST", path, b"body", {"Cookie": "user=ann"})
-    connection.getresponse()
+    status = connection.getresponse().status
+sys.exit("STRICT" in os.environ and status >= 400)
 """
 
 
@@ -101,3 +106,13 @@ def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore):
     result = explore("--env REMEMBERS=1 --faults double-submit", "/redeem/C1")
     assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
     assert any("POST /redeem/{id} gets 409 if they have served an earlier run" in note for note in result["notes"])
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_a_client_that_fails_without_a_fault_is_shown_with_its_errors_and_the_servers_output(explore):
+    result = explore("--env STRICT=1", "/claim", "/claim", "/broken")
+    assert result["verdict"] == "unknown"
+    (note,) = result["notes"]
+    assert note.startswith("of the client's 3 HTTP requests, POST /claim got 409, and POST /broken got 500.")
+    assert note.endswith("The last error that web.1 logged: KeyError: 'setting'")

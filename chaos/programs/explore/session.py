@@ -24,6 +24,7 @@ from tenfold.chaos.programs.explore.program_runner import program_runner
 from tenfold.chaos.programs.explore.reports import ProgressLine, Report
 from tenfold.chaos.programs.explore.resuming import ResumingJournal
 from tenfold.chaos.programs.explore.search import DEFAULT_BUDGET_S, Search, Settings
+from tenfold.chaos.programs.explore.serving_advice import advise_on_serving
 from tenfold.chaos.programs.explore.sources import check_sources
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
@@ -98,32 +99,11 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         exploration.add_note("shard", f"these are only the plans of shard {options.shard}")
     if experiment.command and "command" not in crashable and exploration.verdict == "ok":
         exploration.add_note("crashes", "the command was never killed, which needs --rerun or --invariant")
-    if serving_advice := _advise_on_serving(experiment, exploration):
+    if serving_advice := advise_on_serving(experiment, exploration):
         exploration.add_note("serving", serving_advice)
     if exploration.failed_clean_run and (advice := advise_on_failure(exploration.failed_clean_run, experiment)):
         exploration.add_note("advice", advice)
     return write_report(experiment, exploration, directory)
-
-
-def _advise_on_serving(experiment: Experiment, exploration: Exploration) -> str:
-    """Return a note if the program seems to be a web application whose requests were not raced, or else ""."""
-    runs = [*exploration.clean, *filter(None, [exploration.failed_clean_run])]
-    traces = [run.trace for run in runs if run.setup_failure is None]
-    if experiment.servers:
-        variables = " or ".join(f"${process.serves}" for process in experiment.servers.values())
-        if not traces or any(trace.http for trace in traces):
-            return ""
-        return f"no request came through {variables}, so none was raced; quote the variable, or your shell expands it"
-    senders = {process for trace in traces for process in trace.actors.values()}
-    # A command that has no requests of its own must reach the process in another way.
-    if experiment.command is None or len(senders) != 1 or "command" in senders:
-        return ""
-    if exploration.has_overtaken or exploration.unknown_reason:
-        return ""
-    return (
-        f"nothing ran concurrently, so no race was tested. If {min(senders)} is an HTTP server, start it with --serve, "
-        "or give it `serves: APP_URL`. Each of its requests is then also sent twice at once"
-    )
 
 
 def settings_for(experiment: Experiment) -> Settings:
