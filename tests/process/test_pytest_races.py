@@ -6,7 +6,7 @@ import pytest
 
 from tests.process.pytest_project.project import Project
 
-APP = """import os, flask, redis, threading
+APP = """import os, flask, redis, threading, time
 
 app = flask.Flask("shop")
 store = redis.Redis.from_url(os.environ["REDIS_URL"])
@@ -36,6 +36,20 @@ def pay_bonus(user):
     store.incrby(user, flask.request.json["cents"])
     return ""
 
+@app.put("/tags")
+def add_tag():
+    store.rpush("tags", "new")
+    return ""
+
+@app.post("/transfer/<source>/<target>")
+def transfer(source, target):
+    for account in (source, target):
+        while not store.set(account, "locked", nx=True):
+            time.sleep(0.1)
+    store.rpush("transfers", source)
+    store.delete(source, target)
+    return ""
+
 login = threading.local()
 
 @app.put("/name")
@@ -45,7 +59,8 @@ def rename():
     store.rpush("names", "ann")
     return ""
 """
-TESTS = """from app import app, login, store
+TESTS = """import pytest
+from app import app, login, store
 
 def test_redeem():
     assert app.test_client().post("/redeem/spring").status_code == 201
@@ -57,6 +72,20 @@ def test_fee_and_bonus():
     store.set("ann", 100)
     app.test_client().post("/fee/ann", json={"cents": 1})
     app.test_client().post("/bonus/ann", json={"cents": 10})
+
+def test_tag():
+    app.test_client().put("/tags")
+
+def test_transfers():
+    app.test_client().post("/transfer/ann/bob")
+    app.test_client().post("/transfer/bob/ann")
+
+@pytest.fixture
+def bonus():
+    return app.test_client().post("/bonus/ann", json={"cents": 10})
+
+def test_response_of_fixture(bonus):
+    assert bonus.status_code == 200
 
 def test_login_of_thread():
     login.user = "ann"
@@ -80,12 +109,13 @@ def explore(project, *options):
 
 @pytest.mark.long
 def test_one_request_of_an_ordinary_test_shows_its_race_and_a_guarded_one_passes(project):
-    report, output = explore(project, "--tenfold-faults=double-submit", "-k", "redeem or claim")
+    report, output = explore(project, "--tenfold-faults=double-submit", "-k", "redeem or claim or fixture")
+    assert "only a fixture sends" in report["unjudged_races"]["POST /bonus/<user>"]
     assert [finding["routes"] for finding in report["findings"]] == [["POST /redeem/<code>"]], output
     steps = report["findings"][0]["steps"]
     assert "app.py:8" in steps[0] and "app.py:11" in steps[-1], output
     assert report["coverage"]["routes_raced"] == 2
-    assert "1 failed, 1 passed" in output
+    assert "1 failed, 2 passed" in output
 
 
 @pytest.mark.extended
@@ -105,3 +135,12 @@ def test_a_later_request_overlaps_an_earlier_one_and_the_finding_replays(project
 def test_copies_that_lack_the_tests_login_are_not_judged(project):
     report, output = explore(project, "--tenfold-faults=double-submit,resend", "-k", "login_of_thread")
     assert (report["verdict"], list(report["unjudged_races"])) == ("unknown", ["PUT /name"]), output
+
+
+@pytest.mark.extended
+def test_a_pair_that_hangs_is_a_finding_and_does_not_disturb_a_later_resend(project):
+    options = ("--tenfold-faults=overlap,resend", "--tenfold-timeout=17s", "-k", "test_transfers or test_tag")
+    report, output = explore(project, *options)
+    resent, hung = report["findings"]
+    assert (resent["cause"], resent["routes"]) == ("non-idempotent-retry", ["PUT /tags"]), output
+    assert "neither request ends" in hung["summary"] and not report["unjudged_races"], output

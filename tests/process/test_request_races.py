@@ -8,7 +8,7 @@ import pytest
 from tests.process.test_explore import chaos
 
 SERVER = """\
-import os, redis
+import os, redis, time
 from flask import Flask, request
 
 app = Flask(__name__)
@@ -46,13 +46,43 @@ def claim():
 def broken():
     raise KeyError("setting")
 
+@app.post("/fee")
+def charge_fee():
+    store.set("cents", int(store.get("cents") or 0) - 1)
+    return "ok"
+
+@app.post("/bonus")
+def pay_bonus():
+    store.incrby("cents", 10)
+    return "ok"
+
+@app.put("/tags")
+def add_tag():
+    store.rpush("tags", "new")
+    return "ok"
+
+@app.put("/name")
+def set_name():
+    store.set("name", "ann")
+    return "ok"
+
+@app.post("/transfer/<source>/<target>")
+def transfer(source, target):
+    for account in (source, target):
+        while not store.set(account, "locked", nx=True):
+            time.sleep(0.1)
+    store.rpush("transfers", source)
+    store.delete(source, target)
+    return "ok"
+
 app.run(port=int(os.environ["PORT"]), threaded=False)
 """
 CLIENT = """\
 import http.client, os, sys
-for path in sys.argv[1:]:
+for argument in sys.argv[1:]:
+    method, _, path = argument.rpartition(" ")
     connection = http.client.HTTPConnection(os.environ["APP_URL"].removeprefix("http://"))
-    connection.request("POST", path, b"body", {"Cookie": "user=ann"})
+    connection.request(method or "POST", path, b"body", {"Cookie": "user=ann"})
     status = connection.getresponse().status
 sys.exit("STRICT" in os.environ and status >= 400)
 """
@@ -102,6 +132,16 @@ def test_races_share_their_servers_and_a_finding_is_confirmed_on_new_ones(explor
 
 @pytest.mark.extended
 @pytest.mark.long
+def test_an_overlap_and_a_resent_request_have_findings_that_replay(explore, tmp_path):
+    result = explore("--faults overlap,resend", "/bonus", "/fee", "PUT /name", "PUT /tags")
+    causes = {finding["cause"]: finding["routes"] for finding in result["findings"]}
+    assert causes == {"non-idempotent-retry": ["PUT /tags"], "lost-update": ["POST /bonus", "POST /fee"]}
+    for finding in result["findings"]:
+        assert chaos(tmp_path, "replay", finding["replay"])["findings"][0]["ids"] == finding["ids"]
+
+
+@pytest.mark.extended
+@pytest.mark.long
 def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore):
     result = explore("--env REMEMBERS=1 --faults double-submit", "/redeem/C1")
     assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
@@ -116,3 +156,11 @@ def test_a_client_that_fails_without_a_fault_is_shown_with_its_errors_and_the_se
     (note,) = result["notes"]
     assert note.startswith("of the client's 3 HTTP requests, POST /claim got 409, and POST /broken got 500.")
     assert note.endswith("The last error that web.1 logged: KeyError: 'setting'")
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_two_requests_that_wait_for_each_other_are_a_finding(explore):
+    result = explore("--faults overlap --timeout 20s", "/transfer/ann/bob", "/transfer/bob/ann")
+    (finding,) = result["findings"]
+    assert finding["outcomes"]["overlapped"].count("does not end") == 2

@@ -150,8 +150,9 @@ class CleanRuns:
             )
             return None
         self._learn_background_requests(run.trace)
-        if not self.pacing.recorded:
-            self.pacing = replace(self.pacing, recorded=run.trace.http)
+        if run.trace.http and not self.pacing.recorded:
+            writes = [request for request in run.trace.requests if request.message.is_write]
+            self.pacing = replace(self.pacing, recorded=run.trace.http, recorded_writes=writes)
         return run
 
     # -- before the plans ----------------------------------------------------------------------------------------------

@@ -138,7 +138,15 @@ def finding_content(finding: Finding, replay: Replay) -> Content:
 
 
 def _numbered(sentences: Sequence[str]) -> Html:
-    return element("ol", (element("li", sentence) for sentence in sentences))
+    return element("ol", (element("li", _with_code(sentence)) for sentence in sentences))
+
+
+def _with_code(sentence: str) -> Content:
+    """Return a sentence with a `code` element for each text between backticks."""
+    parts = sentence.split("`")
+    if len(parts) % 2 == 0:  # A quoted statement has a backtick of its own.
+        return sentence
+    return [element("code", part) if position % 2 else part for position, part in enumerate(parts)]
 
 
 def _outputs(run: Run) -> list[Html]:

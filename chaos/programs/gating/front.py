@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -28,7 +28,7 @@ from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import OVERLAPS, HttpPoint, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.recorded_calls import adapt_call
 from tenfold.chaos.programs.gating.routes import route_of
-from tenfold.chaos.programs.gating.trace import HttpRequest, Pair
+from tenfold.chaos.programs.gating.trace import OVERDUE_S, HttpRequest, Pair
 from tenfold.client.dump import Record
 
 POLL_S = 0.005
@@ -66,6 +66,7 @@ class Front:
         self._continues = continues
         self._shifts_sequences = pacing.shifts_sequences
         self._recorded = {http.point: http.call for http in pacing.recorded}
+        self._recorded_writes = pacing.recorded_writes
         self._expected = list(self._recorded.values())  # those that the client has not sent yet, in their order
         self._submitted: dict[HttpPoint, HttpCall] = {}
         self._counts = Counter[str]()  # by route
@@ -118,8 +119,16 @@ class Front:
 
     async def _send(self, http: HttpRequest) -> None:
         self._driver.note_http_began(http)
-        status = await self._source.send(http)
+        overdue = asyncio.get_running_loop().call_later(OVERDUE_S, self._note_overdue, http)
+        try:
+            status = await self._source.send(http)
+        finally:
+            overdue.cancel()
         self._driver.note_http_ended(http, status)
+
+    def _note_overdue(self, http: HttpRequest) -> None:
+        if http.lane is not None and (pair := self._driver.trace.pair) is not None:
+            pair.is_overdue = True
 
     # -- the pair ------------------------------------------------------------------------------------------------------
 
@@ -155,9 +164,15 @@ class Front:
         if not pairing.is_copy:
             shared_points = [point for point in self._submitted if point in self._recorded]
             counterparts = [(self._recorded[point], self._submitted[point]) for point in shared_points]
-            call = adapt_call(self._recorded[pairing.b], counterparts)
+            call = adapt_call(self._recorded[pairing.b], counterparts, self._writes_of_both_runs())
         # Another replica takes B, since a server with one worker is occupied by a held request.
         return HttpRequest(call, pairing.b, number, call.servers[-1], lane, is_live=pairing.is_copy)
+
+    def _writes_of_both_runs(self) -> Iterator[tuple[str, str]]:
+        """Yield the recorded and the live summary of each write that this run has made so far."""
+        for recorded in self._recorded_writes:
+            if (live := self._driver.trace.request_at(recorded.point)) is not None:
+                yield recorded.message.summary, live.message.summary
 
     async def _overlap(self, fault: PlannedFault, first: HttpRequest, second: HttpRequest) -> None:
         """Send `second` once the scheduler holds `first`. It is not sent if `first` ends without reaching the point."""

@@ -13,7 +13,7 @@ from enum import StrEnum
 
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Plan, Shape
-from tenfold.chaos.programs.gating.trace import HttpRequest, LoopKind, Operation
+from tenfold.chaos.programs.gating.trace import HttpRequest, LoopKind, Operation, Request
 
 EXTRA_WAIT_S = 4.0
 """A failed run gives its background processes this much longer, since a retry may well sleep for three seconds."""
@@ -49,6 +49,8 @@ class Pacing:
     """The reads at which clients have raced without any fault, and at which they now take turns (`turns.py`)."""
     recorded: Sequence[HttpRequest] = ()
     """The HTTP requests of a clean run. They give parallel callers their order, and `overlap` its second request."""
+    recorded_writes: Sequence[Request] = ()
+    """The writes of that run. They show the sessions and ids that a test has stored without an HTTP request."""
     chain: Plan = ()
     """Further faults, each of which is injected only if retries have absorbed all faults before it (`chain.py`)."""
     shortcuts: frozenset[Shortcut] = frozenset()

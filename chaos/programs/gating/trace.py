@@ -64,6 +64,8 @@ ROUNDS_MIN = 5
 """Fewer rounds may be the usual retries of a client library."""
 ENDLESS_S = 10.0
 """A loop that lasts this long is taken to be endless. Retries that are limited by number have mostly ended by then."""
+OVERDUE_S = 15.0
+"""An HTTP request that lasts this long, and then never ends, hangs. A hold and a deadlock in Postgres end sooner."""
 STORE_REQUESTS_MAX = 2000
 """How many store requests are kept for one HTTP request. A page with an N+1 query sends a few hundred."""
 TRANSACTION_ENDS = ("COMMIT", "ROLLBACK", "commitTransaction", "abortTransaction")
@@ -237,6 +239,8 @@ class HttpRequest:
     """Whether it is the request that the client is waiting for, or a copy of it. If not, it comes from a recording."""
     status: int | None = None
     """None while it runs."""
+    error: str = ""
+    """The exception behind a status of 500, if the source can see it."""
     requests: list[Request] = field(default_factory=list, repr=False)
     """Its store requests in the order of their arrival, without housekeeping."""
     open_transactions: set[object] = field(default_factory=set, repr=False)
@@ -286,6 +290,8 @@ class Pair:
     """Whether the second one sent a store request while the first was held."""
     shares_transaction: bool = False
     """Whether the second one used a connection on which the held one had an open transaction."""
+    is_overdue: bool = False
+    """Whether one of them has run for `OVERDUE_S`."""
 
 
 class LoopKind(NamedTuple):

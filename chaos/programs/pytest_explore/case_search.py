@@ -41,7 +41,7 @@ from tenfold.chaos.programs.pytest_explore.case_report import CaseReport
 from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
-from tenfold.chaos.programs.pytest_explore.race_obstacles import obstacle_of, routes_that_may_write
+from tenfold.chaos.programs.pytest_explore.race_obstacles import obstacle_of, obstructed_routes
 from tenfold.chaos.programs.pytest_explore.recording import Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.route_coverage import RouteCoverage
 from tenfold.chaos.programs.pytest_explore.runner import Attempt
@@ -101,7 +101,9 @@ class CaseSearch:
         self._estimate = [candidate for candidate in planned if candidate.round is not Round.REST]
         self.sites = {self._keys_of(candidate).site: False for candidate in self._estimate}
         """Whether this test has disturbed each of its sites."""
-        self.routes = RouteCoverage(self._estimate, routes_that_may_write(clean) if obstacle else (), obstacle or "")
+        self.routes = RouteCoverage(
+            self._estimate, obstructed_routes(clean, obstacle) if self._has_chosen_races else {}
+        )
         self.hides_commits = clean.has_enclosed_write and not self._tries_to_commit
 
     @property
@@ -134,7 +136,7 @@ class CaseSearch:
         if candidate not in self._keys:
             origin = self._runner.origin_of(candidate.request) if candidate.request else Origin()
             if candidate.request is not None and is_request_race(candidate.plan):
-                self._keys[candidate] = keys_of_race(candidate.plan, origin, candidate.request)
+                self._keys[candidate] = keys_of_race(candidate.plan, origin, candidate.request, candidate.class_id)
             else:
                 self._keys[candidate] = keys_of(candidate.plan, origin, self.case.node_id)
         return self._keys[candidate]

@@ -56,7 +56,7 @@ class PytestSource:
         self._driver = driver
         self._has_background_work = has_background_work
         self._front = Front(driver, self, plan, pacing)
-        self._statuses: dict[int, asyncio.Future[int]] = {}  # of the running requests, by their numbers
+        self._endings: dict[int, asyncio.Future[HttpEnded]] = {}  # of the running requests, by their numbers
         self._submission: asyncio.Task[None] | None = None
 
     # -- pytest's messages ---------------------------------------------------------------------------------------------
@@ -67,9 +67,9 @@ class PytestSource:
         self._submission = asyncio.create_task(self._submit(message))
 
     def on_ended(self, message: HttpEnded) -> None:
-        status = self._statuses.get(message.number)
-        if status is not None and not status.done():  # Otherwise its pair has been abandoned.
-            status.set_result(message.status)
+        ending = self._endings.get(message.number)
+        if ending is not None and not ending.done():  # Otherwise its pair has been abandoned.
+            ending.set_result(message)
 
     @property
     def is_sending_pair(self) -> bool:
@@ -111,14 +111,16 @@ class PytestSource:
     # -- what the front needs ------------------------------------------------------------------------------------------
 
     async def send(self, http: HttpRequest) -> int:
-        status: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        self._statuses[http.number] = status
+        ending: asyncio.Future[HttpEnded] = asyncio.get_running_loop().create_future()
+        self._endings[http.number] = ending
         recorded = None if http.is_live else _message_of(http.call)
         self._process.send(SendHttp(http.number, is_ordinary=http.lane is None, recorded=recorded))
         try:
-            return await status
+            ended = await ending
         finally:
-            del self._statuses[http.number]
+            del self._endings[http.number]
+        http.error = ended.error
+        return ended.status
 
     async def settle(self) -> None:
         """Wait for background work. Waiting for silence takes a second, so it is done only on signs of any."""

@@ -11,9 +11,9 @@ from types import MappingProxyType
 
 from tenfold.chaos.programs.explore.races.examiner import NEVER_OVERLAPPED, SHARED_TRANSACTION
 from tenfold.chaos.programs.explore.vocabulary import is_commit
-from tenfold.chaos.programs.gating.routes import SAFE_METHODS
+from tenfold.chaos.programs.gating.routes import SAFE_METHODS, route_of
 from tenfold.chaos.programs.gating.trace import HttpRequest
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import RaceObstacle
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import RaceObstacle, UnracedRequest
 from tenfold.chaos.programs.pytest_explore.recording import Recording
 
 OWN_CONNECTIONS = (
@@ -56,6 +56,15 @@ ADVICE = MappingProxyType(
             "--serve`"
         ),
         RaceObstacle.OTHER_EVENT_LOOP: "two requests can run only in asyncio; run the test with that backend",
+        RaceObstacle.SENT_BY_FIXTURE: "only a fixture sends this request; add a test that sends it itself",
+        RaceObstacle.UNKNOWN_CLIENT: (
+            "the request comes through a live server, another thread or a client that Tenfold cannot copy it from; "
+            "send it with the framework's test client, or use `tenfold chaos explore --serve`"
+        ),
+        RaceObstacle.ASYNC_VIEW: (
+            "the test passes the request to an async view itself, or builds it in an async test; send it with Django's "
+            "Client or AsyncClient"
+        ),
     }
 )
 """If a test has several obstacles, the first of these is named."""
@@ -81,7 +90,20 @@ def _leaves_writes_uncommitted(http: HttpRequest) -> bool:
     return has_written and bool(http.open_transactions) and not any(map(is_commit, http.requests))
 
 
-def routes_that_may_write(clean: Recording) -> list[str]:
+def obstructed_routes(clean: Recording, obstacle: str | None) -> dict[str, str]:
+    """Return the advice for each route that cannot be raced in a test. `obstacle` is the result of `obstacle_of`."""
+    advice = {_route_of(request): ADVICE[request.obstacle] for request in clean.ending.unraced_requests}
+    if obstacle is not None:
+        return advice | dict.fromkeys(_routes_that_may_write(clean), obstacle)
+    submitted = {http.route for http in clean.trace.http}  # A fixture may send the same request as the test.
+    return {route: text for route, text in advice.items() if route not in submitted}
+
+
+def _route_of(request: UnracedRequest) -> str:
+    return f"{request.method} {request.route}" if request.route else route_of(request.method, request.path)
+
+
+def _routes_that_may_write(clean: Recording) -> list[str]:
     """Return the routes that an obstacle keeps from being raced. No write to SQLite is seen, so methods count."""
     routes = []
     for http in clean.trace.http:

@@ -14,13 +14,13 @@ from tenfold.chaos.programs.pytest_explore.race_obstacles import COPY_TAKES_OTHE
 
 
 class RouteCoverage:
-    """`obstacle` says why the `obstructed` routes have no plans among the `candidates`."""
+    """`obstructed` says why each of its routes has no plans among the `candidates`."""
 
-    def __init__(self, candidates: Iterable[Candidate], obstructed: Collection[str], obstacle: str) -> None:
+    def __init__(self, candidates: Iterable[Candidate], obstructed: Mapping[str, str]) -> None:
         pairings = (candidate.plan[0].pairing for candidate in candidates)
         planned = [pairing.a.route for pairing in pairings if pairing is not None]
         self.is_judged = dict.fromkeys([*planned, *obstructed], False)
-        self._obstacles = dict.fromkeys(obstructed, obstacle)
+        self._obstacles = obstructed
         self._not_reached: set[str] = set()
 
     def note_results(self, plan: Plan, results: Collection[Result]) -> None:

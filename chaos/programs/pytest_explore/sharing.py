@@ -80,18 +80,19 @@ def keys_of(plan: Plan, origin: Origin, test: str) -> PlanKeys:
     return PlanKeys(site, _digest(*defect), _digest(request, labels), _digest(call))
 
 
-def keys_of_race(plan: Plan, origin: Origin, held: Request) -> PlanKeys:
+def keys_of_race(plan: Plan, origin: Origin, held: Request, class_id: str) -> PlanKeys:
     """Return the keys of a race between HTTP requests. `held` is the store request at its point, from a clean run.
 
     Such a race does not depend on its test, but on the path that the request takes through the application. That is
     known by the statements which the request sends. Commits are left out, because a test's transaction may hide them.
+    `class_id` is that of the plan, which also tells the last request before a limit from the earlier ones.
     """
     (fault,) = plan
     assert fault.pairing is not None and held.http is not None
     keys = keys_of(plan, origin, test="")
     path = {request.point.shape for request in held.http.requests if not is_commit(request)}
     race = (fault.label, fault.pairing.routes, fault.pairing.order)
-    call = (race, fault.point, origin.site, held.http.status, sorted(path))
+    call = (race, fault.point, origin.site, held.http.status, sorted(path), class_id)
     return keys._replace(fault=_digest(keys.fault, race), call=_digest(call))
 
 

@@ -91,7 +91,7 @@ class SuiteSearch:
         if not first.has_passed:
             return _not_passed(case, first)
         self._logs.observe(first.run.trace)
-        if not first.run.trace.shapes and not first.run.trace.http:
+        if not (first.run.trace.shapes or first.run.trace.http or first.recording.ending.unraced_requests):
             return CaseResult(case.node_id, CaseStatus.NO_REQUESTS)
         search = self._create_search(case, runner, first)
         if not search.sites:

@@ -43,12 +43,13 @@ def check_coupon_findings(report, source, expected_routes):
     lines = source.read_text().splitlines()
     for finding in report["findings"]:
         first, *_, last = (lines[int(step.partition(".py:")[2].split()[0]) - 1] for step in finding["steps"])
-        assert "READ" in first or ".get(code=" in first
-        assert "CREDIT" in last or "Credit.objects.create" in last
+        assert "READ" in first or "get(code=" in first
+        assert "CREDIT" in last or "create(owner=" in last
 
 
 ROUTES = ["POST /flask/<code>", "POST /webtest", "POST /fastapi/{code}", "POST /starlette"]
 DJANGO_ROUTES = ["POST /client/<code>", "POST by_factory", "POST ByClass", "POST /rest/<code>"]
+ASYNC_ROUTE = "POST /async/<code>"
 
 
 def test_wsgi_and_asgi_clients_show_the_double_redemption(tmp_path):
@@ -67,14 +68,18 @@ def test_wsgi_and_asgi_clients_pass_with_a_row_lock(tmp_path):
 
 def test_django_test_cases_commit_and_show_the_double_redemption(tmp_path):
     report = explore(tmp_path, "django_coupons", DJANGO, "--ds=settings")
-    check_coupon_findings(report, tmp_path / "shop/views.py", DJANGO_ROUTES)
+    check_coupon_findings(report, tmp_path / "shop/views.py", [*DJANGO_ROUTES, ASYNC_ROUTE])
     assert [name for name, test in report["tests"].items() if test["hides_commits"]] == ["needs_transaction"]
-    assert "TransactionTestCase" in report["unjudged_races"]["POST /later"]
+    unjudged = report["unjudged_races"]
+    assert "TransactionTestCase" in unjudged["POST /later"]
+    assert "live server" in unjudged["POST /live"]
+    assert "async view" in unjudged["POST /direct"] and "async view" in unjudged["POST called_directly"]
 
 
 def test_django_passes_with_a_row_lock(tmp_path):
     report = explore(tmp_path, "django_coupons", DJANGO, "--ds=settings", FIXED="1")
-    assert (report["verdict"], report["warnings"], report["coverage"]["routes_raced"]) == ("ok", [], len(DJANGO_ROUTES))
+    assert (report["verdict"], report["warnings"]) == ("ok", [])
+    assert report["coverage"]["routes_raced"] == len([*DJANGO_ROUTES, ASYNC_ROUTE])
 
 
 def test_django_on_sqlite_is_not_called_safe(tmp_path):

@@ -47,6 +47,12 @@ def may_share_rows(first: Request, second: Request) -> bool:
     return all(our_row[column] == their_row[column] for column in our_row.keys() & their_row.keys())
 
 
+def names_same_row(first: Request, second: Request) -> bool:
+    """Return whether two requests name the same key, or the same value of a column, instead of leaving it open."""
+    our_row, their_row = _row_filter(first.message.summary), _row_filter(second.message.summary)
+    return bool(set(first.message.keys) & set(second.message.keys) or our_row.items() & their_row.items())
+
+
 @lru_cache(maxsize=STATEMENTS_CACHED)
 def _row_filter(statement: str) -> dict[str, str]:
     """Return the value that a statement's WHERE demands of each column, apart from the columns that it changes."""

@@ -40,6 +40,8 @@ class Difference:
     """That of the run, or that of a clean run if the run lacks it."""
     signature: Hashable
     """Equal for the same difference in another run, whatever its random values are."""
+    path: str = ""
+    """The field that has a wrong value, such as `address.city`."""
     is_whole_record: bool = False
     """Whether a record is present or absent, rather than wrong."""
     is_number: bool = False

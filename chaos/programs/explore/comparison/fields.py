@@ -56,6 +56,7 @@ def _find_wrong_value(expectation: Expectation, path: str, rows: list[Row], init
         _describe_field(odd_rows[0].record, path, clause),
         odd_rows[0].record,
         signature=(group, path, wanted, tuple(map(masks.without_random, actual)), len(odd_rows)),
+        path=path,
         is_number=_as_number(actual) is not None,
         is_overshoot=_is_overshoot(_as_number(initial_values) or 0.0, _as_number(wanted), _as_number(actual)),
         is_reordering=not masks.odd_rows(Precision.UNORDERED, path, rows, expectation.rows),

@@ -17,13 +17,17 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
-from tenfold.chaos.programs.explore.comparison.difference import describe_container
-from tenfold.chaos.programs.explore.masking import NESTING_MAX, mask_current_times, to_text
+from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, Difference, describe_container
+from tenfold.chaos.programs.explore.masking import NESTING_MAX, leaves, mask_current_times, to_text
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.client.dump import JSON, Record
 
 PAIRINGS_MAX = 10_000
 """Bounds the search for the old form of each keyless row. Beyond it, the rows count as deleted and added."""
+CONTAINERS_SHOWN_MAX = 4
+"""Placing an order may write a dozen tables, which would not fit into a line."""
 ABSENT = "(absent)"
 """The new value of a field that a record has lost."""
 
@@ -56,9 +60,43 @@ class Effects:
         kept = {effect: [record for record in self.records[effect] if not is_left_out(record)] for effect in Effect}
         return replace(self, records=kept)
 
+    def has_masked_time_at(self, path: str) -> bool:
+        return any("*" in text for _, record in self for text in _values_at(record, path))
+
     def __str__(self) -> str:
-        clauses = [f"{count:,} {effect} in {container}" for (container, effect), count in self.counts().items()]
+        return self.describe(())
+
+    def describe(self, differences: Sequence[Difference]) -> str:
+        """Count the records, beginning where the `differences` are. A count cannot show a wrong value, so add that."""
+        wrong = [describe_container(difference.record) for difference in differences]
+        clauses = []
+        for (container, effect), count in sorted(self.counts().items(), key=lambda item: item[0][0] not in wrong):
+            values = self._describe_values(effect, container, differences)
+            clauses.append(f"{count:,} {effect} in {container}{f' ({values})' if values else ''}")
+        if len(clauses) > CONTAINERS_SHOWN_MAX + 1:
+            clauses[CONTAINERS_SHOWN_MAX:] = [f"and more in {len(clauses) - CONTAINERS_SHOWN_MAX:,} other places"]
         return ", ".join(clauses) or "no change"
+
+    def _describe_values(self, effect: Effect, container: str, differences: Sequence[Difference]) -> str:
+        """Return the values of the first wrong field of a container, such as `ann.cents: 5`, or ""."""
+        wrong = [entry for entry in differences if describe_container(entry.record) == container]
+        wrong = [entry for entry in wrong if not entry.is_whole_record and (entry.path or entry.record.key)]
+        if not wrong:
+            return ""
+        difference = wrong[0]
+        key = mask_ids(difference.record.key)
+        records = [record for record in self.records[effect] if describe_container(record) == container]
+        values = [
+            text for record in records if mask_ids(record.key) == key for text in _values_at(record, difference.path)
+        ]
+        if not values and effect is not Effect.CHANGED:
+            return ""
+        name = ".".join(filter(None, (difference.record.key, difference.path)))
+        return shorten(f"{name}: {', '.join(values) or 'unchanged'}", VALUE_CHARACTERS_MAX)
+
+
+def _values_at(record: Record, path: str) -> list[str]:
+    return [to_text(value) for names, value in leaves(record.value) if ".".join(names) == path]
 
 
 def find_effects(before: Sequence[Record], after: Sequence[Record], now_s: float) -> Effects:

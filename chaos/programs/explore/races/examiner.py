@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate
+from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.investigation import REPEATS_MAX
@@ -28,6 +29,7 @@ from tenfold.chaos.programs.explore.races.serial import Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, judge_overlap, judge_resend
 from tenfold.chaos.programs.explore.runs import Result, Run, Runner
 from tenfold.chaos.programs.gating.plan import OVERLAPS, Action, GateFault, Lane, Pairing, PlannedFault, Point, Shape
+from tenfold.chaos.programs.gating.trace import OVERDUE_S
 from tenfold.cluster.ports import Clock
 
 SAMPLES = 2
@@ -37,7 +39,8 @@ NEVER_OVERLAPPED = (
     "lock in memory"
 )
 SHARED_TRANSACTION = "both requests use one connection, so the second ran inside the transaction of the first"
-NEVER_ENDED = "the two requests did not end"
+NEVER_ENDED = "the run ended before the two requests did"
+SLOW_IN_ANY_ORDER = f"the two requests did not end in time, but they also take over {OVERDUE_S:g} s one after the other"
 
 
 class Examined(NamedTuple):
@@ -121,10 +124,11 @@ class RaceExaminer:
 
     def _same_cause(self, race: RaceFinding) -> list[RaceFinding]:
         entries = (entry for entry in self._exploration.entries if isinstance(entry, RaceFinding))
-        return [entry for entry in entries if entry.shares_cause_with(race)]
+        known = [entry for entry in entries if entry.shares_cause_with(race)]
+        return known[:1] if race.cause is UNKNOWN else known  # A symptom must not join two causes.
 
     def _needs_confirmation(self, race: RaceFinding) -> bool:
-        is_known = any(entry.harm_kind <= race.harm_kind for entry in self._same_cause(race))
+        is_known = any(entry.rank <= race.rank for entry in self._same_cause(race))
         return race.level is not Level.NOTE and not is_known and race.id not in self._accepted
 
     async def _repeat(self, runner: Runner, fault: PlannedFault) -> RaceFinding | None:
@@ -138,7 +142,7 @@ class RaceExaminer:
     def _add(self, race: RaceFinding) -> None:
         """Keep one entry for each cause: the one that shows its worst harm."""
         known = self._same_cause(race)
-        worst = min([*known, race], key=lambda entry: entry.harm_kind)
+        worst = min([*known, race], key=lambda entry: entry.rank)
         for entry in known:
             self._exploration.remove_entry(entry)
         for entry in (*known, race):
@@ -156,10 +160,11 @@ class RaceExaminer:
             raise _NotJudged(SHARED_TRANSACTION)
         if fault.action.kind in OVERLAPS and not pair.has_overlapped:
             raise _NotJudged(NEVER_OVERLAPPED)
-        outcome = Outcome.of(run, self._now_s)
+        is_overlap = fault.action.kind in OVERLAPS
+        outcome = Outcome.of(run, self._now_s) or (Outcome.of_hang(run) if is_overlap else None)
         if outcome is None:
             raise _NotJudged(NEVER_ENDED)
-        judge = judge_overlap if fault.action.kind in OVERLAPS else judge_resend
+        judge = judge_overlap if is_overlap else judge_resend
         pairings = list(_serial_pairings(fault.action.kind, pairing))
         for count in range(1, samples + 1):
             for serial in pairings:
@@ -168,7 +173,9 @@ class RaceExaminer:
                 verdict = judge(trial)
                 if verdict.harm is None and run.violation is None:
                     return None
-        if run.violation is not None and _passes_checks_serially(trial):
+        if outcome.unended and any(map(_is_slow, trial.orders)):
+            raise _NotJudged(SLOW_IN_ANY_ORDER)
+        if run.violation is not None and not outcome.unended and _passes_checks_serially(trial):
             verdict = replace(verdict, harm=Harm.CHECK_FAILS)
         return RaceFinding.of(fault, trial, verdict, self._clean.knowledge.clean) if verdict.harm else None
 
@@ -216,6 +223,10 @@ def _serial_pairings(kind: str, pairing: Pairing) -> Iterator[Pairing]:
         yield from (pairing, a_alone)
     else:
         yield from (pairing._replace(order=pairing.order[::-1]), pairing, a_alone, pairing._replace(order=(Lane.B,)))
+
+
+def _is_slow(order: SerialOrder) -> bool:
+    return any(sample.run.trace.pair is not None and sample.run.trace.pair.is_overdue for sample in order.samples)
 
 
 def _passes_checks_serially(trial: Trial) -> bool:

@@ -6,39 +6,48 @@ the strength of what it read. The serial order in which that request goes second
     it does not send that write at all      check then act
     it writes the record that it has read   lost update
     it fills a cache entry                  stale cache fill
+    it writes newer values elsewhere        check then act
+
+Two variants have the same cause. The other's write may come only after the decision, although the serial order has it
+before the read. And a request may fail without any write, because a row that it has read is gone when it looks again.
 
 Without such steps the cause is unknown, and the explanation lists the writes to the wrong data and the stores' errors.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import evidence, vocabulary
+from tenfold.chaos.programs.explore.causes.addressing import names_same_row, overlaps
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.causes.conflicts import deadlock
 from tenfold.chaos.programs.explore.causes.races import check_then_act, lost_update, stale_cache_fill
 from tenfold.chaos.programs.explore.causes.repeats import non_idempotent_retry
 from tenfold.chaos.programs.explore.causes.steps import Step
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis
+from tenfold.chaos.programs.explore.masking import leaves, to_text
 from tenfold.chaos.programs.explore.races import remedies
-from tenfold.chaos.programs.explore.races.serial import is_cache_entry
+from tenfold.chaos.programs.explore.races.effects import Effect
+from tenfold.chaos.programs.explore.races.serial import Answer, is_cache_entry
+from tenfold.chaos.programs.explore.races.statements import quote_statement
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
+from tenfold.client.dump import Record
 
-STATEMENT_CHARACTERS_MAX = 110
 RESULT_CHARACTERS_MAX = 70
 FACTS_MAX = 8
 
 
 class StaleDecision(NamedTuple):
-    """`rival` took effect between `read` and `write`, which belong to the other request."""
+    """`rival` changes what `read` has found. `write` follows that read in the other request, and does the harm."""
 
     read: Request
     rival: Request
@@ -73,16 +82,34 @@ class Race:
         later = enumerate(self.requests[position:], position)
         return next(at for at, other in later if vocabulary.is_commit(other) and other.connection == request.connection)
 
+    def reads_before(self, request: Request) -> list[Request]:
+        """Return the answered reads that its HTTP request has sent before it, the latest first."""
+        own = self.of_lane(lane_of(request))
+        earlier = reversed(own[: own.index(request)])
+        return [read for read in earlier if not read.message.is_write and read.status is Status.OK]
+
     def serial_counterpart(self, request: Request) -> Request | None:
         """Return the same store request in the serial order in which its HTTP request goes second, if it is sent."""
-        assert request.http is not None
-        second = self._as_second(lane_of(request))
-        point = next((point for point, own in request.http.requests_by_point().items() if own is request), None)
-        return second.requests_by_point().get(point) if second is not None and point is not None else None
+        return next(reversed(self._serial_counterparts(request)), None)
 
-    def _as_second(self, lane: Lane) -> HttpRequest | None:
-        lane = Lane.B if self.trial.is_copy else lane
-        return next((order.example.requests[lane] for order in self.trial.pair_orders if order.lanes[-1] is lane), None)
+    def _serial_counterparts(self, request: Request) -> list[Request]:
+        """Return it for each run of that order."""
+        lane = Lane.B if self.trial.is_copy else lane_of(request)
+        samples = (sample for order in self.trial.pair_orders if order.lanes[-1] is lane for sample in order.samples)
+        return list(filter(None, (_counterpart_in(sample.requests[lane], request) for sample in samples)))
+
+    def is_answered_otherwise(self, read: Request) -> bool:
+        """Return whether a read gets another answer in the serial order in which its HTTP request goes second."""
+        counterparts = self._serial_counterparts(read)
+        if not counterparts:
+            return False
+        if read.is_miss != counterparts[-1].is_miss:
+            return True
+        # A reply shows the start of its first row. Its numbers count only if the serial runs agree on them.
+        results = {counterpart.result for counterpart in counterparts}
+        if len(counterparts) > 1 and len(results) == 1:
+            return read.result not in results
+        return mask_ids(read.result) not in map(mask_ids, results)
 
     def is_serially_applied(self, write: Request) -> bool:
         counterpart = self.serial_counterpart(write)
@@ -103,12 +130,41 @@ def lane_of(request: Request) -> Lane:
     return request.http.lane
 
 
+def _counterpart_in(other: HttpRequest, request: Request) -> Request | None:
+    """Return the store request that has the same place in another run of its HTTP request."""
+    assert request.http is not None
+    point = next((point for point, own in request.http.requests_by_point().items() if own is request), None)
+    if point is None:
+        return None
+    if counterpart := other.requests_by_point().get(point):
+        return counterpart
+    # An ORM writes NULL and booleans into the text, so one statement may have another shape for other data.
+    ours, theirs = (
+        [own for own in http.requests if own.point.shape._replace(form="") == point.shape._replace(form="")]
+        for http in (request.http, other)
+    )
+    return theirs[ours.index(request)] if len(ours) == len(theirs) else None
+
+
 def explain_overlap(trial: Trial, verdict: Verdict, held: Request) -> Diagnosis:
     race = Race(trial, verdict)
+    if verdict.harm is Harm.HANG:
+        return _list_last_steps(race, held)
     if (victim := find_deadlock(trial.outcome)) and victim in race.requests:
         return _explain_deadlock(race, victim)
-    diagnoses = (_explain_decision(race, decision) for decision in _stale_decisions(race))
-    return next(filter(None, diagnoses), None) or _list_facts(race, held)
+    return next(filter(None, _explanations(race)), None) or _list_facts(race, held)
+
+
+def _explanations(race: Race) -> Iterator[Diagnosis | None]:
+    """Yield the possible causes, the most direct first."""
+    for decision in _stale_decisions(race):
+        yield _explain_decision(race, decision)
+    for decision in _early_decisions(race):
+        yield _explain_early_decision(race, decision)
+    for decision in _stale_copies(race):
+        yield _explain_stale_copy(race, decision)
+    for loser in race.trial.losers:
+        yield _explain_vanished_row(race, loser)
 
 
 def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diagnosis:
@@ -125,19 +181,71 @@ def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diag
 def _stale_decisions(race: Race) -> Iterator[StaleDecision]:
     """Yield a decision for each harmful write that has one."""
     for write in _harmful_writes(race):
-        own = race.of_lane(lane_of(write))
-        reads = [read for read in own[: own.index(write)] if not read.message.is_write and read.status is Status.OK]
-        decisions = [
-            StaleDecision(read, rival, write)
-            for read in reversed(reads)
-            for rival in race.lasting
-            if lane_of(rival) is not lane_of(write)
-            and _writes_what_is_read(rival, read)
-            and race.time_of(read) < race.time_of(rival) < race.time_of(write)
-            and race.serial_counterpart(read) is not None
-        ]
-        if decisions:
-            yield max(decisions, key=lambda decision: _weigh_evidence(race, decision))
+        if decision := _find_decision(race, write):
+            yield decision
+
+
+def _find_decision(race: Race, write: Request) -> StaleDecision | None:
+    """Return the likeliest read behind `write` whose data the other request has changed in between."""
+    decisions = [
+        StaleDecision(read, rival, write)
+        for read in race.reads_before(write)
+        for rival in race.lasting
+        if lane_of(rival) is not lane_of(write)
+        and _writes_what_is_read(rival, read)
+        and race.time_of(read) < race.time_of(rival) < race.time_of(write)
+        and race.serial_counterpart(read) is not None
+    ]
+    return max(decisions, key=lambda decision: _weigh_evidence(race, decision), default=None)
+
+
+def _early_decisions(race: Race) -> Iterator[StaleDecision]:
+    """Yield the decisions that were made while the other request had begun to write, but not yet to what was read."""
+    for write in _harmful_writes(race):
+        if race.is_serially_applied(write) or not write.has_changed_data:
+            continue
+        others = [request for request in race.requests if lane_of(request) is not lane_of(write)]
+        if not any(other in race.lasting and race.time_of(other) < race.time_of(write) for other in others):
+            continue
+        for read in filter(race.is_answered_otherwise, race.reads_before(write)):
+            for rival in others:
+                if _writes_what_is_read(rival, read) and race.time_of(write) < race.time_of(rival):
+                    yield StaleDecision(read, rival, write)
+
+
+def _stale_copies(race: Race) -> Iterator[StaleDecision]:
+    """Yield the decisions whose write stores the old value of a field that the other request changes."""
+    for write in filter(race.touches_wrong_data, reversed(race.lasting)):
+        for rival in race.lasting:
+            names = _copied_fields(race, write, rival) if lane_of(rival) is not lane_of(write) else ()
+            for read in race.reads_before(write):
+                is_stale = _writes_what_is_read(rival, read) and race.time_of(read) < race.time_of(rival)
+                is_of_same_row = names_same_row(read, rival) or race.is_answered_otherwise(read)
+                if is_stale and is_of_same_row and any(_may_return_field(read, name) for name in names):
+                    yield StaleDecision(read, rival, write)
+
+
+def _copied_fields(race: Race, write: Request, rival: Request) -> set[str]:
+    """Return the wrong fields of `write` that have the name and the former value of a field that `rival` changes."""
+    outcome = race.trial.outcome
+    assert outcome.run.trace.pair is not None
+
+    def fields_of(records: Iterable[Record], request: Request) -> set[tuple[str, str]]:
+        touched = (record for record in records if vocabulary.touches(request, record, mask_ids))
+        return {(path[-1], to_text(value)) for record in touched for path, value in leaves(record.value) if path}
+
+    differences = [deviation.difference for deviation in race.verdict.deviations]
+    wrong = {difference.path.rpartition(".")[2] for difference in differences}
+    changed = {name for name, _ in fields_of(outcome.effects.records[Effect.CHANGED], rival)}
+    written = fields_of((difference.record for difference in differences), write)
+    return {name for name, _ in written & fields_of(outcome.run.trace.pair.before, rival)} & wrong & changed
+
+
+def _may_return_field(read: Request, name: str) -> bool:
+    if read.is_miss or read.message.protocol != "postgres":
+        return not read.is_miss
+    columns = read.message.shape.partition(" FROM ")[0]
+    return name in re.findall(r"\w+", columns) or columns.endswith("*")
 
 
 def _harmful_writes(race: Race) -> list[Request]:
@@ -152,15 +260,16 @@ def _harmful_writes(race: Race) -> list[Request]:
 
 def _writes_what_is_read(write: Request, read: Request) -> bool:
     """A request without resources conflicts with all others, which shows nothing."""
-    return bool(write.message.resources and read.message.resources) and write.conflicts_with(read)
+    return bool(write.message.resources and read.message.resources) and write.message.is_write and overlaps(write, read)
 
 
-def _weigh_evidence(race: Race, decision: StaleDecision) -> tuple[bool, bool, bool]:
-    """The read that mattered gets another answer in the serial order. A reply shows only the start of its first row."""
+def _weigh_evidence(race: Race, decision: StaleDecision) -> tuple[bool, ...]:
+    """The read that mattered gets another answer in the serial order."""
     read, serial_read = decision.read, race.serial_counterpart(decision.read)
     assert serial_read is not None
     is_same_data = _writes_what_is_read(decision.write, read)
-    return read.is_miss != serial_read.is_miss, mask_ids(read.result) != mask_ids(serial_read.result), is_same_data
+    is_same_row = names_same_row(read, decision.rival)
+    return read.is_miss != serial_read.is_miss, is_same_row, race.is_answered_otherwise(read), is_same_data
 
 
 def _explain_decision(race: Race, decision: StaleDecision) -> Diagnosis | None:
@@ -183,9 +292,43 @@ def _explain_decision(race: Race, decision: StaleDecision) -> Diagnosis | None:
     steps = [_step(read), _step(rival, ", and commits later" if is_uncommitted else ""), _step(write, remark)]
     if is_uncommitted:
         steps[0], steps[1] = steps[1], steps[0]
-    own = race.of_lane(lane_of(write))
-    remedy = remedies.for_stale_decision(cause, read, rival, write, own[own.index(read) + 1 : own.index(write)])
+    remedy = remedies.for_stale_decision(cause, read, rival, write, race.of_lane(lane_of(write)))
     return Diagnosis(cause, write, steps, remedy=remedy)
+
+
+def _explain_early_decision(race: Race, decision: StaleDecision) -> Diagnosis:
+    read, rival, write = decision
+    steps = [
+        _step(read),
+        _step(write, f", which has no effect or is not sent if it runs after {lane_of(rival)}"),
+        _step(rival, f". That is too late for the read of {lane_of(read)}"),
+    ]
+    remedy = remedies.for_stale_decision(check_then_act, read, rival, write, race.of_lane(lane_of(write)))
+    return Diagnosis(check_then_act, write, steps, remedy=remedy)
+
+
+def _explain_stale_copy(race: Race, decision: StaleDecision) -> Diagnosis:
+    read, rival, write = decision
+    is_uncommitted = race.requests.index(rival) < race.requests.index(read)
+    steps = [
+        _step(read),
+        _step(rival, ", and commits later" if is_uncommitted else ""),
+        _step(write, f", with values that {lane_of(rival)} replaces"),
+    ]
+    steps.sort(key=lambda step: race.requests.index(step.request))
+    return Diagnosis(check_then_act, write, steps, remedy=remedies.for_stale_copy(read))
+
+
+def _explain_vanished_row(race: Race, loser: Lane) -> Diagnosis | None:
+    """Explain a request that fails right after a statement has missed the row that an earlier read has found."""
+    if race.verdict.harm is not Harm.LOSER_FAILS or race.trial.outcome.answers[loser] is not Answer.FAILURE:
+        return None
+    last = next((request for request in reversed(race.of_lane(loser)) if not vocabulary.is_commit(request)), None)
+    decision = _find_decision(race, last) if last is not None and last.is_miss else None
+    if last is None or decision is None or decision.read.is_miss or not _writes_what_is_read(decision.rival, last):
+        return None
+    steps = [_step(decision.read), _step(decision.rival), _step(last, f". {loser} then fails")]
+    return Diagnosis(check_then_act, last, steps, remedy=remedies.VANISHED_ROW)
 
 
 def _explain_deadlock(race: Race, victim: Request) -> Diagnosis:
@@ -198,20 +341,36 @@ def _explain_deadlock(race: Race, victim: Request) -> Diagnosis:
     return Diagnosis(deadlock, victim, list(map(_step, shown)))
 
 
-def _list_facts(race: Race, culprit: Request) -> Diagnosis:
+def _list_last_steps(race: Race, held: Request) -> Diagnosis:
+    """List what each request of a pair that hangs has last taken, and what it has last sent."""
+    steps: list[Step] = []
+    for http in race.trial.outcome.requests.values():
+        locks = [request for request in http.requests[:-1] if request.has_changed_data or request.message.may_block]
+        steps += map(_step, locks[-1:])
+        for last in http.requests[-1:]:
+            steps.append(_step(last, ", and gets no reply" if last.status is Status.PENDING else ""))
+    return Diagnosis(UNKNOWN, held, steps, remedy=remedies.HANG)
+
+
+def _list_facts(race: Race, held: Request) -> Diagnosis:
+    """List the writes to the wrong data, or else all, with the stores' errors and the last step of a loser."""
+    last_of_losers = [request for lane in race.trial.losers for request in race.of_lane(lane)[-1:]]
+
     def is_notable(request: Request) -> bool:
         is_write = request.message.is_write and not vocabulary.is_commit(request)
-        is_relevant = race.touches_wrong_data(request) or not race.verdict.deviations
-        return request.status is Status.ERROR or (is_write and is_relevant)
+        is_relevant = race.touches_wrong_data(request) if race.verdict.deviations else request.has_changed_data
+        return request.status is Status.ERROR or request in last_of_losers or (is_write and is_relevant)
 
     facts: Sequence[Request] = list(filter(is_notable, race.requests))[:FACTS_MAX]
     remedy = remedies.HALF_DONE if race.verdict.harm is Harm.HALF_DONE else remedies.UNKNOWN
+    # The held request differs among the holds that show one race, and each would add an id.
+    culprit = next(filter(race.touches_wrong_data, race.lasting), None) or next(iter(last_of_losers), held)
     return Diagnosis(UNKNOWN, culprit, list(map(_step, facts)), remedy=remedy)
 
 
 def _step(request: Request, remark: str = "") -> Step:
     """Quote the request itself, since it is all that locates the code if its line is unknown."""
-    clause = f"sends `{shorten(request.message.summary, STATEMENT_CHARACTERS_MAX)}`"
+    clause = f"sends `{quote_statement(request)}`"
     result = shorten(request.result, RESULT_CHARACTERS_MAX)
     if request.status is Status.ERROR:
         clause += f", and gets the error {request.outcome} {result}".rstrip()

@@ -7,7 +7,8 @@
       overlapped: A 200, B 200; 2 added in postgres:credits, 1 changed in postgres:coupons
       A then B:   A 200, B 409; 1 added in postgres:credits, 1 changed in postgres:coupons
 
-Two entries have the same cause if they blame the same write, or the same read for the same routes.
+Two entries have the same cause if they blame the same write, or the same read for the same routes. An entry without a
+known cause joins one that has the same routes and the same harm.
 """
 
 from __future__ import annotations
@@ -16,18 +17,23 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from tenfold.chaos.base.report.markup import shorten
+from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.accepted import fault_family, request_id
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
+from tenfold.chaos.programs.explore.comparison import Difference
+from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
 from tenfold.chaos.programs.explore.judge import Assessment
 from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend, lane_of
-from tenfold.chaos.programs.explore.races.serial import Answer, SerialOrder
+from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.explore.sentences import as_sentence, describe_failure, describe_request
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
 
@@ -65,7 +71,12 @@ class RaceFinding(Finding):
     def severity(self) -> tuple[int, ...]:
         """A surplus comes before a loss, since it may be money that has left."""
         has_surplus = any(difference.is_surplus for difference in self.evidence.damage)
-        return self.harm_kind, not has_surplus
+        return self.harm_kind, not has_surplus, self.cause is UNKNOWN
+
+    @property
+    def rank(self) -> tuple[Harm, bool]:
+        """Of the runs that show one cause, that with the lowest rank is reported."""
+        return self.harm_kind, self.cause is UNKNOWN
 
     @property
     def routes(self) -> list[str]:
@@ -99,17 +110,22 @@ class RaceFinding(Finding):
     @property
     def cause_key(self) -> Hashable:
         """Equal for one cause in other routes and tests. Without a cause, only the same routes share an entry."""
-        if self.cause is UNKNOWN:
-            return self.pairing.routes, tuple(sorted({entry.place for entry in self.damage[:1]}))
-        return _code_of(self.diagnosis.culprit)
+        return self._symptom if self.cause is UNKNOWN else _code_of(self.diagnosis.culprit)
+
+    @property
+    def _symptom(self) -> Hashable:
+        """The routes, and the first wrong data or else the kind of harm."""
+        return self.pairing.routes, self.damage[0].place if self.damage else self.harm_kind
 
     @property
     def _causes(self) -> set[Hashable]:
-        reads = (step.request for step in self.diagnosis.steps if not step.request.message.is_write)
+        steps = () if self.cause is UNKNOWN else self.diagnosis.steps
+        reads = (step.request for step in steps if not step.request.message.is_write)
         return {self.cause_key, *((self.pairing.routes, _code_of(read)) for read in reads), *self.other_causes}
 
     def shares_cause_with(self, other: RaceFinding) -> bool:
-        return not self._causes.isdisjoint(other._causes)
+        is_unexplained = UNKNOWN in (self.cause, other.cause)
+        return (is_unexplained and self._symptom == other._symptom) or not self._causes.isdisjoint(other._causes)
 
     def has_same_cause(self, other: Assessment) -> bool:
         return False  # The run of any other fault sends each HTTP request once.
@@ -122,6 +138,16 @@ class RaceFinding(Finding):
         self.other_causes |= other._causes
 
     # -- sentences -----------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def damage(self) -> Sequence[Difference]:
+        """The differences, beginning with a deleted record that is back, and then with those of the write to blame."""
+        culprit = self.diagnosis.culprit
+
+        def position(deviation: Deviation) -> tuple[bool, bool]:
+            return not deviation.is_return, not vocabulary.touches(culprit, deviation.difference.record, mask_ids)
+
+        return [deviation.difference for deviation in sorted(self.verdict.deviations, key=position)]
 
     @property
     def headline(self) -> str:
@@ -141,7 +167,11 @@ class RaceFinding(Finding):
                 return ", and ".join([*self._describe_damage(), describe_failure(failure)])
             case Harm.HALF_DONE:
                 damage = self._describe_damage() or [f"the data has {self.trial.outcome.effects}"]
-                return ", and ".join([self._describe_losers(), *damage])
+                return f"{', and '.join(damage)}; {self._describe_losers()}"
+            case Harm.HANG:
+                unended = self.trial.outcome.unended
+                subject = "neither request ends" if len(unended) > 1 else f"{unended[0]} never ends"
+                return f"{subject}, although both end if they run one after the other"
             case Harm.DEADLOCK:
                 return "each request waits for a lock of the other, so Postgres aborts one; the data stays right"
             case Harm.LOSER_FAILS:
@@ -156,7 +186,8 @@ class RaceFinding(Finding):
         return ", and ".join(self._describe_damage())
 
     def _describe_damage(self) -> list[str]:
-        clauses = list(dict.fromkeys(difference.text for difference in self.damage))
+        deviations = sorted(self.verdict.deviations, key=lambda entry: self.damage.index(entry.difference))
+        clauses = list(dict.fromkeys(filter(None, (_describe_deviation(entry, deviations) for entry in deviations))))
         shown = clauses[:DIFFERENCES_IN_SUMMARY]
         if len(clauses) > len(shown):
             shown[-1] += f" (and {len(clauses) - len(shown):,} more)"
@@ -165,9 +196,12 @@ class RaceFinding(Finding):
     def _describe_losers(self) -> str:
         outcome = self.trial.outcome
         verbs = {Answer.FAILURE: "fails", Answer.REFUSAL: "is refused"}
-        return " and ".join(
-            f"{lane} {verbs[outcome.answers[lane]]} with {outcome.statuses[lane]}" for lane in self.trial.losers
-        )
+        clauses = []
+        for lane in self.trial.losers:
+            error = outcome.requests[lane].error
+            clause = f"{lane} {verbs[outcome.answers[lane]]} with {outcome.statuses[lane]}"
+            clauses.append(f"{clause} ({error})" if error else clause)
+        return " and ".join(clauses)
 
     @property
     def trigger(self) -> str:
@@ -197,17 +231,34 @@ class RaceFinding(Finding):
     @property
     def comparison(self) -> Sequence[Comparison]:
         is_resent = self.fault.action.kind == GateFault.RESEND
-        outcome = self.trial.outcome
+        outcome, usual = self.trial.outcome, self.verdict.closest.example.effects
+        # Each line shows the value of the first wrong field, and a masked time would show nothing.
+        deviations = sorted(self.verdict.deviations, key=lambda entry: usual.has_masked_time_at(entry.difference.path))
         orders = sorted(self.trial.pair_orders, key=lambda order: order is not self._serial) or [self._serial]
         return [
-            Comparison("sent twice" if is_resent else "overlapped", str(outcome), outcome.run.trace),
-            *(Comparison(order.name, str(order.example), order.example.run.trace) for order in orders),
+            Comparison("sent twice" if is_resent else "overlapped", outcome.describe(deviations), outcome.run.trace),
+            *(Comparison(order.name, order.example.describe(deviations), order.example.run.trace) for order in orders),
         ]
 
     @property
     def reservations(self) -> list[str]:
         others = sorted(self.other_routes.difference(self.pairing.routes))
         return [f"The same cause shows in {', '.join(others)}."] if others else []
+
+
+def _describe_deviation(deviation: Deviation, deviations: Sequence[Deviation]) -> str:
+    """Return a clause that the related `deviations` share, or "" if one of those says it better."""
+    difference = deviation.difference
+    if not deviation.is_return and any(
+        other.is_return and other.difference.place == difference.place for other in deviations
+    ):
+        return ""  # A record that is back also counts as changed.
+    record = difference.record
+    lost = [other.difference.path for other in deviations if other.is_lost_field and other.difference.record == record]
+    if not deviation.is_lost_field or len(lost) == 1:
+        return difference.text
+    fields = shorten(f"{', '.join(lost[:-1])} and {lost[-1]}", VALUE_CHARACTERS_MAX)
+    return f"the changes of {fields} of {'/'.join(filter(None, (describe_container(record), record.key)))} are lost"
 
 
 def _code_of(request: Request) -> Hashable:

@@ -9,12 +9,14 @@ A race is between two HTTP requests, A and B. A is one of the client's requests 
 For a POST that sends SELECT and then UPDATE, the first plan holds the UPDATE while a copy of the POST runs. The races
 that web applications have had seldom need a second hold or a third request, so no plan has either.
 
-Requests with the same route, status and kinds of write form a class, of which only the first runs by default.
+Requests with the same route, status and kinds of write form a class, of which only the first runs by default. The last
+request that a route accepts before it refuses one is a class of its own: only there can a race exceed a limit.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
+from http import HTTPStatus
 from itertools import islice
 
 from tenfold.chaos.programs.explore import vocabulary
@@ -54,7 +56,8 @@ def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candid
         if not _writes(http):
             continue
         later_requests = requests[position + 1 : position + 1 + LOOKAHEAD_MAX]
-        double_submits = _holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, _class_of(http))
+        copies_class = (_class_of(http), _precedes_refusal(http, later_requests))
+        double_submits = _holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, copies_class)
         for candidate in (*double_submits, *_resends(http), *_overlaps(http, later_requests)):
             assert candidate.request is not None
             if selection.includes(candidate.plan[0], candidate.request):
@@ -74,7 +77,7 @@ def reversed_overlaps(parent: Candidate, alone: HttpRequest) -> Iterator[Candida
     for candidate in _holds(GateFault.OVERLAP, reverse, alone, (pairing.routes, Lane.B, _class_of(alone))):
         # It follows its parent, but is not left for --thorough, since the parent has already paid for the baselines.
         not_before_parent = max(candidate.round, parent.round)
-        candidate.round = min(not_before_parent, Round.SECOND)
+        candidate.round = candidate.round if candidate.round is Round.REST else min(not_before_parent, Round.SECOND)
         yield candidate
 
 
@@ -95,17 +98,43 @@ def _class_of(http: HttpRequest) -> Hashable:
     return http.route, http.status, tuple(dict.fromkeys(write.point.shape for write in _writes(http)))
 
 
+def _precedes_refusal(http: HttpRequest, later: Sequence[HttpRequest]) -> bool:
+    """Return whether it was accepted, and the next request of its route was not."""
+    following = next((other for other in later if other.route == http.route), None)
+    return following is not None and _is_accepted(http) and not _is_accepted(following)
+
+
+def _is_accepted(http: HttpRequest) -> bool:
+    return http.status is not None and http.status < HTTPStatus.BAD_REQUEST
+
+
 def _holds(kind: GateFault, pairing: Pairing, held: HttpRequest, context: Hashable) -> Iterator[Candidate]:
     """Yield a plan for each write and lock of `held`. `context` is what the plans of one class have in common."""
     previous = None
+    writing = set()  # the connections whose open transaction has written or locked
     for point, request in held.requests_by_point().items():
         is_empty_commit = vocabulary.is_commit(request) and request.is_miss  # Its transaction wrote nothing.
         is_write_or_lock = request.changes_data or request.message.may_block
         if is_write_or_lock and not is_empty_commit and point.occurrence <= HELD_ITERATIONS_MAX:
             rank = _rank_after(previous) + (OVERLAP_SURCHARGE if kind is GateFault.OVERLAP else 0)
             class_id = digest((kind.value, context, point))
-            yield Candidate(_plan(kind, point, pairing), class_id, Round(point.occurrence), rank, request)
+            is_minor = request.connection in writing and _is_invisible(request)
+            search_round = Round.REST if is_minor else Round(point.occurrence)
+            yield Candidate(_plan(kind, point, pairing), class_id, search_round, rank, request)
+        if vocabulary.is_commit(request) or not request.message.in_transaction:
+            writing.discard(request.connection)
+        elif is_write_or_lock:
+            writing.add(request.connection)
         previous = request
+
+
+def _is_invisible(request: Request) -> bool:
+    """Return whether a statement of a transaction locks no existing row, so that others notice it only at the commit.
+
+    Once the transaction has had a hold, a further one before such a statement differs little from the next.
+    """
+    is_statement = request.message.in_transaction and not vocabulary.is_commit(request)
+    return is_statement and not request.message.may_block and (vocabulary.is_insertion(request) or request.is_miss)
 
 
 def _rank_after(previous: Request | None) -> int:
@@ -134,7 +163,8 @@ def _partners(http: HttpRequest, later: Sequence[HttpRequest]) -> Iterator[HttpR
         # A request that was refused only because it came second has no write in the clean run.
         may_write = bool(_writes(other)) or other.call.method not in SAFE_METHODS
         can_be_sent_early = other.call.is_portable
-        is_copy = other.call.has_same_arguments(http.call)
+        # With other headers, it may come from another user, who competes for the same thing.
+        is_copy = other.call.has_same_arguments(http.call) and other.call.headers == http.call.headers
         is_usable = may_write and can_be_sent_early and not is_copy
         if is_usable and _class_of(other) not in known_classes and _conflict(http, other):
             known_classes.add(_class_of(other))

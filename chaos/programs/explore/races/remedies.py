@@ -14,6 +14,14 @@ UNKNOWN = "The result depends on how the two requests interleave. Let one lock c
 HALF_DONE = (
     "Let the request that loses undo all its writes: put them into one transaction, or do the refused one first."
 )
+HANG = (
+    "Each request may be waiting for a lock or a connection that the other has. Take them in one order everywhere, and "
+    "give each wait a timeout."
+)
+VANISHED_ROW = (
+    "The row that the first read has found may be gone at the later statement. Handle that there, and answer as if the "
+    "first read had found nothing."
+)
 SERIALIZATION_FAILURE = "40001"
 ATOMIC_FORMS = MappingProxyType(
     {
@@ -29,8 +37,9 @@ ATOMIC_FORMS = MappingProxyType(
 """How each store other than Postgres checks and writes in one step."""
 
 
-def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Request, between: Sequence[Request]) -> str:
-    """`between` has the requests that the reader sent after `read` and before `write`."""
+def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Request, own: Sequence[Request]) -> str:
+    """`own` has all store requests of the HTTP request that has sent `read` and `write`."""
+    between = own[own.index(read) + 1 : own.index(write)]
     if cause is stale_cache_fill:
         return cause.remedy
     if write.outcome == SERIALIZATION_FAILURE:
@@ -43,16 +52,28 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
     # Only the rival's own statement is a lost claim. Another, such as a purge of expired rows, often changes nothing.
     if any(request.is_refused and request.point.shape == rival.point.shape for request in between):
         return "An earlier write of this request already changed nothing. Check its result, and stop there."
+    if _inserts_after_missed_update(write, between):
+        return (
+            f"The UPDATE of {write.message.resources[0]} finds no row, so the request inserts it again. Stop if the "
+            "UPDATE affects no row. Or read the row with SELECT ... FOR UPDATE, in the transaction that writes."
+        )
     if not read.message.may_block and any(request.message.may_block or request.holdings for request in between):
         return "The lock is taken only after the read. Take it first, or read again once it is held."
     if read.message.protocol == "postgres":
-        return _for_postgres(cause, read, rival)
+        return _for_postgres(cause, read, rival, write, own)
     if form := ATOMIC_FORMS.get(read.message.protocol):
         return f"Make the read and the write one step in the store, with {form}."
     return cause.remedy
 
 
-def _for_postgres(cause: Cause, read: Request, rival: Request) -> str:
+def _inserts_after_missed_update(write: Request, earlier: Sequence[Request]) -> bool:
+    """An ORM may save an object in this way, and so brings back a row that another request has deleted."""
+    missed_updates = (request for request in earlier if request.is_miss and request.message.operation == "UPDATE")
+    is_same_table = any(update.message.resources[:1] == write.message.resources[:1] for update in missed_updates)
+    return vocabulary.is_insertion(write) and is_same_table
+
+
+def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, own: Sequence[Request]) -> str:
     table = rival.message.resources[0]
     if vocabulary.is_insertion(rival):
         return (
@@ -66,9 +87,24 @@ def _for_postgres(cause: Cause, read: Request, rival: Request) -> str:
         )
     lock = f"read the row of {table} with SELECT ... FOR UPDATE, in the transaction that writes"
     if cause is lost_update:
-        return f"Write only the columns that change, and compute them in the UPDATE, as in n = n + 1. Or {lock}."
-    statement = rival.message.operation
-    return f"Put the condition into the WHERE clause of the {statement}, and stop if it affects no row. Or {lock}."
+        return f"Write only the columns that change, and compute counts in the UPDATE, as in n = n + 1. Or {lock}."
+    # Only a statement of this very request can carry the condition, and only before the write that does the harm.
+    changes = (request for request in own[own.index(read) :] if request.message.operation in ("UPDATE", "DELETE"))
+    claim = next((request for request in changes if request.message.resources[:1] == [table]), None)
+    if claim is None:
+        return f"{lock[0].upper()}{lock[1:]}."
+    statement = f"the {claim.message.operation} of {table}"
+    if own.index(claim) > own.index(write):
+        return f"Send {statement} first, with the condition in its WHERE clause. Stop if it affects no row. Or {lock}."
+    return f"Put the condition into the WHERE clause of {statement}, and stop if it affects no row. Or {lock}."
+
+
+def for_stale_copy(read: Request) -> str:
+    if read.message.protocol == "postgres":
+        return (
+            "If the copy must be current, read its source with SELECT ... FOR UPDATE, in the transaction that writes."
+        )
+    return "If the copy must be current, let one lock cover the read of its source and the write."
 
 
 def for_resend(http: HttpRequest) -> str:

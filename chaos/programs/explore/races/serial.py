@@ -58,6 +58,18 @@ class Outcome:
         effects = find_effects(pair.before, pair.after, now_s)
         return cls(run, pair.requests, effects.without(lambda record: queues.owner_of(record) is not None))
 
+    @classmethod
+    def of_hang(cls, run: Run) -> Outcome | None:
+        """Return the outcome of a pair that was given long enough and has not ended, or None. Its data is unknown."""
+        pair = run.trace.pair
+        if pair is None or not pair.is_overdue or all(http.status is not None for http in pair.requests.values()):
+            return None
+        return cls(run, pair.requests, Effects(dict.fromkeys(Effect, ())))
+
+    @property
+    def unended(self) -> list[Lane]:
+        return [lane for lane, http in self.requests.items() if http.status is None]
+
     @property
     def statuses(self) -> dict[Lane, int]:
         return {lane: http.status for lane, http in self.requests.items() if http.status is not None}
@@ -67,8 +79,14 @@ class Outcome:
         return {lane: Answer.of(status) for lane, status in self.statuses.items()}
 
     def __str__(self) -> str:
-        statuses = ", ".join(f"{lane} {status}" for lane, status in self.statuses.items())
-        return f"{statuses}; {self.effects}"
+        return self.describe()
+
+    def describe(self, deviations: Sequence[Deviation] = ()) -> str:
+        """Return the statuses and the effects, with the values of the fields that `deviations` are about."""
+        statuses = ", ".join(f"{lane} {http.status or 'does not end'}" for lane, http in self.requests.items())
+        if self.unended:
+            return statuses
+        return f"{statuses}; {self.effects.describe([deviation.difference for deviation in deviations])}"
 
 
 class Deviation(NamedTuple):
@@ -76,6 +94,17 @@ class Deviation(NamedTuple):
 
     effect: Effect
     difference: Difference
+
+    @property
+    def is_return(self) -> bool:
+        """Whether a record exists that the serial order deletes."""
+        return self.effect is Effect.DELETED and self.difference.change is Change.MISSING
+
+    @property
+    def is_lost_field(self) -> bool:
+        """Whether a field keeps its old value although the serial order changes it."""
+        difference = self.difference
+        return self.effect is Effect.CHANGED and bool(difference.path) and difference.text.endswith(" is lost")
 
 
 class SerialOrder:
@@ -147,6 +176,18 @@ class SerialOrder:
         if count != usual_count and usual_count:
             return f"{container} gains {format_count(count, 'record')} instead of {usual_count:,}"
         return f"{container} {'lacks' if is_missing else 'gains'} {' = '.join(filter(None, (record.key, content)))}"
+
+
+def without_referring_rows(deviations: Sequence[Deviation]) -> list[Deviation]:
+    """A dump has the referenced row in place of a foreign key, so a wrong field shows again in each referring row."""
+    return [entry for entry in deviations if not any(_is_seen_through_key(entry, other) for other in deviations)]
+
+
+def _is_seen_through_key(deviation: Deviation, other: Deviation) -> bool:
+    ours, theirs = deviation.difference, other.difference
+    are_rows = ours.record.service == theirs.record.service == "postgres"
+    is_same_field = bool(theirs.path) and ours.path.partition(".")[2] == theirs.path
+    return are_rows and is_same_field and ours.record.resource != theirs.record.resource
 
 
 def is_cache_entry(record: Record, trace: Trace) -> bool:

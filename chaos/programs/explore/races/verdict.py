@@ -22,7 +22,7 @@ from tenfold.chaos.programs.explore.comparison.difference import describe_contai
 from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.logs import LogUse
-from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder
+from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder, without_referring_rows
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import Request
 
@@ -37,15 +37,17 @@ class Harm(IntEnum):
     WRONG_DATA = 2
     HALF_DONE = 3
     """A request failed or was refused, and some of its writes stay."""
-    DEADLOCK = 4
-    LOSER_FAILS = 5
-    BOTH_SUCCEED = 6
-    BOTH_DELETE = 7
-    TIMES_OR_ORDER = 8
+    HANG = 4
+    """A request never ends, although both end promptly in the serial orders."""
+    DEADLOCK = 5
+    LOSER_FAILS = 6
+    BOTH_SUCCEED = 7
+    BOTH_DELETE = 8
+    TIMES_OR_ORDER = 9
 
     @property
     def level(self) -> Level:
-        if self <= Harm.HALF_DONE:
+        if self <= Harm.HANG:
             return Level.FINDING
         return Level.WARNING if self <= Harm.BOTH_SUCCEED else Level.NOTE
 
@@ -178,7 +180,12 @@ def _both_succeed(trial: Trial) -> Verdict | None:
     return None
 
 
+def _hangs(trial: Trial) -> Verdict | None:
+    return Verdict(Harm.HANG, trial.orders[0]) if trial.outcome.unended else None
+
+
 RULES: tuple[Callable[[Trial], Verdict | None], ...] = (
+    _hangs,
     _equals_serial_order,
     _loser_leaves_nothing,
     _both_leave_nothing,
@@ -195,7 +202,8 @@ def judge_overlap(trial: Trial) -> Verdict:
     alone = [order for order in trial.orders if order.is_alone and (trial.is_copy or order.lanes[0] not in losers)]
     orders = (alone if losers else trial.pair_orders) or trial.orders
     closest = min(orders, key=lambda order: len(trial.deviations[order]))
-    return Verdict(Harm.HALF_DONE if losers else Harm.WRONG_DATA, closest, trial.deviations[closest])
+    deviations = without_referring_rows(trial.deviations[closest])
+    return Verdict(Harm.HALF_DONE if losers else Harm.WRONG_DATA, closest, deviations)
 
 
 def judge_resend(trial: Trial) -> Verdict:

@@ -128,7 +128,8 @@ class ItemRunner:
             self._web.run = None
             shorten_backoff(False)
             self.on_run_end()
-        return replace(run.ending, race_obstacles=tuple(http.obstacles), can_commit=http.can_commit)
+        obstacles, unraced = tuple(http.obstacles), tuple(http.unraced_requests)
+        return replace(run.ending, race_obstacles=obstacles, unraced_requests=unraced, can_commit=http.can_commit)
 
     def perform_rerun(self) -> None:
         """The body of `pytest_runtest_protocol` for the current rerun."""

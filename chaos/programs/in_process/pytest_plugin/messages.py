@@ -399,6 +399,20 @@ class RaceObstacle(str, Enum):
     STREAMED_REQUEST = "streamed request"
     GREEN_THREADS = "green threads"
     OTHER_EVENT_LOOP = "other event loop"
+    SENT_BY_FIXTURE = "sent by a fixture"
+    UNKNOWN_CLIENT = "unknown client"
+    ASYNC_VIEW = "async view"
+
+
+@dataclass(frozen=True)
+class UnracedRequest:
+    """An HTTP request that has reached the application without being submitted, so that no copy can be sent."""
+
+    method: str
+    path: str
+    route: str
+    """The framework's pattern for the path, or "" if that is unknown."""
+    obstacle: RaceObstacle
 
 
 @dataclass(frozen=True)
@@ -415,6 +429,7 @@ class Ending:
     child_error: str = ""
     """A client's error that has ended a process of `multiprocessing`."""
     race_obstacles: tuple[RaceObstacle, ...] = ()
+    unraced_requests: tuple[UnracedRequest, ...] = ()
     can_commit: bool = False
     """Whether it ran within a transaction of Django's TestCase that a rerun could leave out."""
 
@@ -456,6 +471,8 @@ class SendHttp:
 class HttpEnded:
     number: int
     status: int
+    error: str = ""
+    """For a request of a pair, the exception that has come out of its view."""
 
 
 @dataclass(frozen=True)

@@ -8,8 +8,10 @@ the plan says so. **Start reading there.**
     wsgi                 Werkzeug's client, and so Flask's; WebTest
     httpx                Starlette's and FastAPI's client; httpx's ASGI and WSGI transports
     django_client        Django's client, and that of Django REST framework
+    django_async_client  Django's AsyncClient
     django_views         Django's views when a test calls them with a request from a RequestFactory
     django_transactions  makes Django's TestCase commit, so that a second connection sees the test's data
+    entry_points         notices a request that none of these has submitted, such as one to a live server
     sqlite               notices a database that the gate cannot see
 
 Outside the body of an explored test, every patch only calls the original.
@@ -21,10 +23,10 @@ import sys
 from functools import partial
 
 from ...import_hook import ImportHook
-from . import django_client, django_transactions, django_views, httpx, sqlite, wsgi
+from . import django_async_client, django_client, django_transactions, django_views, entry_points, httpx, sqlite, wsgi
 from .http_run import Patches, WebContext
 
-ADAPTERS = (wsgi, httpx, django_client, django_views, django_transactions, sqlite)
+ADAPTERS = (wsgi, httpx, django_client, django_async_client, django_views, django_transactions, entry_points, sqlite)
 
 
 def install_web_adapters(context: WebContext) -> None:

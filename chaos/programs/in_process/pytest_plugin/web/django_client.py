@@ -7,6 +7,10 @@ view. A copy goes to a copy of that handler.
 from __future__ import annotations
 
 import copy
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial, wraps
 from types import MappingProxyType
 from typing import Any
@@ -14,11 +18,13 @@ from typing import Any
 from ..messages import HttpSubmitted
 from .django_objects import UNAUTHORIZED, Attachments, RowDeleted, take_request
 from .environ import Environ
-from .http_run import PairSent, Patches, WebContext
+from .http_run import SERVER_ERROR, PairSent, Patches, WebContext
 from .routes import django_route
 
 FORCED_LOGIN = ("_force_user", "_force_token")
 """Where Django REST framework's handler keeps the arguments of `force_authenticate`."""
+
+_errors_of_copy: ContextVar[list[BaseException]] = ContextVar("errors_of_copy")
 
 
 def _patch_client(module: Any, context: WebContext) -> None:
@@ -43,11 +49,7 @@ def _patch_client(module: Any, context: WebContext) -> None:
                     vars(own_handler).update(attachments.new_copies())
                 except RowDeleted:
                     return UNAUTHORIZED
-            response = original(own_handler, request.new_environ(recorded))
-            if response.streaming:
-                for _ in response:
-                    pass
-            return int(response.status_code)
+            return status_of_copy(lambda: original(own_handler, request.new_environ(recorded)))
 
         return run.submit(
             request.describe(django_route(environ["PATH_INFO"]), is_portable=not login),
@@ -57,22 +59,43 @@ def _patch_client(module: Any, context: WebContext) -> None:
         )
 
     module.ClientHandler.__call__ = handle
-    _forget_errors_of_pairs(module.Client)
+    original_request = module.Client.request
 
-
-def _forget_errors_of_pairs(client_class: Any) -> None:
-    """A client remembers any exception of a view, and would raise that of a copy at its next request."""
-    original = client_class.request
-
-    @wraps(original)
+    @wraps(original_request)
     def request(client: Any, **environ: Any) -> Any:
-        try:
-            return original(client, **environ)
-        except PairSent:
-            client.exc_info = None
-            raise
+        with forget_errors_of_pair(client):
+            return original_request(client, **environ)
 
-    client_class.request = request
+    module.Client.request = request
+
+
+def status_of_copy(send: Callable[[], Any]) -> int:
+    """Run a copy to its end. Raises the exception of its view, which Django's handler has turned into a 500."""
+    sys.modules["django.core.signals"].got_request_exception.connect(_note_error, dispatch_uid=__name__)
+    errors: list[BaseException] = []
+    _errors_of_copy.set(errors)
+    response = send()
+    if errors and response.status_code == SERVER_ERROR:
+        raise errors[0]
+    if response.streaming:
+        for _ in response:
+            pass
+    return int(response.status_code)
+
+
+def _note_error(**_: object) -> None:
+    if (error := sys.exc_info()[1]) is not None:
+        _errors_of_copy.get([]).append(error)
+
+
+@contextmanager
+def forget_errors_of_pair(client: Any) -> Iterator[None]:
+    """A client remembers any exception of a view, and would raise that of a copy at its next request."""
+    try:
+        yield
+    except PairSent:
+        client.exc_info = None
+        raise
 
 
 PATCHES: Patches = MappingProxyType({"django.test.client": _patch_client})

@@ -8,22 +8,27 @@ No function of Django lies between the test and the view, so there is nothing to
 factory, `sys.setprofile` watches for a call whose first argument is such a request. It is a *view* if its code is that
 of a view in the URLconf or of `as_view`, which rules out helpers such as `login(request, user)`. A copy calls the same
 function again, with a copy of the request and of what the test has attached to it.
+
+An async view cannot be called in that way, and neither can one in another thread, such as that of an async test. Their
+requests are only noted, so that the summary can name them.
 """
 
 from __future__ import annotations
 
 import inspect
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import wraps
 from types import CellType, CodeType, FrameType, FunctionType, MappingProxyType
 from typing import Any, NamedTuple
 
-from ..messages import HttpSubmitted
+from ..messages import HttpSubmitted, RaceObstacle
 from .django_objects import UNAUTHORIZED, Attachments, RowDeleted, take_request
 from .environ import WsgiRequest
 from .http_run import SERVER_ERROR, HttpRun, Patches, WebContext
+from .routes import django_route
 
 NOT_FOUND = 404
 OWN_ATTRIBUTES = ("environ", "META", "_stream", "_read_started")
@@ -64,10 +69,12 @@ class _ViewWatcher:
             yield
             return
         sys.setprofile(self._on_event)
+        threading.setprofile(self._on_event_of_other_thread)
         try:
             yield
         finally:
             sys.setprofile(None)
+            threading.setprofile(None)
 
     def _on_event(self, frame: FrameType, event: str, result: Any) -> None:
         """This runs for every call and return of the test's thread. What it raises comes out of that call."""
@@ -76,8 +83,24 @@ class _ViewWatcher:
                 self._end(self._running, result)
         elif event == "call" and frame.f_code in self._view_codes:
             call = _call_of(frame)
-            if call is not None and id(call.request) in self._created and self._run.takes_request():
+            if call is None or id(call.request) not in self._created:
+                return
+            if _is_async(call):
+                self._note_unraced(call)
+            elif self._run.takes_request():
                 self._begin(frame, call)
+
+    def _on_event_of_other_thread(self, frame: FrameType, event: str, _result: Any) -> None:
+        if self._run.is_request_running or not self._run.is_in_body:  # It runs a copy, or has outlived the test.
+            sys.setprofile(None)
+        elif event == "call" and frame.f_code in self._view_codes:
+            call = _call_of(frame)
+            if call is not None and id(call.request) in self._created:
+                self._note_unraced(call)
+
+    def _note_unraced(self, call: _Call) -> None:
+        del self._created[id(call.request)]  # A coroutine is "called" again after each wait.
+        self._run.note_unraced(call.request.method, "", _name_of(call.function), RaceObstacle.ASYNC_VIEW)
 
     def _begin(self, frame: FrameType, call: _Call) -> None:
         _, created = self._created[id(call.request)]
@@ -113,6 +136,12 @@ class _ViewWatcher:
                 status = int(getattr(response, "status_code", SERVER_ERROR))
         finally:
             self._run.end(running.number, status)
+
+
+def _is_async(call: _Call) -> bool:
+    """The view of a class with async methods is a plain function, which returns a coroutine."""
+    view_class = _class_of(call.function)
+    return inspect.iscoroutinefunction(call.function) or bool(getattr(view_class, "view_is_async", False))
 
 
 def _run_view(call: _Call) -> int:
@@ -173,7 +202,7 @@ def _view_codes() -> Iterator[CodeType]:
     from django.views.decorators.csrf import csrf_exempt
 
     for view in (View.as_view(), csrf_exempt(View.as_view()), *_url_views()):
-        if inspect.isfunction(view) and not inspect.iscoroutinefunction(view):
+        if inspect.isfunction(view):
             yield view.__code__
 
 
@@ -198,9 +227,13 @@ def _name_of(view: Callable[..., Any]) -> str:
     """Return the name of a view that was rebuilt from a frame. Its own may be that of a decorator's wrapper."""
     if known := _url_view_of(view):
         return str(getattr(known, "view_class", known).__name__)
+    return str((_class_of(view) or view).__name__)
+
+
+def _class_of(view: Callable[..., Any]) -> Any:
+    """Return the class whose `as_view` has made a view, or None."""
     enclosed = (cell.cell_contents for cell in view.__closure__ or ())
-    view_class = next((value for value in enclosed if inspect.isclass(value) and hasattr(value, "as_view")), None)
-    return str((view_class or view).__name__)
+    return next((value for value in enclosed if inspect.isclass(value) and hasattr(value, "as_view")), None)
 
 
 def _patch_factory(module: Any, context: WebContext) -> None:
@@ -213,10 +246,27 @@ def _patch_factory(module: Any, context: WebContext) -> None:
             return original(factory, **environ)
         source = take_request(environ, run)
         created = original(factory, **environ)
-        _watcher_of(run).note_request(created, source)
+        if run.is_in_body and not run.is_test_thread:  # That thread has begun without a profiler.
+            _note_async_request(run, created)
+        else:
+            _watcher_of(run).note_request(created, source)
         return created
 
     module.RequestFactory.request = request
+    original_async = module.AsyncRequestFactory.request
+
+    @wraps(original_async)
+    def asgi_request(factory: Any, **scope: Any) -> Any:
+        created = original_async(factory, **scope)
+        if context.run is not None and not context.run.is_request_running:
+            _note_async_request(context.run, created)
+        return created
+
+    module.AsyncRequestFactory.request = asgi_request
+
+
+def _note_async_request(run: HttpRun, request: Any) -> None:
+    run.note_unraced(request.method, request.path_info, django_route(request.path_info), RaceObstacle.ASYNC_VIEW)
 
 
 def _watcher_of(run: HttpRun) -> _ViewWatcher:

@@ -16,6 +16,7 @@ its own database connection. The rest of the test says nothing about the race, s
 
 from __future__ import annotations
 
+import ctypes
 import os
 import sys
 import threading
@@ -26,12 +27,15 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ..link import ExplorerLink
-from ..messages import HttpEnded, HttpSubmitted, RaceObstacle, SendHttp
+from ..messages import HttpEnded, HttpSubmitted, RaceObstacle, SendHttp, UnracedRequest
 
 SERVER_ERROR = 500
 """What a real server answers if an exception comes out of the application."""
 BODY_BYTES_MAX = 1 << 20
 """A larger body is not passed to the explorer, which keeps every request of a suite in memory."""
+UNRACED_REQUESTS_MAX = 100
+"""Of one test. One that sends more is a load test, whose first requests show its routes."""
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 
 Response = TypeVar("Response")
 SendCopy = Callable[["HttpSubmitted | None"], int]
@@ -85,6 +89,7 @@ class HttpRun:
         self.can_commit = False
         """Whether the test has run within a transaction of Django's TestCase that a rerun could do without."""
         self.obstacles: set[RaceObstacle] = set()
+        self.unraced_requests: list[UnracedRequest] = []
         self.is_request_running = False
         self.adapter_state: dict[str, Any] = {}
         """What each adapter remembers for this run, by the name of its module."""
@@ -95,6 +100,15 @@ class HttpRun:
         self._contexts_for_body: list[Callable[[], AbstractContextManager[None]]] = []
         self._sending = threading.Lock()
         self._has_pair_ended = False
+        self._unended: dict[int, threading.Thread] = {}  # the threads of a pair, by the numbers of their requests
+
+    @property
+    def is_in_body(self) -> bool:
+        return self._body_resources is not None
+
+    @property
+    def is_test_thread(self) -> bool:
+        return threading.get_ident() == self._test_thread
 
     @contextmanager
     def body(self) -> Iterator[None]:
@@ -113,15 +127,21 @@ class HttpRun:
         """Have a context entered until the body ends: at once if that is running, and otherwise when it begins."""
         if self._body_resources is None:
             self._contexts_for_body.append(create_context)
-        elif threading.get_ident() == self._test_thread:
+        elif self.is_test_thread:
             self._body_resources.enter_context(create_context())
 
-    def takes_request(self) -> bool:
+    def note_unraced(self, method: str, path: str, route: str, obstacle: RaceObstacle | None = None) -> None:
+        """Note a request that was not submitted. Its writes cannot be attributed to it, so its method counts."""
+        if method not in SAFE_METHODS and len(self.unraced_requests) < UNRACED_REQUESTS_MAX:
+            obstacle = obstacle or (RaceObstacle.UNKNOWN_CLIENT if self.is_in_body else RaceObstacle.SENT_BY_FIXTURE)
+            self.unraced_requests.append(UnracedRequest(method, path, route, obstacle))
+
+    def takes_request(self, *, from_any_thread: bool = False) -> bool:
         """Return whether a request that begins here and now is to be submitted."""
         is_nested = _is_within_request.get()  # The application calls itself, which is part of the outer request.
         if self._test_thread is None or is_nested or os.getpid() != self._pid:
             return False
-        if self.is_request_running or threading.get_ident() != self._test_thread:
+        if self.is_request_running or not (self.is_test_thread or from_any_thread):
             # The explorer attributes store requests to HTTP requests by their time, which this would confuse.
             self.obstacles.add(RaceObstacle.CONCURRENT_REQUESTS)
             return False
@@ -150,7 +170,9 @@ class HttpRun:
         try:
             while isinstance(command, SendHttp):
                 # A daemon, because two requests may wait for each other for ever.
-                threading.Thread(target=self._send_in_thread, args=(command, copy), daemon=True).start()
+                thread = threading.Thread(target=self._send_in_thread, args=(command, copy), daemon=True)
+                self._unended[command.number] = thread
+                thread.start()
                 command = self._link.exchange(None)
         finally:
             self._end_pair()
@@ -188,34 +210,49 @@ class HttpRun:
 
     def _send_in_thread(self, command: SendHttp, copy: SendCopy) -> None:
         _is_within_request.set(True)
-        status = SERVER_ERROR
-        # A test client passes on what the application raises. Even a mock's `pytest.fail` must not end the thread.
-        with suppress(BaseException):
-            status = copy(command.recorded)
+        try:
+            message = HttpEnded(command.number, copy(command.recorded))
+        except BaseException as error:  # A test client passes on what the application raises, even `pytest.fail`.
+            message = HttpEnded(command.number, SERVER_ERROR, _describe_error(error))
         with suppress(Exception):
             _close_django_connections()
-        self._report_end(HttpEnded(command.number, status))
+        self._report_end(message)
 
     async def _send_in_task(self, command: SendHttp, copy: SendAsyncCopy) -> None:
-        status = SERVER_ERROR
+        message = HttpEnded(command.number, SERVER_ERROR)
         try:
-            with suppress(Exception):
-                status = await copy(command.recorded)
+            message = HttpEnded(command.number, await copy(command.recorded))
+        except Exception as error:
+            message = HttpEnded(command.number, SERVER_ERROR, _describe_error(error))
         finally:
-            self._report_end(HttpEnded(command.number, status))
+            self._report_end(message)
 
     def _report_end(self, message: HttpEnded) -> None:
         """The explorer may have given up on a pair that hangs. A late message would then confuse a later exchange."""
         with self._sending:
+            self._unended.pop(message.number, None)
             if not self._has_pair_ended:
                 self._link.send(message)
 
     def _end_pair(self) -> None:
         with self._sending:
             self._has_pair_ended = True
+            for thread in self._unended.values():
+                _stop(thread)
         _is_within_request.set(False)
         self.is_request_running = False
         self._test_thread = None
+
+
+def _describe_error(error: BaseException) -> str:
+    """Only the class, since a message may quote a credential of the request."""
+    return type(error).__qualname__.rpartition("<locals>.")[2]
+
+
+def _stop(thread: threading.Thread) -> None:
+    """Raise PairSent in a thread that is still running. Its loop might otherwise write to the next run's data."""
+    if thread.ident is not None and thread.is_alive():
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident), ctypes.py_object(PairSent))
 
 
 def _close_django_connections() -> None:

@@ -7,7 +7,9 @@ import time
 import pytest
 
 from tenfold.chaos.programs.explore.agenda import Scope, Shard
+from tenfold.chaos.programs.explore.races.examiner import SLOW_IN_ANY_ORDER
 from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.gating.trace import OVERDUE_S
 from tests.chaos.programs.explore.races.web_world import SqlError, explore_web
 
 COUPON = [("coupons", "C1", {"used": False})]
@@ -60,6 +62,22 @@ def test_a_row_lock_makes_the_redemption_serial():
         return 200
 
     assert_passes(explore_web([redeem], ["POST /redeem/C1"], COUPON))
+
+
+def test_further_inserts_of_a_transaction_get_a_hold_only_in_a_thorough_search():
+    async def order(db):
+        db.begin()
+        for table in ("orders", "lines", "prices"):
+            await db.add(table, {})
+        await db.change("stock", "apple", n=lambda n: n - 1)
+        await db.commit()
+        await db.add("mails", {})
+        return 201
+
+    def count_plans(**settings):
+        return explore_web([order], ["POST /order"], STOCK, settings=settings).coverage.tried
+
+    assert (count_plans(), count_plans(thorough=True)) == (4, 6)
 
 
 def test_a_lock_outside_a_transaction_is_not_advised_again():
@@ -186,6 +204,37 @@ def test_overlap_sends_a_later_request_that_lost_in_the_clean_run_with_the_sessi
     assert only(exploration.findings).routes == ["POST /cancel", "POST /ship"]
 
 
+def test_two_users_whose_sessions_only_a_store_has_seen_compete_with_the_same_request():
+    async def buy(db):
+        if await db.read("sessions", db.headers["Cookie"]) is None:
+            return 401
+        if await db.rows("tickets"):
+            return 409
+        await db.add("tickets", {})
+        return 201
+
+    async def client(request):
+        sessions = [request.new_id(), request.new_id()]
+        for session in sessions:
+            await request.store.add("sessions", {}, key=session)
+        for session in sessions:
+            await request("POST /buy", Cookie=session)
+
+    assert "tickets gains 2 records" in only(explore_web([buy], client, faults="overlap").findings).headline
+
+
+def test_the_last_request_before_a_limit_is_raced_too():
+    async def attempt(db):
+        if len(await db.rows("attempts")) >= 3:
+            return 403
+        await db.add("attempts", {})
+        return 200
+
+    finding = only(explore_web([attempt], ["POST /attempt"] * 4, faults="double-submit").findings)
+    assert finding.pairing.a.occurrence == 3
+    assert explore_web([attempt], ["POST /attempt"] * 2, faults="double-submit").coverage.planned == 1
+
+
 @pytest.mark.parametrize("service", ["sqs", "payments"])
 def test_a_second_message_or_call_is_found(service):
     async def redeem(db, code):
@@ -262,7 +311,7 @@ def test_a_new_kind_of_refusal_passes_unless_it_leaves_a_write(writes_first):
 
     exploration = explore_web([attempt], ["POST /attempt"], COUNTER)
     if writes_first:
-        assert "B is refused with 403, and postgres:attempts gains 2" in only(exploration.findings).headline
+        assert "attempts gains 2 records instead of 1; B is refused with 403" in only(exploration.findings).headline
     else:
         assert_passes(exploration)
 
@@ -298,7 +347,7 @@ def test_a_loser_that_fails_without_a_trace_is_a_warning_and_fails_only_a_strict
 
 def test_a_loser_whose_earlier_write_stays_is_a_finding():
     exploration = explore_web([registration(before="wallets")], ["POST /register"])
-    assert "fails with 500, and postgres:wallets gains 2 records" in only(exploration.findings).headline
+    assert "wallets gains 2 records instead of 1; A fails with 500" in only(exploration.findings).headline
 
 
 @pytest.mark.parametrize("is_from_sequence", [True, False])
@@ -355,6 +404,34 @@ def test_a_deadlock_is_a_warning(is_sorted):
         assert_passes(exploration)
     else:
         assert (only(exploration.warnings).cause.key, exploration.findings) == ("deadlock", [])
+
+
+def transfers(*, is_sorted=False, pause_s=0):
+    async def transfer(db, *accounts):
+        for account in sorted(accounts) if is_sorted else accounts:
+            while not await db.set(account, "locked", nx=True):
+                await db.pause(2)
+        await db.pause(pause_s)
+        await db.add("transfers", {"from": accounts[0]})
+        for account in accounts:
+            await db.delete(account)
+        return 200
+
+    return explore_web([transfer], ["POST /transfer/ann/bob", "POST /transfer/bob/ann"], faults="overlap")
+
+
+@pytest.mark.long
+def test_two_requests_that_wait_for_each_other_for_ever_are_a_finding():
+    finding = only(transfers().findings)
+    assert "neither request ends" in finding.headline
+    assert finding.comparison[0].outcome.count("does not end") == 2
+    assert_passes(transfers(is_sorted=True))
+
+
+@pytest.mark.long
+def test_requests_that_are_slow_in_any_order_are_not_said_to_hang():
+    exploration = transfers(pause_s=OVERDUE_S + 1)
+    assert (exploration.findings, list(exploration.unjudged.values())) == ([], [SLOW_IN_ANY_ORDER])
 
 
 # -- serial data with other statuses -----------------------------------------------------------------------------------

@@ -7,6 +7,7 @@ the scheduler and the search are the real ones.
 import asyncio
 import copy
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.gating.front import Front
@@ -16,6 +17,7 @@ from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
 from tests.chaos.programs.explore.world import LATENCY_S, Client, Program, World, explore, failure
 
 FAULTS = "double-submit,overlap,resend"
+TIMEOUT_S = 40
 
 
 class SqlError(Exception):
@@ -193,9 +195,10 @@ class WebWorld(World):
             return answered.status
 
         request.new_id = client.new_id
+        request.store = Session(self, SimpleNamespace(server="command", number=0, call=SimpleNamespace(headers=())))
         try:
-            await self.program.command(request)
-        except Stopped:
+            await asyncio.wait_for(self.program.command(request), TIMEOUT_S)
+        except (Stopped, TimeoutError):
             return
 
     def _verify(self):

@@ -65,6 +65,20 @@ def by_rest_framework(request, code):
     return HttpResponse(status=201)
 
 
+async def by_async_client(request, code):
+    coupon = await Coupon.objects.aget(code=code)
+    unused = Coupon.objects.filter(id=coupon.id, **({"used": False} if os.environ.get("FIXED") else {}))
+    if coupon.used or not await unused.aupdate(used=True):
+        return HttpResponse(status=409)
+    await Credit.objects.acreate(owner=request.POST["owner"])
+    return HttpResponse(status=201)
+
+
+async def called_directly(request):
+    await Credit.objects.acreate(owner="direct")
+    return HttpResponse(status=201)
+
+
 def after_commit(request):
     Credit.objects.create(owner="later")
     transaction.on_commit(lambda: None)
@@ -75,5 +89,8 @@ urlpatterns = [
     path("client/<slug:code>", by_client),
     path("factory/<slug:code>", by_factory),
     re_path(r"^rest/(?P<code>\w+)$", by_rest_framework),
+    path("async/<slug:code>", by_async_client),
+    path("direct", called_directly),
     path("later", after_commit),
+    path("live", after_commit),
 ]

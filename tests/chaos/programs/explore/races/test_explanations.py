@@ -1,0 +1,121 @@
+"""What an entry says about a race. Each application is the outline of one in which a public race was reported."""
+
+from tests.chaos.programs.explore.races.test_verdicts import CHECK, COUNTER, only
+from tests.chaos.programs.explore.races.web_world import explore_web
+
+CODE = [("codes", "c1", {"user": "ann"})]
+
+
+def operations(entry):
+    return [(step.request.http.lane, step.request.message.operation) for step in entry.diagnosis.steps]
+
+
+def test_a_claim_that_comes_after_the_harm_is_one_cause_at_every_hold():
+    async def exchange(db, code):
+        if await db.read("codes", code) is None:
+            return 400
+        await db.add("tokens", {"secret": db.new_id()})
+        await db.remove("codes", code)
+        return 200
+
+    finding = only(explore_web([exchange], ["POST /exchange/c1"], CODE).findings)
+    assert (len(finding.variants), len(finding.ids)) == (1, 1)
+    assert finding.remedy.startswith("Send the DELETE of codes first")
+
+
+def test_a_request_that_fails_at_a_vanished_row_is_explained_by_its_second_read():
+    async def delete(db, code):
+        if await db.read("checks", code) is None:
+            return 404
+        db.begin()
+        if await db.read("checks", code, for_update=True) is None:
+            return 500
+        await db.remove("pings", code)
+        await db.remove("checks", code)
+        await db.commit()
+        return 200
+
+    warning = only(explore_web([delete], ["DELETE /delete/c1"], CHECK).warnings)
+    assert operations(warning) == [("A", "SELECT"), ("B", "DELETE"), ("A", "SELECT")]
+    assert (warning.cause.key, len(warning.ids)) == ("check-then-act", 1)
+    assert "may be gone" in warning.remedy
+
+
+def test_a_record_that_returns_blames_the_insert_after_an_update_without_effect():
+    async def rename(db, code):
+        if (check := await db.read("checks", code)) is None:
+            return 404
+        if not await db.change("checks", code, name="new"):
+            await db.add("checks", check | {"name": "new"}, key=code)
+        return 200
+
+    async def delete(db, code):
+        return 204 if await db.remove("checks", code) else 404
+
+    finding = only(explore_web([rename, delete], ["POST /rename/c1", "POST /delete/c1"], CHECK).findings)
+    assert finding.harm == "postgres:checks/c1 exists although it was deleted"
+    assert finding.remedy.startswith("The UPDATE of checks finds no row")
+
+
+def test_a_copy_of_an_old_value_names_the_read_of_that_row():
+    async def save(db):
+        draft = await db.get("draft")
+        await db.get("theme")
+        await db.add("revisions", {"previous": draft})
+        await db.set("draft", {"title": "new"})
+        return 200
+
+    async def client(request):
+        await request("POST /create")
+        await request("POST /save")
+
+    async def create(db):
+        await db.set("draft", {"title": "old"})
+        return 200
+
+    finding = only(explore_web([create, save], client, faults="double-submit").findings)
+    read, _, write = finding.story
+    assert "GET draft" in read and "INSERT revisions" in write
+    assert finding.remedy.startswith("If the copy must be current")
+
+
+def test_outcomes_with_equal_counts_show_the_value_that_differs():
+    async def visit(db):
+        await db.change("counters", "visits", n=(await db.read("counters", "visits"))["n"] + 1)
+        return 200
+
+    overlapped, serial = only(explore_web([visit], ["POST /visit"], COUNTER).findings).comparison
+    assert overlapped.outcome.endswith("1 changed in postgres:counters (visits.n: 6)")
+    assert serial.outcome.endswith("1 changed in postgres:counters (visits.n: 7)")
+
+
+def test_a_wrong_field_is_not_listed_again_for_a_row_that_refers_to_it():
+    async def visit(db):
+        counter, check = db.world.data.rows
+        check.value["counter_id"] = counter.value  # as a dump shows a foreign key
+        await db.change("counters", "visits", n=(await db.read("counters", "visits"))["n"] + 1)
+        return 200
+
+    finding = only(explore_web([visit], ["POST /visit"], [*COUNTER, *CHECK]).findings)
+    assert finding.harm == "n of postgres:counters/visits is 6 instead of 7"
+
+
+def test_a_lost_update_is_recognised_although_its_statement_has_another_shape_in_the_serial_order():
+    async def rename(db, code):
+        check = await db.read("checks", code)
+        changes = dict(sorted((check | {"name": "new"}).items(), reverse=check["status"] == "up"))
+        await db.change("checks", code, **changes)
+        return 200
+
+    async def ping(db, code):
+        await db.change("checks", code, status="up", pings=lambda count: count + 1)
+        return 200
+
+    rows = [("checks", "c1", {"name": "old", "status": "new", "pings": 0})]
+    finding = only(explore_web([rename, ping], ["POST /rename/c1", "GET /ping/c1"], rows, "overlap").findings)
+    assert finding.cause.key == "lost-update"
+    assert finding.harm == "the changes of pings and status of postgres:checks/c1 are lost"
+    assert [run.outcome.rpartition("(")[2] for run in finding.comparison[:2]] == [
+        "c1.pings: unchanged)",
+        "c1.pings: 1)",
+    ]
