@@ -26,6 +26,11 @@ POPS = re.compile(r"B?(?:[LR]POP|LMPOP|LMOVE|RPOPLPUSH|ZPOPMIN|ZPOPMAX|ZMPOP)|SP
 """The commands of Redis that remove an element and return it, with their blocking variants."""
 INCREMENTS = ("INCR", "INCRBY", "HINCRBY")
 INSERTIONS = ("INSERT", "insert")
+SCHEMA_CHANGES = (
+    *("CREATE", "ALTER", "DROP", "TRUNCATE", "createIndexes", "dropIndexes", "drop", "dropDatabase", "indices.create"),
+    *("CreateTable", "UpdateTable", "DeleteTable", "CreateBucket", "CreateQueue", "CreateStream"),
+    *("CreateTopic", "CreateTopics"),
+)
 OFFSET_CLAUSE = re.compile(r"(?i)\b(?:OFFSET|SKIP) [?$]")
 OFFSET_FIELD = re.compile(r"^\{(?:.* )?(?:skip|from)[ }]")
 """In the shape of a request that is a document, as for MongoDB and Elasticsearch."""
@@ -61,6 +66,13 @@ def is_receipt(request: Request) -> bool:
 
 def is_insertion(request: Request) -> bool:
     return request.message.operation in INSERTIONS
+
+
+def changes_schema(request: Request) -> bool:
+    """Return whether a request creates, changes or removes a table, an index, a bucket, a queue or the like."""
+    message = request.message
+    creates_collection = (message.protocol, message.operation) == ("mongodb", "create")  # Elsewhere, it is a record.
+    return message.operation in SCHEMA_CHANGES or creates_collection
 
 
 def pages_by_offset(request: Request) -> bool:

@@ -8,7 +8,7 @@ the `Ledger` whether they need to run that plan too.
 A test within a transaction of Django's TestCase first tries to do without it. If it still passes, all its reruns
 commit, and it is planned again from such a run.
 
-    search = CaseSearch(case, options, runner, ordinary_run, ledger, logs)
+    search = CaseSearch(case, options, runner, ordinary_run, shared)
     while search.priority() is not None:    # The suite stops earlier, or turns to a test with a better plan.
         await search.step()
     result = search.finish(counted_calls=set())
@@ -16,8 +16,9 @@ commit, and it is planned again from such a run.
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Hashable
-from dataclasses import replace
+from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
@@ -38,14 +39,23 @@ from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
 from tenfold.chaos.programs.pytest_explore.case_report import CaseReport
-from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest
+from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest, SelectionForTest
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.race_obstacles import obstacle_of, obstructed_routes
 from tenfold.chaos.programs.pytest_explore.recording import Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.route_coverage import RouteCoverage
 from tenfold.chaos.programs.pytest_explore.runner import Attempt
-from tenfold.chaos.programs.pytest_explore.sharing import Ledger, PlanKeys, Priority, keys_of, keys_of_race
+from tenfold.chaos.programs.pytest_explore.sharing import (
+    BEST_PRIORITY,
+    Ledger,
+    PlanKeys,
+    Priority,
+    Prospect,
+    keys_of,
+    keys_of_race,
+)
+from tenfold.chaos.programs.pytest_explore.sites import Sites
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
 from tenfold.chaos.programs.runtime.selection import DEFAULT, Choice, Selection, parse_selection
 
@@ -55,11 +65,19 @@ ROUND_RANK = 6
 """Puts the second call of a class behind the first call of every other."""
 
 
+class SharedKnowledge(NamedTuple):
+    """What the tests of a suite learn together."""
+
+    ledger: Ledger
+    logs: LogUse
+    sites: Sites
+
+
 class CaseSearch:
     """Explores a test whose ordinary run, `first`, has passed."""
 
     def __init__(
-        self, case: Case, options: Options, runner: JudgedRunner, first: Attempt, ledger: Ledger, logs: LogUse
+        self, case: Case, options: Options, runner: JudgedRunner, first: Attempt, shared: SharedKnowledge
     ) -> None:
         self.case = case
         self.rerun_s = first.end_s - first.start_s - first.shared_setup_s
@@ -68,15 +86,16 @@ class CaseSearch:
         """A sentence for each site at which a failure has left work half done."""
         self._options = options
         self._runner = runner
-        self._ledger = ledger
+        self._ledger, self._logs, self._sites = shared
         self._is_started = False
         self._keys: dict[Candidate, PlanKeys] = {}
-        self._logs = logs
+        self._is_disturbed: dict[str, bool] = {}  # by the sites of the plans that have run
         self._first = first.recording
         self._has_chosen_races = any(_selects_races(choice) for choice in self._chosen_faults.choices)
         has_written = any(request.message.is_write for request in first.run.trace.requests)
         self._tries_to_commit = first.recording.ending.can_commit and has_written
         self._plan_from(first.recording)
+        self._sites.observe(first.run.trace, runner.origin_of)
 
     @property
     def _chosen_faults(self) -> Selection:
@@ -86,8 +105,10 @@ class CaseSearch:
         """Create the search, and estimate its plans from one run without faults."""
         # The transaction is no obstacle yet, since the test may pass without it.
         obstacle = obstacle_of(clean, ignores_transaction=self._tries_to_commit) if self._has_chosen_races else None
-        selection = CodeUnderTest.of(self._chosen_faults, clean.trace, self._runner.origin_of)
-        selection = replace(selection, allows_request_races=obstacle is None)
+        self._code = CodeUnderTest(clean.trace, self._runner.origin_of)
+        selection = SelectionForTest(
+            self._chosen_faults.choices, code=self._code, allows_request_races=obstacle is None
+        )
         rules = ExploreRules(strict=self.case.strict)
         # The test's assertions are the check. A chain would run plans that the ledger has not been asked about.
         settings = Settings(
@@ -99,8 +120,7 @@ class CaseSearch:
         traces = CleanTraces([clean.trace])
         planned = [*race_candidates(traces, selection), *Planner(traces, selection).single_faults()]
         self._estimate = [candidate for candidate in planned if candidate.round is not Round.REST]
-        self.sites = {self._keys_of(candidate).site: False for candidate in self._estimate}
-        """Whether this test has disturbed each of its sites."""
+        self._estimate_queue = [(BEST_PRIORITY, position) for position in range(len(self._estimate))]
         self.routes = RouteCoverage(
             self._estimate, obstructed_routes(clean, obstacle) if self._has_chosen_races else {}
         )
@@ -110,11 +130,36 @@ class CaseSearch:
     def exploration(self) -> Exploration:
         return self._search.exploration
 
+    @property
+    def has_plans(self) -> bool:
+        return bool(self._estimate)
+
+    @property
+    def sites(self) -> dict[str, bool]:
+        """Whether this test has disturbed each of its sites. They are known once all tests have had their first run."""
+        return {self._keys_of(candidate).site: False for candidate in self._estimate} | self._is_disturbed
+
     # -- choosing a plan -----------------------------------------------------------------------------------------------
 
     def priority(self) -> Priority | None:
         """Return the priority of the best plan, or None if there is nothing left to try."""
-        return min(map(self._priority_of, self._open_candidates()), default=None)
+        if self._is_started:
+            return min(map(self._priority_of, self._open_candidates()), default=None)
+        return self._best_estimated_priority()
+
+    def _best_estimated_priority(self) -> Priority | None:
+        """The suite asks most tests after each plan. Priorities only get worse, so their queue is updated lazily."""
+        queue = self._estimate_queue
+        while queue:
+            queued_priority, position = queue[0]
+            candidate = self._estimate[position]
+            if self._is_covered(candidate):
+                heapq.heappop(queue)
+            elif (priority := self._priority_of(candidate)) == queued_priority:
+                return priority
+            else:
+                heapq.heapreplace(queue, (priority, position))
+        return None
 
     def _open_candidates(self) -> list[Candidate]:
         """Return the untried plans that no other test has covered."""
@@ -127,19 +172,23 @@ class CaseSearch:
         return self._ledger.is_covered(self._keys_of(candidate))
 
     def _priority_of(self, candidate: Candidate) -> Priority:
+        request = _request_of(candidate)
         rank = candidate.rank + ROUND_RANK * (candidate.round - Round.FIRST)
-        if not self._is_started:
-            rank += START_RANK
-        return self._ledger.priority(self._keys_of(candidate), rank)
+        is_write = request.changes_data or is_request_race(candidate.plan)  # A race may be held at a lock.
+        prospect = Prospect(self._code.roles.of(request), is_write, rank)
+        return self._ledger.priority(self._keys_of(candidate), prospect, 0 if self._is_started else START_RANK)
 
     def _keys_of(self, candidate: Candidate) -> PlanKeys:
         if candidate not in self._keys:
-            origin = self._runner.origin_of(candidate.request) if candidate.request else Origin()
-            if candidate.request is not None and is_request_race(candidate.plan):
-                self._keys[candidate] = keys_of_race(candidate.plan, origin, candidate.request, candidate.class_id)
-            else:
-                self._keys[candidate] = keys_of(candidate.plan, origin, self.case.node_id)
+            request = _request_of(candidate)
+            keys = self._keys_of_fault(candidate.plan, request)
+            is_race = is_request_race(candidate.plan)
+            self._keys[candidate] = keys_of_race(candidate.plan, request, keys, candidate.class_id) if is_race else keys
         return self._keys[candidate]
+
+    def _keys_of_fault(self, plan: Plan, request: Request) -> PlanKeys:
+        origin = self._runner.origin_of(request)
+        return keys_of(plan, request, origin, self._sites.site_of(origin), self.case.node_id)
 
     # -- running it ----------------------------------------------------------------------------------------------------
 
@@ -180,7 +229,7 @@ class CaseSearch:
         assessment = await self._search.replay(plan)
         if assessment is not None and is_request_race(plan):
             self.routes.note_results(plan, {assessment.result})
-        self.sites = {}
+        self._estimate = []
         result = self.finish(counted_calls=set())
         if not result.judged and result.status is not CaseStatus.UNREPEATABLE:
             result.status = CaseStatus.UNREPEATABLE
@@ -195,9 +244,12 @@ class CaseSearch:
         keys = self._keys_of(candidate)
         is_judged = not results.isdisjoint(TRIED)
         self.routes.note_results(candidate.plan, results)
-        self.sites[keys.site] = is_judged or self.sites.get(keys.site, False)
+        self._note_site(keys.site, is_disturbed=is_judged)
         is_finding = not results.isdisjoint(FINDINGS)
         self._ledger.record(keys, has_hit=is_judged, is_conclusive=is_judged, is_finding=is_finding)
+
+    def _note_site(self, site: str, *, is_disturbed: bool) -> None:
+        self._is_disturbed[site] = is_disturbed or self._is_disturbed.get(site, False)
 
     def _note_half_done(self, candidate: Candidate, *, has_given_up: bool) -> None:
         leftovers = self._runner.leftovers.get(candidate.plan)
@@ -212,7 +264,7 @@ class CaseSearch:
     def _share_result(self, candidate: Candidate, run: Run, *, is_finding: bool) -> None:
         keys = self._keys_of(candidate)
         has_hit = candidate.plan[-1] in run.trace.hits
-        self.sites[keys.site] = has_hit or self.sites.get(keys.site, False)
+        self._note_site(keys.site, is_disturbed=has_hit)
         is_conclusive = is_finding or (has_hit and not self._may_have_missed_damage(run))
         self._ledger.record(keys, has_hit=has_hit, is_conclusive=is_conclusive, is_finding=is_finding)
 
@@ -237,7 +289,7 @@ class CaseSearch:
         """Return the key that the findings of all tests share if they have one site and one family of faults."""
         if isinstance(finding, RaceFinding):
             return digest(finding.cause_key)
-        return keys_of(finding.plan, self._origin_of(finding), self.case.node_id).defect
+        return self._keys_of_fault(finding.plan, _last_hit(finding)).defect
 
     def call_path_of(self, finding: Finding) -> Hashable:
         """Return a second key, for findings of one call whose requests differ only by the arguments of their tests."""
@@ -291,6 +343,11 @@ class CaseSearch:
             self._runner.commits,
         )
         return report.write()
+
+
+def _request_of(candidate: Candidate) -> Request:
+    assert candidate.request is not None, "only a plan from a journal lacks its request"
+    return candidate.request
 
 
 def _last_hit(finding: Finding) -> Request:

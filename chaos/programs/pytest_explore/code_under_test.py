@@ -9,60 +9,73 @@ function itself. The first of these that a test has is taken for the code under 
         assert read_balance(db) == 10   # a helper's: spared
 
 Without the second line, the helper's requests would get faults. The test function's own writes get them only if the
-test calls no application, and no helper writes. Its own reads never do, since they are its checks.
+test calls no application, and no helper writes. Its own reads never do, since they are its checks. All that is sent
+for an HTTP request is under test, wherever its code is.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
-from tenfold.chaos.programs.gating.plan import PlannedFault
+from tenfold.chaos.programs.gating.plan import Action, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin
+from tenfold.chaos.programs.pytest_explore.roles import Roles
 from tenfold.chaos.programs.runtime.selection import Selection
 from tenfold.cluster.faults.kinds import Kind
 
 
-@dataclass(frozen=True, kw_only=True)
-class CodeUnderTest(Selection):
-    """The user's selection of faults, narrowed to the requests of the code that one test tests."""
+class CodeUnderTest:
+    """`clean` is the trace of a run of one test without faults."""
 
-    origin_of: Callable[[Request], Origin]
-    has_application: bool
-    has_writing_helper: bool
-    written_protocols: frozenset[str]
-    allows_request_races: bool = True
-    """False if something keeps the test's HTTP requests from overlapping. See `race_obstacles.py`."""
+    def __init__(self, clean: Trace, origin_of: Callable[[Request], Origin]) -> None:
+        self.roles = Roles(clean, origin_of)
+        self._clean = clean
+        self._origin_of = origin_of
 
-    @classmethod
-    def of(cls, selection: Selection, clean: Trace, origin_of: Callable[[Request], Origin]) -> CodeUnderTest:
-        """`clean` is the trace of a run of the test without faults."""
-        requests = [request for calls in clean.shapes.values() for request in calls.kept]
-        writes = [request for request in requests if request.message.is_write]
-        return cls(
-            selection.choices,
-            origin_of=origin_of,
-            has_application=any(origin_of(request).layer is Layer.APPLICATION for request in requests),
-            has_writing_helper=any(origin_of(request).layer is Layer.HELPER for request in writes),
-            written_protocols=frozenset(request.message.protocol for request in writes),
-        )
+    @cached_property
+    def _writes(self) -> Sequence[Request]:
+        requests = (request for calls in self._clean.shapes.values() for request in calls.kept)
+        return sorted((request for request in requests if request.message.is_write), key=self._number_of)
 
-    def includes(self, fault: PlannedFault, request: Request) -> bool:
-        if fault.pairing is not None:  # All that an HTTP request sends is under test, wherever its code is.
-            return self.allows_request_races and super().includes(fault, request)
-        # The data of fixtures stands for old data, which no replica lacks.
-        reads_only_fixtures = request.message.protocol not in self.written_protocols
-        if fault.action.kind == Kind.STALE_READS and reads_only_fixtures:
-            return False
-        return super().includes(fault, request) and self._is_under_test(request)
+    @cached_property
+    def _has_writing_helper(self) -> bool:
+        return any(self._origin_of(write).layer is Layer.HELPER for write in self._writes)
 
-    def _is_under_test(self, request: Request) -> bool:
-        layer = self.origin_of(request).layer
-        if layer is Layer.APPLICATION:
+    def _number_of(self, request: Request) -> int:
+        return self._origin_of(request).number
+
+    def includes(self, request: Request) -> bool:
+        """Return whether the code under test has sent a request."""
+        layer = self._origin_of(request).layer
+        if layer is Layer.APPLICATION or request.http is not None:
             return True
-        if self.has_application:
+        if self.roles.has_application:
             return False
         if layer is Layer.HELPER:
             return True
-        return request.message.is_write and not self.has_writing_helper
+        return request.message.is_write and not self._has_writing_helper
+
+    # -- stale reads ---------------------------------------------------------------------------------------------------
+
+    def can_be_stale(self, request: Request, action: Action) -> bool:
+        """Return whether a stale read at a request could hide anything but the data of the test and its fixtures."""
+        return any(write.message.protocol == request.message.protocol for write in self._writes)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SelectionForTest(Selection):
+    """The user's selection of faults, narrowed to the code under test."""
+
+    code: CodeUnderTest
+    allows_request_races: bool
+    """False if something keeps the test's HTTP requests from overlapping. See `race_obstacles.py`."""
+
+    def includes(self, fault: PlannedFault, request: Request) -> bool:
+        if not super().includes(fault, request) or not self.code.includes(request):
+            return False
+        if fault.pairing is not None:
+            return self.allows_request_races
+        return fault.action.kind != Kind.STALE_READS or self.code.can_be_stale(request, fault.action)

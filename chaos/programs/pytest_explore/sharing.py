@@ -8,80 +8,113 @@ settled or has been tried in `TESTS_PER_FAULT_MAX` tests.
 For example, test_signup and test_invite both call `create_user()`, whose INSERT is at users.py:12. If test_signup loses
 the reply of that INSERT and ends with the usual data, test_invite skips that plan. If test_signup passes with a second
 row, the plan is not settled, and test_invite runs it too, since it may count the rows.
+
+The ledger also orders the plans of all tests, as `Priority` describes.
 """
 
 from __future__ import annotations
 
 import hashlib
+import math
 from collections import Counter
 from collections.abc import Iterable
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
+from tenfold.chaos.programs.explore.fault_options import UNLIKELY
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
 from tenfold.chaos.programs.gating.trace import Request
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Origin
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Origin, Site
+from tenfold.chaos.programs.pytest_explore.roles import Role
 
 TESTS_PER_FAULT_MAX = 5
 """A fault that had no effect, or whose damage a test may have missed, is tried in this many tests."""
 OCCURRENCES_MAX = 3
 """The third and all later calls of a loop count as the same call."""
 DIGEST_DIGITS = 16
+CACHED_NAMES_MAX = 1 << 14
+"""More than the sites and routes of a large suite. Each priority needs their digests."""
 
 
 class PlanKeys(NamedTuple):
     """What a plan has in common with those of other tests, from the coarsest to the finest."""
 
+    route: str
+    """That of the HTTP request, if the plan is for one of its writes. Otherwise it is empty."""
+    is_race: bool
+    """Whether the plan sends a pair of HTTP requests. Races and other faults find different bugs at the same site."""
     site: str
-    """The line that sends the request, and its operation. Reports show this one; the others are digests."""
+    """The line that `sites.py` names, and the operation. Reports show this one; those below are digests."""
     defect: str
-    """The site and the family of the fault. Findings that share it are one."""
+    """The line that sends the request, and the family of the fault. Findings that share it are one."""
     fault: str
-    """The site and the fault."""
+    """That line and the fault."""
     call: str
-    """Also the callers of the site, and the occurrence. Plans that share it are the same."""
+    """Also its callers, and the occurrence. Plans that share it are the same."""
+
+
+class Prospect(NamedTuple):
+    """What a test knows by itself about the chances of one of its plans."""
+
+    role: Role
+    is_write: bool
+    rank: int
+    """As in `explore/fault_options.py`."""
 
 
 class Priority(NamedTuple):
     """Sorts the best plan first. It never improves as the ledger grows, on which `SuiteSearch` relies."""
 
-    repeats_finding: bool
-    """Such a plan comes last, since it could only add an id to a known finding."""
-    is_site_tried: bool
-    """Every site gets one fault before any gets a second."""
-    rank: int
+    arranges_data: bool = False
+    repeats_finding: bool = False
+    """Such a plan could only add an id to a known finding."""
+    is_route_tried: bool = False
+    """Every route that writes gets one plan before any gets a second. It is True for a plan without such a route."""
+    is_unlikely: bool = False
+    """Whether the fault seldom shows a bug, as an error at a read. The first fault at a write never counts as such."""
+    role: Role = Role.SERVES
+    is_site_tried: bool = False
+    is_read: bool = False
+    turn: int = 0
+    """How many such plans its route has had, so that routes take turns, and so do races and other faults."""
+    rank: float = -math.inf
 
 
-BEST_PRIORITY = Priority(repeats_finding=False, is_site_tried=False, rank=0)
+BEST_PRIORITY = Priority()
 
 
-def keys_of(plan: Plan, origin: Origin, test: str) -> PlanKeys:
-    """Return the keys of one of the plans of `test`. `origin` is that of the request of the plan's last fault."""
+def keys_of(plan: Plan, request: Request, origin: Origin, site: Site | None, test: str) -> PlanKeys:
+    """Return the keys of one of the plans of `test`. `request` is that of its last fault, from any run."""
     fault = plan[-1]
     shape = fault.point.shape
-    place = f"{origin.site.path}:{origin.site.line}" if origin.site else "an unknown line"
-    site = f"{shape.operation} ({shape.protocol}) at {place}"
+    route = request.http.route if request.http is not None and request.changes_data else ""
+    # The code around a test client is not on the request's path through the application.
+    callers = origin.callers if request.http is None else origin.own_callers
+    line = origin.site if request.http is None else next(iter(callers), None)
+    sender = _describe_site(request, line)
 
     # One line of a library commits all transactions, which only their tables tell apart.
-    is_known_by_line = origin.site is not None and shape.operation != "COMMIT"
-    request = (site, shape.form, "" if is_known_by_line else shape.resource)
+    is_known_by_line = line is not None and shape.operation != "COMMIT"
+    statement = (sender, shape.form, "" if is_known_by_line else shape.resource)
 
     # The commands within a Redis transaction vary with its callers, but a bug at its EXEC is one bug.
-    is_redis_transaction = shape.operation == "EXEC" and origin.site is not None
-    defect = (site if is_redis_transaction else request, fault_family(fault))
+    is_redis_transaction = shape.operation == "EXEC" and line is not None
+    defect = (sender if is_redis_transaction else statement, fault_family(fault))
 
-    # A race depends on what else its test does. Without callers, nothing shows that two tests run the same code.
-    is_tied_to_test = fault.action.kind in HOLDS or not origin.callers
+    # A hold depends on what else its test does. Without callers, nothing shows that two tests run the same code.
+    is_tied_to_test = fault.action.kind in HOLDS or (not callers and request.http is None)
     test_function = test.partition("[")[0] if is_tied_to_test else ""
     labels = [step.label for step in plan]
-    call = (request, labels, test_function, origin.callers, min(fault.point.occurrence, OCCURRENCES_MAX))
-    return PlanKeys(site, _digest(*defect), _digest(request, labels), _digest(call))
+    call = (statement, labels, test_function, route, callers, min(fault.point.occurrence, OCCURRENCES_MAX))
+    digests = _digest(*defect), _digest(statement, labels), _digest(call)
+    return PlanKeys(route, False, _describe_site(request, site), *digests)
 
 
-def keys_of_race(plan: Plan, origin: Origin, held: Request, class_id: str) -> PlanKeys:
-    """Return the keys of a race between HTTP requests. `held` is the store request at its point, from a clean run.
+def keys_of_race(plan: Plan, held: Request, keys: PlanKeys, class_id: str) -> PlanKeys:
+    """Adapt the `keys` of its hold to a race between HTTP requests. `held` is the held request, from a clean run.
 
     Such a race does not depend on its test, but on the path that the request takes through the application. That is
     known by the statements which the request sends. Commits are left out, because a test's transaction may hide them.
@@ -89,11 +122,25 @@ def keys_of_race(plan: Plan, origin: Origin, held: Request, class_id: str) -> Pl
     """
     (fault,) = plan
     assert fault.pairing is not None and held.http is not None
-    keys = keys_of(plan, origin, test="")
     path = {request.point.shape for request in held.http.requests if not is_commit(request)}
     race = (fault.label, fault.pairing.routes, fault.pairing.order)
-    call = (race, fault.point, origin.site, held.http.status, sorted(path), class_id)
-    return keys._replace(fault=_digest(keys.fault, race), call=_digest(call))
+    call = (race, fault.point, keys.site, held.http.status, sorted(path), class_id)
+    return keys._replace(route=held.http.route, is_race=True, fault=_digest(keys.fault, race), call=_digest(call))
+
+
+def _describe_site(request: Request, line: Site | None) -> str:
+    shape = request.point.shape
+    if line is not None:
+        return f"{shape.operation} ({shape.protocol}) at {line.path}:{line.line}"
+    if request.http is not None:
+        return f"{shape.operation} {shape.resource}".rstrip() + f" ({shape.protocol}) within the web framework"
+    return f"{shape.operation} ({shape.protocol}) at an unknown line"
+
+
+@lru_cache(maxsize=CACHED_NAMES_MAX)
+def _word_for(*names: object) -> str:
+    """Return a word of the ledger for names that may have spaces."""
+    return _digest(*names)
 
 
 def _digest(*parts: object) -> str:
@@ -106,8 +153,9 @@ class Ledger:
     Each run adds one line of words, and the ledger counts each word:
 
         FAULT, CALL     The plan's keys of those names.
-        aimed:SITE      The plan was for this site.
-        hit:SITE        Its fault took effect there.
+        aimed:PLACE     The plan was for this site, or for this route.
+        hit:PLACE       Its fault took effect there.
+        turn:ROUTE      It was a race, or it was another fault, at a write of this route.
         settled:CALL    No other test needs to run it.
         found:DEFECT    It gave a finding.
     """
@@ -128,10 +176,11 @@ class Ledger:
         self._counts.update(whole_lines.decode().split())
 
     def record(self, keys: PlanKeys, *, has_hit: bool, is_conclusive: bool, is_finding: bool) -> None:
-        site = _digest(keys.site)  # It has spaces.
-        words = [f"aimed:{site}", keys.fault, keys.call]
+        places = [_word_for(keys.site, keys.is_race), _word_for(keys.route)]
+        words = [keys.fault, keys.call, f"turn:{_word_for(keys.route, keys.is_race)}"]
+        words += [f"aimed:{place}" for place in places]
         if has_hit:
-            words.append(f"hit:{site}")
+            words += [f"hit:{place}" for place in places]
         if is_conclusive:
             words.append(f"settled:{keys.call}")
         if is_finding:
@@ -152,11 +201,23 @@ class Ledger:
     def is_covered(self, keys: PlanKeys) -> bool:
         return self._counts[keys.call] >= TESTS_PER_FAULT_MAX or f"settled:{keys.call}" in self._counts
 
-    def priority(self, keys: PlanKeys, rank: int) -> Priority:
-        """Return the priority of a plan that has this rank within its own test. Each earlier try lowers it."""
-        counts, site = self._counts, _digest(keys.site)
-        # A site at which no fault ever takes effect must not keep its place at the front.
-        is_site_tried = f"hit:{site}" in counts or counts[f"aimed:{site}"] >= TESTS_PER_FAULT_MAX
-        repeats_finding = is_site_tried and f"found:{keys.defect}" in counts
+    def priority(self, keys: PlanKeys, prospect: Prospect, extra_cost: int = 0) -> Priority:
+        """Return the priority of a plan. `extra_cost` is added to its rank, and so is each earlier try."""
+        counts = self._counts
+        is_site_tried = self._is_tried(_word_for(keys.site, keys.is_race))
         earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
-        return Priority(repeats_finding, is_site_tried, rank + earlier_tries)
+        return Priority(
+            arranges_data=prospect.role is Role.ARRANGES,
+            repeats_finding=is_site_tried and f"found:{keys.defect}" in counts,
+            is_route_tried=not keys.route or self._is_tried(_word_for(keys.route)),
+            is_unlikely=prospect.rank >= UNLIKELY and (is_site_tried or not prospect.is_write),
+            role=prospect.role,
+            is_site_tried=is_site_tried,
+            is_read=not prospect.is_write,
+            turn=counts[f"turn:{_word_for(keys.route, keys.is_race)}"] if keys.route else 0,
+            rank=prospect.rank + extra_cost + earlier_tries,
+        )
+
+    def _is_tried(self, place: str) -> bool:
+        """A place at which no fault ever takes effect must not stay at the front, so it counts as tried in the end."""
+        return f"hit:{place}" in self._counts or self._counts[f"aimed:{place}"] >= TESTS_PER_FAULT_MAX

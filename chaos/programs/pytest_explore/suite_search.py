@@ -7,8 +7,8 @@ file. So there are two phases:
 2. pytest calls `explore`. It takes the search with the best plan from a priority queue, runs that one plan, and puts
    the search back, until the budget ends. Findings of several tests that show one defect are then merged.
 
-With two tests that reach the sites A and B, and B and C, the first three plans are one each at A, B and C. Only then
-does any site get its second fault. `sharing.py` defines that order.
+With two tests that write at the sites A and B, and B and C, the first three plans are one each at A, B and C. Only then
+does any site get its second fault. `Priority` in `sharing.py` defines that order.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Progress
-from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch
+from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch, SharedKnowledge
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.pytest_process import Stopped
@@ -39,6 +39,7 @@ from tenfold.chaos.programs.pytest_explore.recording import is_request_race
 from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Resources
 from tenfold.chaos.programs.pytest_explore.sharing import BEST_PRIORITY, Ledger, Priority
+from tenfold.chaos.programs.pytest_explore.sites import Sites
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
@@ -73,6 +74,7 @@ class SuiteSearch:
         self._searches: list[CaseSearch] = []
         self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
         self._logs = LogUse()
+        self._sites = Sites()
         self._overhead_s = 0.0  # what the ordinary runs took beyond the tests' own time
         self._shown_s = time.monotonic()
 
@@ -94,7 +96,7 @@ class SuiteSearch:
         if not (first.run.trace.shapes or first.run.trace.http or first.recording.ending.unraced_requests):
             return CaseResult(case.node_id, CaseStatus.NO_REQUESTS)
         search = self._create_search(case, runner, first)
-        if not search.sites:
+        if not search.has_plans:
             result = search.finish(counted_calls=set())
             result.status = CaseStatus.SPARED if first.run.trace.shapes else CaseStatus.NO_REQUESTS
             return result
@@ -103,7 +105,8 @@ class SuiteSearch:
         return None
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
-        return CaseSearch(case, self._options, runner, first, self._ledger_in(Path(case.directory)), self._logs)
+        shared = SharedKnowledge(self._ledger_in(Path(case.directory)), self._logs, self._sites)
+        return CaseSearch(case, self._options, runner, first, shared)
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
         """Replay a finding that does not fail its test. The test runs as usual, and then the plan is judged again."""

@@ -1,0 +1,134 @@
+"""Which requests of a suite get their faults first, and what their sites are called."""
+
+import inspect
+
+from tests.chaos.programs.pytest_explore.suite_world import Suite, expect, http
+
+
+async def create_account(db):
+    await db.insert("accounts", {"cents": 0}, "ada")
+
+
+async def close_account(db):
+    await db.update("accounts", "ada", {"closed": True})
+
+
+async def list_accounts(db):
+    await db.select("accounts")
+
+
+async def migrate(db):
+    await db.call("postgres", "CREATE", ["accounts"], [], lambda _: "ok")
+    await db.update("versions", "1", {"done": True})
+
+
+async def count_visit(db):
+    await db.get("limit")
+    await db.incr("visits")
+
+
+def order_of(tmp_path, faults="lose-reply", **tests):
+    return [plan.partition(" ")[2] for plan in Suite(tests).explore(tmp_path, faults).order]
+
+
+def test_http_requests_precede_calls_and_arranging_comes_last(tmp_path):
+    order = order_of(tmp_path, a=[migrate, create_account, close_account], b=[http("POST /visit", count_visit)])
+    assert order[:3] == ["INCRBY visits", "UPDATE accounts", "GET limit"]
+    assert set(order[3:]) == {"CREATE accounts", "UPDATE versions", "INSERT accounts"}
+
+
+def test_a_call_that_creates_is_the_work_of_a_test_which_then_only_reads(tmp_path):
+    order = order_of(tmp_path, a=[create_account, list_accounts], b=[count_visit])
+    assert order[:2] == ["INSERT accounts", "INCRBY visits"]
+
+
+def test_a_call_that_creates_before_an_http_request_arranges(tmp_path):
+    assert order_of(tmp_path, a=[create_account, http("GET /", list_accounts)]) == [
+        "SELECT accounts",
+        "INSERT accounts",
+    ]
+
+
+def test_a_call_that_creates_its_table_on_first_use_is_work(tmp_path):
+    assert order_of(tmp_path, a=[migrate, list_accounts]) == ["UPDATE versions", "SELECT accounts", "CREATE accounts"]
+
+
+def test_a_job_precedes_the_call_that_has_queued_it(tmp_path):
+    async def enqueue(db):
+        await db.send("jobs", "mail")
+
+    async def work(db):
+        await db.receive("jobs")
+        await db.incr("mails")
+
+    order = order_of(tmp_path, a=[enqueue, work])
+    assert order.index("INCRBY mails") < order.index("SendMessage jobs")
+
+
+def test_every_route_that_writes_gets_a_plan_before_any_gets_a_second(tmp_path):
+    async def pay(db):
+        await db.incr("paid")
+        await db.push("receipts", 1)
+        await db.set("status", "paid")
+
+    async def leave(db):
+        await db.delete("session")
+
+    order = order_of(tmp_path, a=[http("POST /pay", pay)], b=[http("POST /leave", leave)])
+    assert set(order[:2]) == {"INCRBY paid", "DEL session"}
+
+
+def test_a_race_at_a_site_does_not_postpone_its_lost_reply(tmp_path):
+    async def pay(db):
+        await db.get("price")
+        await db.incr("paid")
+        await db.get("price")
+        await db.push("receipts", 1)
+
+    suite = Suite({"a": [http("POST /pay", pay)]}).explore(tmp_path, "double-submit,lose-reply")
+    assert [plan.partition(" ")[0] for plan in suite.order[:4]] == ["double-submit", "lose-reply"] * 2
+
+
+def test_each_likely_fault_of_a_write_precedes_the_failure_of_a_read(tmp_path):
+    order = Suite({"a": [count_visit]}).explore(tmp_path, "error,lose-reply").order
+    assert order[:2] == ["lose-reply INCRBY visits", "error INCRBY visits"]
+
+
+# -- sites -------------------------------------------------------------------------------------------------------------
+
+
+async def store(db, key):
+    await db.set(key, 1)
+
+
+async def save(db, key):
+    await store(db, key)
+
+
+async def open_shop(db):
+    await save(db, "shop")
+
+
+async def add_user(db, name="ada"):
+    await save(db, f"user:{name}")
+
+
+async def invite(db):
+    await add_user(db, "bob")
+
+
+def site_in(function):
+    return f"SET (redis) at app.py:{inspect.getsourcelines(function)[1] + 1}"
+
+
+def sites_of(tmp_path, **tests):
+    results = Suite(tests).explore(tmp_path, "error").results
+    return {site for result in results.values() for site in result.sites}
+
+
+def test_the_site_of_a_shared_helper_is_the_nearest_line_that_tells_its_requests_apart(tmp_path):
+    assert sites_of(tmp_path, a=[open_shop], b=[add_user], c=[invite]) == {site_in(open_shop), site_in(add_user)}
+
+
+def test_a_line_that_sends_the_same_for_all_its_callers_is_one_site(tmp_path):
+    assert sites_of(tmp_path, a=[add_user], b=[invite, expect("user:bob", 1)]) == {site_in(store)}
