@@ -11,6 +11,9 @@ function itself. The first of these that a test has is taken for the code under 
 Without the second line, the helper's requests would get faults. The test function's own writes get them only if the
 test calls no application, and no helper writes. Its own reads never do, since they are its checks. All that is sent
 for an HTTP request is under test, wherever its code is.
+
+Data that a test has arranged stands for old data, which no replica lacks. A read is therefore made stale only after a
+write of the code under test, and `pause_before` lets the arranged data grow old first.
 """
 
 from __future__ import annotations
@@ -19,12 +22,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from tenfold.chaos.programs.gating.plan import Action, PlannedFault
+from tenfold.chaos.programs.gating.plan import Action, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin
-from tenfold.chaos.programs.pytest_explore.roles import Roles
+from tenfold.chaos.programs.pytest_explore.roles import Role, Roles
+from tenfold.chaos.programs.pytest_explore.runner import Pause
 from tenfold.chaos.programs.runtime.selection import Selection
 from tenfold.cluster.faults.kinds import Kind
+
+EXPIRED_ITEMS = "expired-items"
+"""The one mode of a stale read that hides no write."""
 
 
 class CodeUnderTest:
@@ -62,7 +69,33 @@ class CodeUnderTest:
 
     def can_be_stale(self, request: Request, action: Action) -> bool:
         """Return whether a stale read at a request could hide anything but the data of the test and its fixtures."""
-        return any(write.message.protocol == request.message.protocol for write in self._writes)
+        if action.mode == EXPIRED_ITEMS:
+            return any(write.message.protocol == request.message.protocol for write in self._writes)
+        return self._first_recent_write(request) is not None
+
+    def pause_before(self, plan: Plan) -> Pause | None:
+        """Return the pause that a plan needs so that its stale read hides only writes of the code under test."""
+        fault = plan[0]
+        read = self._clean.request_at(fault.point)
+        if fault.action.kind != Kind.STALE_READS or fault.action.mode == EXPIRED_ITEMS or read is None:
+            return None
+        write = self._first_recent_write(read)
+        if write is None or fault.action not in read.offered:
+            return None
+        return Pause(write.point, read.rule_for(fault.action).amount_s)
+
+    def _first_recent_write(self, read: Request) -> Request | None:
+        """Return the first write of the code under test between the arranging of a read's data and that read."""
+        recent = None
+        for write in self._writes:
+            if write.message.protocol != read.message.protocol or self._number_of(write) >= self._number_of(read):
+                continue
+            is_of_test = write.http is None and self._origin_of(write).layer is Layer.TEST
+            if not is_of_test and self.roles.of(write) is not Role.ARRANGES:
+                recent = recent or write
+            elif write.conflicts_with(read):
+                recent = None
+        return recent
 
 
 @dataclass(frozen=True, kw_only=True)

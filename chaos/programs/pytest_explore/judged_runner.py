@@ -29,6 +29,7 @@ from tenfold.chaos.programs.explore.surplus import find_surplus
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Plan
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed
+from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest
 from tenfold.chaos.programs.pytest_explore.excuses import (
     DelayControl,
     describe_ending,
@@ -105,7 +106,7 @@ class JudgedRunner(CaseRunner):
         if self._unused_first is not None and not plan:
             run, self._unused_first = self._unused_first, None
             return run
-        attempt = await self.attempt(plan, pacing)
+        attempt = await self._attempt_plan(plan, pacing)
         if not attempt.has_passed and attempt.had_old_fixtures:
             attempt = await self._rule_out_old_fixtures(attempt, pacing)
         if not attempt.has_passed:
@@ -117,6 +118,10 @@ class JudgedRunner(CaseRunner):
             attempt.run.violation = Failure(passed, PASSES_ANYWAY)
         self._recent_runs.setdefault(plan, attempt.run)
         return attempt.run
+
+    async def _attempt_plan(self, plan: Plan, pacing: Pacing, *, is_fresh: bool = False) -> Attempt:
+        pause = CodeUnderTest(self._clean[-1].run.trace, self.origin_of).pause_before(plan) if plan else None
+        return await self.attempt(plan, pacing, is_fresh=is_fresh, pause=pause)
 
     async def _run_race(self, plan: Plan, pacing: Pacing) -> Run:
         """The body is stopped after the pair, so the test's own failure means nothing. The search judges the pair."""
@@ -144,7 +149,7 @@ class JudgedRunner(CaseRunner):
             return failed
         self._fresh_count += 1
         self.needs_fresh_fixtures = self._fresh_count >= FRESH_RETRIES_MAX
-        return await self.attempt(failed.run.plan, pacing, is_fresh=True)
+        return await self._attempt_plan(failed.run.plan, pacing, is_fresh=True)
 
     async def _may_be_due_to_fixtures(self, failed: Attempt, pacing: Pacing) -> bool:
         has_unusual_error = self._has_unusual_error_before_fault(failed.recording)

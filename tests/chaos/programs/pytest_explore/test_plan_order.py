@@ -132,3 +132,35 @@ def test_the_site_of_a_shared_helper_is_the_nearest_line_that_tells_its_requests
 
 def test_a_line_that_sends_the_same_for_all_its_callers_is_one_site(tmp_path):
     assert sites_of(tmp_path, a=[add_user], b=[invite, expect("user:bob", 1)]) == {site_in(store)}
+
+
+# -- stale reads -------------------------------------------------------------------------------------------------------
+
+
+def put_nut(db):
+    return db.write("dynamodb", "PutItem", "shelf", {"n": 4}, "nut")
+
+
+async def take(db):
+    await db.write("dynamodb", "UpdateItem", "shelf", {"n": 3}, "nut")
+
+
+async def describe(db):
+    await db.call("dynamodb", "GetItem", ["shelf"], [], lambda data: data.table("shelf"))
+
+
+def test_data_that_a_test_or_its_factory_has_arranged_is_never_stale(tmp_path):
+    async def build_nut(db):
+        await put_nut(db)
+
+    tests = {
+        "own": [put_nut, describe],
+        "factory": [build_nut, http("GET /", describe)],
+        "last": [take, put_nut, describe],
+    }
+    assert Suite(tests).explore(tmp_path, "stale-reads").order == []
+
+
+def test_a_write_of_the_application_is_made_stale_once_the_arranged_data_is_old(tmp_path):
+    (pause,) = Suite({"a": [put_nut, take, describe]}).explore(tmp_path, "stale-reads").pauses.values()
+    assert (pause.point.shape.operation, pause.duration_s) == ("UpdateItem", 1.0)
