@@ -17,15 +17,20 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from tenfold.chaos.programs.explore.fault_options import FAILURES
+from tenfold.chaos.programs.explore.races.open_failures import has_failed_openly
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault
-from tenfold.chaos.programs.gating.trace import Request, Status
+from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import ClientError, Failed, Origin, Raised, Return, Value
 from tenfold.chaos.programs.pytest_explore.recording import Recording
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.faults.hook import INJECTED
 
 IN_ABORTED_TRANSACTION = "25P02"
 """After an error, Postgres gives this answer to every statement of the transaction without running it."""
+REPORTED_FAULTS = (*FAILURES, Kind.CUT_REPLY, Kind.PARTIAL)
+"""The client sees these fail. A stale read or a short page looks like a success, and so is no reason to fail."""
 
 
 @dataclass(frozen=True)
@@ -60,11 +65,11 @@ class Disturbance:
 
     @cached_property
     def later_requests(self) -> list[Request]:
-        """The requests that the same step sent after the hit one."""
-        return list(filter(self._is_of_same_step, self.run.trace.requests_after(self.hit)))
+        """The requests that the same step or HTTP request sent after the hit one."""
+        return list(filter(self._is_of_same_unit, self.run.trace.requests_after(self.hit)))
 
-    def _is_of_same_step(self, request: Request) -> bool:
-        return self.run.origin_of(request).step == self.origin.step
+    def _is_of_same_unit(self, request: Request) -> bool:
+        return request.http is self.hit.http and self.run.origin_of(request).step == self.origin.step
 
     # -- retries -------------------------------------------------------------------------------------------------------
 
@@ -80,7 +85,7 @@ class Disturbance:
         if is_commit(self.hit):
             return self._is_repeated_transaction_refused()
         last = self.attempts[-1]
-        return last.fault is None and self._is_of_same_step(last) and last.outcome != IN_ABORTED_TRANSACTION
+        return last.fault is None and self._is_of_same_unit(last) and last.outcome != IN_ABORTED_TRANSACTION
 
     def _has_polled_again(self) -> bool:
         """The trace takes the retry of a poll for the next poll, and omits it if it is empty. The origins have it."""
@@ -92,9 +97,23 @@ class Disturbance:
         """All commits look alike, so a repeated transaction is known by its writes."""
         written_shapes = set()
         for earlier in self.run.trace.requests_before(self.hit):
-            if earlier.has_changed_data and not is_commit(earlier) and self._is_of_same_step(earlier):
+            if earlier.has_changed_data and not is_commit(earlier) and self._is_of_same_unit(earlier):
                 written_shapes.add(earlier.point.shape)
         return any(later.is_refused and later.point.shape in written_shapes for later in self.later_requests)
+
+    @property
+    def failed_http_request(self) -> HttpRequest | None:
+        """The HTTP request that got the fault, if its call failed for good and it then answered 5xx or 429."""
+        http = self.hit.http
+        if http is None or not has_failed_openly(http) or self.fault.action.kind in HOLDS:
+            return None
+        if is_commit(self.hit) and self._is_repeated_transaction_refused():
+            return None
+        # The trace takes an equal call of a later HTTP request for a retry. So it does the next commit of this one.
+        attempts = [self.hit] if is_commit(self.hit) else [own for own in self.attempts if own.http is http]
+        last = attempts[-1]
+        is_injected = last.fault is not None and self.fault.action.kind in REPORTED_FAULTS
+        return http if is_injected or last.outcome == IN_ABORTED_TRANSACTION else None
 
     # -- the injected error --------------------------------------------------------------------------------------------
 

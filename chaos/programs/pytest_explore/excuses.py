@@ -154,11 +154,20 @@ def caught_by_test(case: Disturbance) -> str | None:
 
 @excuse_rule(
     "error-response",
-    evidence=f"""A request failed, and the test got an HTTP response with 429 or 5xx, or a failed process. A bare number
-    is no status. {NO_DAMAGE_SEEN}""",
+    evidence="""A request failed for good, and the HTTP request for which it was sent answered 429 or 5xx, however the
+    test looks at that. Without a [known test client](../explore-tests.md#web-applications), a call must have returned
+    such a response or a failed process, and a bare number is no status. Then the test also sent no further request, or
+    nothing was written from that call on.""",
     lenient=True,
 )
 def error_response(case: Disturbance) -> str | None:
+    """What the request has left behind is judged when it ends, so the test's further course adds nothing."""
+    http = case.failed_http_request
+    return None if http is None else f"the disturbed request failed, and {http.route} answered {http.status}"
+
+
+@error_response.also
+def error_response_returned(case: Disturbance) -> str | None:
     if not case.has_failed:
         return None
     for call in case.unusual_returns(Value.ERROR_RESPONSE):
@@ -263,12 +272,13 @@ def teardown_failed(case: Disturbance) -> str | None:
 
 
 RULES: tuple[ExcuseRule[[Disturbance]], ...] = (
+    error_response,
     injected_error,
     thread_ended,
     process_ended,
     call_raised,
     caught_by_test,
-    error_response,
+    error_response_returned,
     error_returned,
     refusal_returned,
     count_passed_on,
@@ -301,7 +311,7 @@ def uncontested_hold(run: Recording, raised: Raised) -> str | None:
         return None
     for held in run.trace.hits.values():
         for other in run.trace.requests_overtaking(held):
-            if other.message.is_write or run.origin_of(other).layer is not Layer.TEST:
+            if other.message.is_write or other.http or run.origin_of(other).layer is not Layer.TEST:
                 return None
     return "no request of the code under test passed the held one"
 

@@ -19,16 +19,17 @@ def find_open_failure(trace: Trace) -> HttpRequest | None:
     """
     for fault, hit in trace.hits.items():
         http = hit.http
-        if http is None or fault.action.kind in HOLDS or fault.pairing is not None or not _has_failed(http):
+        if http is None or fault.action.kind in HOLDS or fault.pairing is not None or not has_failed_openly(http):
             continue
         repeats = [
             later for later in trace.http if later.number > http.number and later.call.has_same_arguments(http.call)
         ]
-        if all(map(_has_failed, repeats)):
+        if all(map(has_failed_openly, repeats)):
             return http
     return None
 
 
-def _has_failed(http: HttpRequest) -> bool:
+def has_failed_openly(http: HttpRequest) -> bool:
+    """Return whether a request has answered that the server failed or was overloaded. Any other 4xx is an answer."""
     status = http.status or 0
     return status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
