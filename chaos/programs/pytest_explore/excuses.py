@@ -136,14 +136,24 @@ def _describe_failure_met(case: Disturbance) -> str | None:
     return "had a write refused in the race" if any(request.is_refused for request in in_race) else None
 
 
-@excuse_rule("caught-by-test", evidence=f"The test caught the injected error. {NO_DAMAGE_SEEN}", lenient=True)
+@excuse_rule(
+    "caught-by-test",
+    evidence=f"""The test or one of its helpers caught the injected error. {NO_DAMAGE_SEEN} That is not required if the
+    application has passed the error on to a thread of the test.""",
+    lenient=True,
+)
 def caught_by_test(case: Disturbance) -> str | None:
     """A test that expects one error, as with `pytest.raises`, fails when it examines another."""
+    errors = case.injected_errors
+    # Without an application, a helper is itself the code under test, and must not swallow the error.
+    is_passed_on = case.origin.layer is Layer.APPLICATION and case.has_failed
+    by_helper = [error for error in errors if error.was_caught_by_helper and is_passed_on]
+    if by_helper and case.origin.is_from_other_thread and case.hit.http is None:
+        # Its other threads go on writing, so the test's later requests are no sign that it checks for damage.
+        return f"a thread of the test caught {_quote(by_helper[0].text)}, which the disturbed call raised"
     has_only_passed_through = case.raised.step == case.origin.step and case.raised.how is not Failed.CHECK
-    caught = [error for error in case.injected_errors if error.has_reached_test]
-    if has_only_passed_through or not caught:
-        return None
-    reason = case.why_no_damage_was_seen(first_seen(caught))
+    caught = by_helper or [error for error in errors if error.has_reached_test and not has_only_passed_through]
+    reason = case.why_no_damage_was_seen(first_seen(caught)) if caught else None
     if reason is None:
         return None
     return f"the test caught {_quote(caught[0].text)}, which the disturbed call raised, and {reason}"

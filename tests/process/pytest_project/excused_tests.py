@@ -144,6 +144,33 @@ def test_caught_by_test_and_retried_bug():
     assert app.plain.get("paid") == b"5"
 
 
+def collect_in_thread(work):
+    problems = []
+
+    def collect():
+        try:
+            work()
+        except redis.RedisError as problem:
+            problems.append(str(problem))
+
+    thread = threading.Thread(target=collect)
+    thread.start()
+    thread.join()
+    return problems
+
+
+@rejected
+def test_caught_by_test_in_thread():
+    problems = collect_in_thread(app.pay)
+    assert (app.plain.get("paid"), problems) == (b"5", [])
+
+
+@rejected
+def test_caught_by_test_in_thread_bug():
+    problems = collect_in_thread(app.pay_quietly)
+    assert (app.plain.get("paid"), problems) == (b"5", [])
+
+
 def test_error_response():
     assert app.post() == 200
 

@@ -1,6 +1,13 @@
 """A failure that the application has reported is no finding, however the test learns of it."""
 
-from tests.chaos.programs.pytest_explore.suite_world import Suite, expect, http, together
+from tests.chaos.programs.pytest_explore.suite_world import (
+    Suite,
+    expect,
+    http,
+    in_worker,
+    no_worker_has_failed,
+    together,
+)
 
 
 async def vote(db):
@@ -43,3 +50,17 @@ def test_a_500_does_not_excuse_a_write_that_was_applied_twice(tmp_path):
 
     (finding,) = Suite({"a": [http("POST /vote", vote_again)]}).explore(tmp_path, "lose-reply").findings
     assert finding["cause"] == "non-idempotent-retry"
+
+
+def explore_worker(tmp_path, *, is_caught_by_test):
+    steps = [in_worker(vote, is_caught_by_test=is_caught_by_test), lambda db: db.get("votes"), no_worker_has_failed]
+    return Suite({"a": steps}).explore(tmp_path, "lose-reply")
+
+
+def test_an_error_that_a_thread_of_the_test_collects_is_honest(tmp_path):
+    suite = explore_worker(tmp_path, is_caught_by_test=True)
+    assert (suite.findings, suite.rules) == ([], {"caught-by-test"})
+
+
+def test_an_error_that_a_thread_of_the_application_swallows_is_a_finding(tmp_path):
+    assert explore_worker(tmp_path, is_caught_by_test=False).findings
