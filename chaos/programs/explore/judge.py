@@ -127,6 +127,8 @@ def _assess_data(run: Run, knowledge: Knowledge, criteria: Criteria) -> Assessme
 
 
 def _find_differences(run: Run, knowledge: Knowledge, criteria: Criteria) -> list[Difference]:
+    if run.earlier_damage:
+        return list(run.earlier_damage)
     if run.data is None or knowledge.baseline is None:
         return []
     if run.gave_up:

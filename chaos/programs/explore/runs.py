@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
-from tenfold.chaos.programs.explore.comparison import Dump
+from tenfold.chaos.programs.explore.comparison import Difference, Dump
 from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan
@@ -37,6 +37,8 @@ class Run:
 
     data: Dump | None = None
     """The data at the end, also if the command gave up. It is None after a hang, or if it could not be read."""
+    earlier_damage: Sequence[Difference] = ()
+    """The surplus behind its `violation`, if that showed when a unit of work ended, and `data` no longer has it."""
     initial_data: Dump | None = None
     """The data after the setup. A runner needs to provide it only once."""
     commands: Sequence[ProcessRun] = ()

@@ -46,7 +46,7 @@ Content = tuple[Shape, str]
 
 def find_surplus(trace: Trace, data: Dump, clean: CleanTraces, baseline: Baseline) -> list[Difference]:
     """Return what repeated writes have left. `data` is that at the end of the run, however early that came."""
-    repeated = _repeated_writes(trace, clean)
+    repeated = find_repeated_writes(trace, clean)
     is_all_overcome = has_overcome_faults(trace, clean)
     if not is_all_overcome:
         # A program that gives up after three tries has rightly counted three attempts.
@@ -86,7 +86,7 @@ def _is_overcome(fault: PlannedFault, trace: Trace, clean: CleanTraces) -> bool:
 # -- repeated writes ---------------------------------------------------------------------------------------------------
 
 
-def _repeated_writes(trace: Trace, clean: CleanTraces) -> list[Request]:
+def find_repeated_writes(trace: Trace, clean: CleanTraces) -> list[Request]:
     """Return the last of each kind of application write that took effect more often than in any clean run.
 
     Counting by shape misses a repetition in a run that then stops early, so writes are also counted by their content.

@@ -25,6 +25,7 @@ from tenfold.chaos.programs.explore.reports import Report
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.explore.sentences import describe_failure
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Origin
+from tenfold.chaos.programs.pytest_explore.half_done_finding import HalfDoneFinding
 from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS, PASSES_ANYWAY
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.replay_file import write_replay
@@ -121,13 +122,14 @@ class CaseReport:
         for number, entry in enumerate(entries, 1):
             path = directory / f"{level}-{number}.yaml"
             failure = entry.evidence.run.failure
+            is_unnoticed = failure is not None and failure.reason == PASSES_ANYWAY
             write_replay(
                 path,
                 self.case,
                 entry.plan,
                 standard_ports=self.options.standard_ports,
                 commits=self.commits,
-                test_passes=failure is not None and failure.reason == PASSES_ANYWAY,
+                test_passes=is_unnoticed or isinstance(entry, HalfDoneFinding),
             )
             replays.append(Replay(path, shlex.join(self.options.replay_command(path))))
         return replays
@@ -136,7 +138,8 @@ class CaseReport:
         """Return the text with which the test fails: each finding, its stack, and the traceback of its run."""
         lines = [report.entries()]  # The verdict, the excuses and the notes come once, in the suite's summary.
         for number, finding in enumerate(self.exploration.findings, 1):
-            if callers := self.origin_of(finding).callers:
+            callers = self.origin_of(finding).own_callers
+            if len(callers) > 1:  # The finding itself names the innermost.
                 lines += ["", f"The request of finding {number} was sent from:"]
                 lines += [f"  {site.path}:{site.line} in {site.function}" for site in reversed(callers)]
             for failed_test in finding.evidence.run.commands:  # There is none for a race, or if the test passes.

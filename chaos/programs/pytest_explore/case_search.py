@@ -26,11 +26,12 @@ from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.findings import Finding
+from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.planner import Planner
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
-from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
+from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.explore.vocabulary import is_commit
@@ -40,7 +41,8 @@ from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
 from tenfold.chaos.programs.pytest_explore.case_report import CaseReport
 from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest, SelectionForTest
-from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
+from tenfold.chaos.programs.pytest_explore.half_done_finding import HalfDoneFinding
+from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRun, JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.race_obstacles import obstacle_of, obstructed_routes
 from tenfold.chaos.programs.pytest_explore.recording import Recording, is_request_race
@@ -82,8 +84,6 @@ class CaseSearch:
         self.case = case
         self.rerun_s = first.end_s - first.start_s - first.shared_setup_s
         """How long a rerun is expected to take."""
-        self.half_done: dict[str, str] = {}
-        """A sentence for each site at which a failure has left work half done."""
         self._options = options
         self._runner = runner
         self._ledger, self._logs, self._sites = shared
@@ -202,14 +202,16 @@ class CaseSearch:
         totals_before = self.exploration.coverage.totals.copy()
         await self._search.step(candidate)
         new_results = self.exploration.coverage.totals - totals_before
-        run = self._runner.take_run_of(candidate.plan)
+        judged = self._runner.take_run_of(candidate.plan)
         if is_request_race(candidate.plan):
             self._share_race(candidate, set(new_results))
             return
-        if run is None:  # The search has assumed the plan's result, so there is nothing to tell the other tests.
+        if judged is None:  # The search has assumed the plan's result, so there is nothing to tell the other tests.
             return
-        self._note_half_done(candidate, has_given_up=Result.GAVE_UP in new_results)
-        self._share_result(candidate, run, is_finding=Result.VIOLATION in new_results)
+        result = self._report_leftovers(judged, set(new_results))
+        if result is not None:
+            self.exploration.coverage.record(candidate, result)
+        self._share_result(candidate, judged, is_finding=Result.VIOLATION in new_results or result is Result.DIFFERS)
 
     async def _start(self) -> None:
         if self._tries_to_commit:
@@ -229,6 +231,8 @@ class CaseSearch:
         assessment = await self._search.replay(plan)
         if assessment is not None and is_request_race(plan):
             self.routes.note_results(plan, {assessment.result})
+        elif assessment is not None and (judged := self._runner.take_run_of(plan)):
+            self._report_leftovers(judged, {assessment.result})
         self._estimate = []
         result = self.finish(counted_calls=set())
         if not result.judged and result.status is not CaseStatus.UNREPEATABLE:
@@ -251,34 +255,54 @@ class CaseSearch:
     def _note_site(self, site: str, *, is_disturbed: bool) -> None:
         self._is_disturbed[site] = is_disturbed or self._is_disturbed.get(site, False)
 
-    def _note_half_done(self, candidate: Candidate, *, has_given_up: bool) -> None:
-        leftovers = self._runner.leftovers.get(candidate.plan)
-        if leftovers is None:
-            return
-        if has_given_up:  # The search counts such a plan as not judged, but the runner has judged what it left behind.
-            self.exploration.coverage.judged += 1
-        if leftovers.half_done:
-            site = self._keys_of(candidate).site
-            self.half_done.setdefault(site, f"after {candidate.plan[-1].label} of {site}: {leftovers.half_done}")
+    def _report_leftovers(self, judged: JudgedRun, results: set[Result]) -> Result | None:
+        """Report half-done work unless the plan is a finding anyway. Return the plan's new result, if it has one."""
+        exploration = self.exploration
+        if judged.leftovers is None or results.isdisjoint((Result.GAVE_UP, Result.PASSED)):
+            return None
+        if Result.GAVE_UP in results:  # The search counts such a plan as not judged, but the runner has judged it.
+            exploration.coverage.judged += 1
+        work = judged.leftovers.half_done
+        if work is None:
+            return None
+        if work.level is Level.NOTE:
+            exploration.add_note(work.text, f"after {describe_plan(judged.run.plan)}, {work.text}")
+            return None
+        entry = HalfDoneFinding.of(judged.run, work, self._search.knowledge.clean)
+        if entry.id in self._options.accepted:
+            exploration.accepted.setdefault(entry.id, entry.summary)
+            return Result.ACCEPTED
+        self._add_half_done(entry)
+        return entry.evidence.result
 
-    def _share_result(self, candidate: Candidate, run: Run, *, is_finding: bool) -> None:
+    def _add_half_done(self, entry: HalfDoneFinding) -> None:
+        """Keep one entry for each cause, which is the worst."""
+        for known in self.exploration.entries:
+            if isinstance(known, HalfDoneFinding) and known.shares_cause_with(entry):
+                self.exploration.remove_entry(known)
+                entry, milder = sorted((known, entry), key=lambda either: either.severity)
+                entry.absorb(milder)
+        self.exploration.add_entry(entry)
+
+    def _share_result(self, candidate: Candidate, judged: JudgedRun, *, is_finding: bool) -> None:
         keys = self._keys_of(candidate)
-        has_hit = candidate.plan[-1] in run.trace.hits
+        has_hit = candidate.plan[-1] in judged.run.trace.hits
         self._note_site(keys.site, is_disturbed=has_hit)
-        is_conclusive = is_finding or (has_hit and not self._may_have_missed_damage(run))
+        is_conclusive = is_finding or (has_hit and not self._may_have_missed_damage(judged))
         self._ledger.record(keys, has_hit=has_hit, is_conclusive=is_conclusive, is_finding=is_finding)
 
-    def _may_have_missed_damage(self, run: Run) -> bool:
+    def _may_have_missed_damage(self, judged: JudgedRun) -> bool:
         """Return whether another test could still find something in this plan. Damage that passed gets a note."""
+        run, leftovers = judged.run, judged.leftovers
+        if leftovers is not None and leftovers.half_done is not None:  # Another test may read both parts.
+            return True
         fault = run.plan[-1]
         if run.gave_up:  # Another test may retry the call, and so apply its write twice.
             return fault.action.hides_success and run.trace.hits[fault].message.is_write
         baseline = self._search.knowledge.baseline
-        if run.failure or run.data is None or baseline is None:
-            return False
-        if not baseline.compare(run.data):
-            return False
-        if damage := self._runner.damage_of(run, self._runner.clean_dumps):
+        if run.failure or run.data is None or baseline is None or not baseline.compare(run.data):
+            return judged.may_hide_damage
+        if damage := self._runner.damage_of(run):
             text = f"the test passes after {describe_plan(run.plan)}, although {damage[0].text}"
             self.exploration.add_note(damage[0].place, text)
         return True
@@ -287,7 +311,7 @@ class CaseSearch:
 
     def defect_of(self, finding: Finding) -> str:
         """Return the key that the findings of all tests share if they have one site and one family of faults."""
-        if isinstance(finding, RaceFinding):
+        if isinstance(finding, RaceFinding | HalfDoneFinding):
             return digest(finding.cause_key)
         return self._keys_of_fault(finding.plan, _last_hit(finding)).defect
 
@@ -316,6 +340,7 @@ class CaseSearch:
         result.routes = self.routes.is_judged
         result.unjudged_races = self.routes.unjudged(self.exploration.unjudged)
         result.hides_commits = self.hides_commits
+        result.half_done = [entry.summary for entry in self.exploration.entries if isinstance(entry, HalfDoneFinding)]
         return result
 
     def _result_without_rerun(self, untried: list[Candidate], counted_calls: set[str]) -> CaseResult:

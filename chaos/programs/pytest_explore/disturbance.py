@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from tenfold.chaos.programs.explore.fault_options import FAILURES
-from tenfold.chaos.programs.explore.races.open_failures import has_failed_openly
+from tenfold.chaos.programs.explore.races.open_failures import has_answered_with_failure
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
@@ -105,7 +105,7 @@ class Disturbance:
     def failed_http_request(self) -> HttpRequest | None:
         """The HTTP request that got the fault, if its call failed for good and it then answered 5xx or 429."""
         http = self.hit.http
-        if http is None or not has_failed_openly(http) or self.fault.action.kind in HOLDS:
+        if http is None or not has_answered_with_failure(http) or self.fault.action.kind in HOLDS:
             return None
         if is_commit(self.hit) and self._is_repeated_transaction_refused():
             return None

@@ -1,79 +1,135 @@
-"""Tell whether a call that failed openly has done only a part of its work. Nothing here does I/O.
+"""Tell whether a unit of work has done only a part of its writes after a fault. Nothing here does I/O.
 
-A call *fails openly* if it tells its caller of the failure, by an exception or by its result.
-
-Without faults, a call takes the data from one state to another. A call that fails may leave it in either, but not in
+Without faults, a unit takes the data from one state to another. One that fails may leave it in either, but not in
 between. If `transfer()` debits Alice, gets an error as it credits Bob, and raises that error, it is honest, and has
 still lost money.
 
-The call is the *step* of the test, one statement, in which the last fault hit. Its work is judged in one of two ways:
+A *part* is a write that the unit makes last in a clean run. Work is half done if there is a *gap*: one part is
+*written* and another is *unwritten*. The trace and the data must agree on that:
 
-- By the data. The runner compares the final data with that before and after the step in clean runs. The work is half
-  done if the data differs from both.
-- By the requests, if the writes are *hidden*: a fixture keeps a transaction open around the test, so no dump shows
-  them. The application's savepoints then stand for its transactions, and say what would have been committed.
+    part            in the trace of the run   the data when the unit ends
+    DECRBY alice    has lasted                differs from that before the unit     written
+    INCRBY bob      is absent                 differs from that after a clean unit  unwritten
+
+A lock and a cache entry are no parts, and neither is what an error handler has written to again.
+
+The gap's *place* is the innermost function from which both of its writes are sent, since that is where a transaction
+would go. Its level is the first of these that applies:
+
+    note      The unit only arranges data, or is a job that will be delivered again.
+    finding   The unit has failed openly, and the test's own reads cover both parts, so they belong together.
+    note      No function sends both, as for a view and a middleware. Or a handler has written in place of a part.
+    warning   Otherwise.
+
+If a fixture keeps a transaction open around the test, the writes are *hidden*: no dump shows them. The application's
+savepoints then stand for its transactions, and say what would have been committed. That is at most a warning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
+from typing import NamedTuple
 
+from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.comparison import Difference
-from tenfold.chaos.programs.explore.evidence import lasting_writes
+from tenfold.chaos.programs.explore.evidence import CleanTraces, lasting_writes
+from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Site
 from tenfold.chaos.programs.pytest_explore.recording import Recording, has_lasted
+from tenfold.chaos.programs.pytest_explore.roles import Role, Roles
+from tenfold.chaos.programs.pytest_explore.units import Unit
+
+PARTS_MAX = 50
+"""Of the written and of the unwritten parts, this many next to the fault are paired. A bulk load has thousands."""
+
+
+class Gap(NamedTuple):
+    """Two parts of one unit, as requests of a clean run."""
+
+    written: Request
+    unwritten: Request
+
+
+@dataclass(frozen=True)
+class HalfDone:
+    level: Level
+    gap: Gap
+    place: Site | None
+    """The line at which the common function of the gap sends its written part."""
+    unwritten_count: int
+    missing: Sequence[Difference] = ()
+    """How the data differs from that after a clean unit, beginning with the gap. It is empty for hidden writes."""
+
+    @property
+    def text(self) -> str:
+        written, unwritten = map(describe_request, self.gap)
+        if self.missing:
+            return f"{written} stays without {unwritten}"
+        return (
+            f"{written} would last without {unwritten}, "
+            "unless the application wraps both in a transaction that this test does not show"
+        )
 
 
 @dataclass(frozen=True)
 class Leftovers:
-    """What a call that failed openly has left behind."""
+    """What an interrupted unit has left behind. Without `half_done`, it has done all or nothing."""
 
-    half_done: str = ""
-    """Describes a part of its work that has lasted without the rest. It is empty if the call did all or nothing."""
+    half_done: HalfDone | None = None
 
 
-class InterruptedCall:
-    """The step of a test that got the last fault of `run`. `clean` is a rerun without faults."""
+class DataChange(NamedTuple):
+    """How the data at the end of an interrupted unit differs from that of the clean runs."""
 
-    def __init__(self, run: Recording, clean: Recording) -> None:
+    since_start: Sequence[Difference]
+    from_complete: Sequence[Difference]
+
+
+class InterruptedWork:
+    """The `unit` in which a fault of `run` has hit. `clean` is a rerun without faults."""
+
+    def __init__(self, run: Recording, clean: Recording, unit: Unit, logs: LogUse) -> None:
         self._run = run
         self._clean = clean
+        self._unit = unit
+        self._logs = logs
         self._fault, self._hit = list(run.trace.hits.items())[-1]
-        self.step = run.origin_of(self._hit).step
-        """It is 0 if the request came from outside the test's body."""
-        self._usual_writes = list(filter(self._is_part_of_work, clean.requests_of(self.step)))
+        self._requests = unit.requests_in(run)
+        self._usual_requests = unit.requests_in(clean)
+        self._traces = CleanTraces([clean.trace])
+        self._hidden_parts = [
+            write
+            for write in self._usual_requests
+            if write.has_changed_data and write.message.id in clean.hidden_commits
+        ]
+        writes = sorted([*lasting_writes(self._usual_requests), *self._hidden_parts], key=lambda own: own.message.id)
+        self._parts = list(filter(self._is_work, writes))
 
-    def _is_part_of_work(self, clean_request: Request) -> bool:
-        """Return whether a request makes a change last, or would do so without the fixture's transaction."""
-        would_be_committed = clean_request.message.id in self._clean.hidden_commits
-        return has_lasted(clean_request) or (clean_request.has_changed_data and would_be_committed)
+    def _is_work(self, write: Request) -> bool:
+        is_bookkeeping = bool(write.holdings) or vocabulary.is_acknowledgement(write)
+        return not is_bookkeeping and not self._traces.is_about_lock(write)
+
+    # -- by the trace --------------------------------------------------------------------------------------------------
 
     @property
     def can_be_judged(self) -> bool:
-        """Whether the step is one call with several writes, and the final data is still as that call left it."""
-        if not self.step or self._has_later_step_written or self._has_several_calls:
-            return False
-        # `_usual_writes` has only the commit of a transaction. Its statements count too, since a fault can part them.
-        statements = lasting_writes(self._clean.requests_of(self.step))
-        has_several_writes = len(self._usual_writes) > 1 or len(statements) > 1
-        has_begun_to_write = any(request.message.is_write for request in self._run.requests_of(self.step))
-        return has_several_writes and has_begun_to_write
-
-    @property
-    def _has_later_step_written(self) -> bool:
-        last_step = max(origin.step for origin in self._run.origins.values())
-        return any(self._run.lasting_writes(later) for later in range(self.step + 1, last_step + 1))
+        """Whether the unit is one call with several parts, and has come as far as a write."""
+        has_begun_to_write = any(request.message.is_write for request in self._requests)
+        return len(self._parts) > 1 and has_begun_to_write and (self._unit.is_http or not self._has_several_calls)
 
     @property
     def _has_several_calls(self) -> bool:
-        """Whether the step calls the code under test more than once, as a helper or a comprehension may.
+        """Whether a step calls the code under test more than once, as a helper or a comprehension may.
 
         Each call may then be atomic by itself. That shows in a call which sends some of the writes, but not all.
         """
-        origins = map(self._clean.origin_of, self._usual_writes)
+        origins = map(self._clean.origin_of, self._parts)
         numbers = [origin.number for origin in origins if origin.layer is Layer.APPLICATION]
         for call in self._clean.ending.returns:
             own_numbers = [number for number in numbers if call.first_request <= number <= call.after_request]
@@ -83,21 +139,128 @@ class InterruptedCall:
 
     @property
     def is_hidden(self) -> bool:
-        """Whether a fixture's transaction keeps some of the call's writes out of the data."""
-        return not all(map(has_lasted, self._usual_writes))
+        """Whether a fixture's transaction keeps some of the unit's writes out of the data."""
+        return bool(self._hidden_parts)
+
+    @cached_property
+    def _lasting(self) -> list[Request]:
+        return list(filter(self._is_work, lasting_writes(self._requests)))
+
+    @cached_property
+    def _counterparts(self) -> dict[Request, Request]:
+        """For each part that has lasted in the run, its request there."""
+        unmatched: dict[Hashable, list[Request]] = {}
+        for write in self._lasting:
+            unmatched.setdefault(_code_of(write, self._run), []).append(write)
+        counterparts = {}
+        for part in self._parts:
+            if writes := unmatched.get(_code_of(part, self._clean)):
+                counterparts[part] = writes.pop(0)
+        return counterparts
+
+    @cached_property
+    def _handler(self) -> list[Request]:
+        """The writes after the fault whose code a clean run does not reach. An ORM gives them a usual shape."""
+        usual = {_code_of(part, self._clean) for part in self._parts}
+        later = (write for write in self._lasting if write.message.id > self._hit.message.id)
+        return [write for write in later if _code_of(write, self._run) not in usual]
 
     @property
     def has_partly_written(self) -> bool:
-        """Whether some write has lasted and a usual one has not. A handler may still have undone the first."""
-        written = {request.point for request in self._run.lasting_writes(self.step)}
-        usual = {request.point for request in self._usual_writes}
-        return bool(written) and not usual <= written
+        """Whether some part has lasted and another has not. Only the data shows whether that matters."""
+        return 0 < len(self._counterparts) < len(self._parts)
+
+    # -- by the data ---------------------------------------------------------------------------------------------------
+
+    def find_leftovers(self, change: DataChange, mask: Callable[[str], str], *, has_failed_openly: bool) -> Leftovers:
+        """Judge a unit that `has_partly_written`. `mask` removes what is random from the name of a record."""
+        # What differs from both in the same way, such as the time of an earlier step, is no work of this unit.
+        common = {entry.text for entry in change.since_start} & {entry.text for entry in change.from_complete}
+
+        def differences_of(part: Request, differences: Sequence[Difference]) -> Iterator[Difference]:
+            own = (entry for entry in differences if vocabulary.touches(part, entry.record, mask))
+            return (entry for entry in own if entry.text not in common)
+
+        done = [part for part in self._parts if part in self._counterparts][-PARTS_MAX:]
+        undone = [part for part in self._parts if part not in self._counterparts][:PARTS_MAX]
+        written = [part for part in done if any(differences_of(part, change.since_start))]
+        unwritten = [part for part in undone if any(differences_of(part, change.from_complete))]
+        if not written or not unwritten:
+            return Leftovers()
+        level, gap = self._grade(written, unwritten, has_failed_openly=has_failed_openly)
+        own_missing = list(differences_of(gap.unwritten, change.from_complete))
+        # In one table, the gap's own record is the one that a clean unit changes and this one has left as it was.
+        changed_records = {(entry.record.resource, entry.record.key) for entry in change.since_start}
+        own_missing.sort(key=lambda entry: (entry.record.resource, entry.record.key) in changed_records)
+        others = [entry for entry in change.from_complete if entry not in own_missing and entry.text not in common]
+        return Leftovers(HalfDone(level, gap, self._place_of(gap), len(unwritten), [*own_missing, *others]))
+
+    def _grade(
+        self, written: Sequence[Request], unwritten: Sequence[Request], *, has_failed_openly: bool
+    ) -> tuple[Level, Gap]:
+        """Return the level of half-done work, and the gap that shows it."""
+        unhandled = [
+            part for part in written if not any(overlaps(own, self._counterparts[part]) for own in self._handler)
+        ]
+        gaps = _nearest_first(unhandled, unwritten)
+        # A unit that reports success, and whose handler has written, may have kept the rest of its work for later.
+        has_taken_other_way = bool(self._handler) and not has_failed_openly
+        if not gaps or has_taken_other_way or self._is_harmless:
+            return Level.NOTE, _nearest_first(written, unwritten)[0]
+        if has_failed_openly and (checked := next(filter(self._is_checked_by_test, gaps), None)):
+            return Level.FINDING, checked
+        within_function = next(filter(self._is_within_one_function, gaps), None)
+        return (Level.WARNING, within_function) if within_function else (Level.NOTE, gaps[0])
+
+    @property
+    def _is_harmless(self) -> bool:
+        """Whether the unit only arranges data, or is a job whose message will be delivered again."""
+        roles = Roles(self._clean.trace, self._clean.origin_of)
+        if all(roles.of(part) is Role.ARRANGES for part in self._parts):
+            return True
+        has_message = any(request.is_delivery for request in self._requests)
+        return has_message and not any(map(vocabulary.is_acknowledgement, lasting_writes(self._requests)))
+
+    @cached_property
+    def _own_reads(self) -> list[Request]:
+        """What the test and its helpers read after the unit, in a clean run."""
+        return [
+            request
+            for request in self._unit.requests_after(self._clean)
+            if not request.message.is_write
+            and request.http is None
+            and self._clean.origin_of(request).layer is not Layer.APPLICATION
+        ]
+
+    def _is_checked_by_test(self, gap: Gap) -> bool:
+        """Return whether the test reads both parts, and they are neither stages of one record nor rounds of a loop."""
+        is_one_record = overlaps(*gap) and not vocabulary.is_insertion(gap.unwritten)
+        callers = self._clean.origin_of(gap.unwritten).callers
+        is_later_round = any(self._clean.origin_of(part).callers == callers for part in self._counterparts)
+        if is_one_record or is_later_round:
+            return False
+        return all(any(overlaps(read, part) for read in self._own_reads) for part in gap)
+
+    def _is_within_one_function(self, gap: Gap) -> bool:
+        """The lines of a child process are unknown, so all that it does in one step counts as one function."""
+        is_of_child = all(self._clean.origin_of(part).is_from_child for part in gap)
+        return is_of_child or self._place_of(gap) is not None
+
+    def _place_of(self, gap: Gap) -> Site | None:
+        place = None
+        from_outside = (reversed(self._clean.origin_of(part).own_callers) for part in gap)
+        for ours, theirs in zip(*from_outside, strict=False):
+            if (ours.path, ours.function) != (theirs.path, theirs.function):
+                break
+            place = ours
+            if ours != theirs:
+                break
+        return place
+
+    # -- within a fixture's transaction --------------------------------------------------------------------------------
 
     def find_hidden_leftovers(self) -> Leftovers | None:
-        """Return what the call would have left without the fixture's transaction.
-
-        None means that the trace cannot tell. A call that did all or nothing gives an empty `Leftovers` instead.
-        """
+        """Return what the unit would have left without the fixture's transaction, or None if the trace cannot tell."""
         clean, trace = self._clean, self._run.trace
         usual_hit = clean.trace.request_at(self._hit.point)
         if usual_hit is None or len(trace.hits) > 1:
@@ -110,29 +273,33 @@ class InterruptedCall:
         # Ids grow with time. So cut the clean run at the hit request, and see which writes are committed by then.
         has_hit_lasted = any(map(has_lasted, trace.attempts(self._fault)))
         last_done_id = usual_hit.message.id if has_hit_lasted else usual_hit.message.id - 1
-        done = [write for write in self._usual_writes if self._id_of_commit(write) <= last_done_id]
-        undone = [write for write in self._usual_writes if write not in done]
-        if not done or not undone:
+        written = [part for part in self._parts if self._id_of_commit(part) <= last_done_id]
+        unwritten = [part for part in self._parts if part not in written]
+        if not written or not unwritten:
             return Leftovers()
         # One call of an ORM may make its writes atomic without a savepoint, as Django's delete() does.
-        if clean.origin_of(done[0]).callers == clean.origin_of(undone[-1]).callers:
+        gaps = [
+            gap
+            for gap in _nearest_first(written[-PARTS_MAX:], unwritten[:PARTS_MAX])
+            if clean.origin_of(gap.written).callers != clean.origin_of(gap.unwritten).callers
+        ]
+        if not gaps:
             return None
-        return Leftovers(
-            f"{describe_request(done[-1])} would last without {describe_request(undone[0])}, "
-            "unless the application wraps both in a transaction that this test does not show"
-        )
+        gap = next(filter(self._is_within_one_function, gaps), None)
+        level = Level.NOTE if gap is None or self._is_harmless else Level.WARNING
+        gap = gap or gaps[0]
+        return Leftovers(HalfDone(level, gap, self._place_of(gap), len(unwritten)))
 
     def _id_of_commit(self, write: Request) -> int:
         """Return the id of the request that would have committed a write. Outside a savepoint, that is its own."""
         return self._clean.hidden_commits.get(write.message.id, write.message.id)
 
 
-def find_leftovers(since_before: Sequence[Difference], from_complete: Sequence[Difference]) -> Leftovers:
-    """Judge the data by how it differs from that before the call, and from that after a complete call."""
-    # What differs from both in the same way, such as the time of an earlier step, is no work of this call.
-    common = {difference.text for difference in since_before} & {difference.text for difference in from_complete}
-    done = [difference.text for difference in since_before if difference.text not in common]
-    undone = [difference.text for difference in from_complete if difference.text not in common]
-    if not done or not undone:
-        return Leftovers()
-    return Leftovers(f"compared with before the call, {done[0]}; compared with a complete call, {undone[0]}")
+def _code_of(write: Request, run: Recording) -> Hashable:
+    """Return what the writes of two runs have in common if the same code has sent them."""
+    return write.point.shape, run.origin_of(write).callers
+
+
+def _nearest_first(written: Sequence[Request], unwritten: Sequence[Request]) -> list[Gap]:
+    gaps = [Gap(one, other) for one in written for other in unwritten]
+    return sorted(gaps, key=lambda gap: abs(gap.unwritten.message.id - gap.written.message.id))

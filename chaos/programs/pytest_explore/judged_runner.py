@@ -5,29 +5,31 @@ asked in order, and some need a further attempt:
 
 1. Is a used shared fixture to blame, and not the fault? Then the plan runs again with fresh fixtures.
 2. Does a rule of `excuses.py` apply, because the code has honestly reported the fault? If not, it is a *violation*.
-   After a hold, a *control* run shows whether the delay alone fails the test.
-3. An excused run has *given up*. Has the failed call left its work half done? Two clean runs show the data around it.
+   After a hold, a *control* run shows whether the delay alone fails the test. An excused run has *given up*.
+3. Has a write that was applied twice left a surplus, at the end of the test or of its unit of work? That is a violation
+   even if the test passes or is excused.
+4. If there is no violation, has the unit left its work half done?
 
 For example, `transfer()` gets an error at its second write and raises it. The test fails, but that is excused. The data
-is neither that before the call nor that after it, so the summary says "half done".
-
-A write that was applied twice and left a surplus is a violation in any case, even if the test passes or is excused.
+is neither that before the call nor that after it, so the run has `leftovers`, which `case_search.py` reports.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
+from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.comparison import Baseline, Difference, Dump
-from tenfold.chaos.programs.explore.evidence import CleanTraces, count_write_calls
+from tenfold.chaos.programs.explore.evidence import count_write_calls, lasting_writes
 from tenfold.chaos.programs.explore.excuses import Excuse
-from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
+from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.open_failures import has_answered_with_failure
 from tenfold.chaos.programs.explore.runs import Run
-from tenfold.chaos.programs.explore.surplus import find_surplus
+from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing
-from tenfold.chaos.programs.gating.plan import GateFault, Lane, Plan
+from tenfold.chaos.programs.gating.plan import HOLDS, GateFault, Lane, Plan
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed
 from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest
 from tenfold.chaos.programs.pytest_explore.excuses import (
@@ -37,10 +39,16 @@ from tenfold.chaos.programs.pytest_explore.excuses import (
     is_only_held,
     same_delay,
 )
-from tenfold.chaos.programs.pytest_explore.half_done import InterruptedCall, Leftovers, find_leftovers
+from tenfold.chaos.programs.pytest_explore.half_done import Leftovers
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pause, Resources
-from tenfold.chaos.programs.pytest_explore.units import Unit
+from tenfold.chaos.programs.pytest_explore.unit_examiner import (
+    UnitExaminer,
+    UsualUnit,
+    find_damage,
+    find_unexcused_surplus,
+)
+from tenfold.chaos.programs.pytest_explore.units import Boundary, Unit
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 
 HANGS = "the test hangs"
@@ -49,31 +57,28 @@ PAUSE_MARGIN = 1.2
 """The control of a hold waits a little longer, so that it also fails a test that the hold failed narrowly."""
 FRESH_RETRIES_MAX = 3
 """A test that has failed this often on used fixtures gets fresh ones for every run."""
-OBSERVED_RUNS = 2
-"""The data around a call is taken from two clean runs, which shows the values that vary."""
 
 
-@dataclass
-class _DataAroundStep:
-    """The data before and after one step of the test, from each of several clean runs."""
-
-    before: list[Dump] = field(default_factory=list)
-    after: list[Dump] = field(default_factory=list)
+class JudgedRun(NamedTuple):
+    run: Run
+    leftovers: Leftovers | None = None
+    """None if the fault could not have left work half done, or the run does not show whether it has."""
+    may_hide_damage: bool = False
+    """Whether the fault changed what its unit wrote, and the test then wrote over that."""
 
 
 class JudgedRunner(CaseRunner):
     """The `Runner` of a test's search. Its first run is the test's ordinary one, which has already happened."""
 
-    def __init__(self, case: Case, resources: Resources) -> None:
+    def __init__(self, case: Case, resources: Resources, logs: LogUse) -> None:
         super().__init__(case, resources)
-        self.leftovers: dict[Plan, Leftovers] = {}
-        """For each excused failure that could have left work half done, and whose run shows whether it has."""
-        self._recent_runs: dict[Plan, Run] = {}
+        self._logs = logs
+        self._recent_runs: dict[Plan, JudgedRun] = {}
         self._unused_first: Run | None = None  # until the search has taken it as its first clean run
         self._fresh_count = 0
         self._clean: list[Attempt] = []  # the first, and the latest rerun without faults
         self._delay_excuses: dict[Plan, Excuse | None] = {}
-        self._data_around: dict[int, _DataAroundStep] = {}
+        self._known_units: dict[Unit, UsualUnit] = {}
 
     async def run_first(self, pacing: Pacing) -> Attempt:
         """Give the test its ordinary run. It is repeated if a restore may have broken a fixture's connection."""
@@ -109,19 +114,27 @@ class JudgedRunner(CaseRunner):
         attempt = await self._attempt_plan(plan, pacing)
         if not attempt.has_passed and attempt.had_old_fixtures:
             attempt = await self._rule_out_old_fixtures(attempt, pacing)
-        if not attempt.has_passed:
-            await self._judge(attempt, pacing)
-        elif not plan:
+        if attempt.has_passed and not plan:
             self._clean[1:] = [attempt]
-        elif self._find_surplus(attempt.run):
-            passed = ProcessRun(PROCESS, self._case.node_id, attempt.start_s, attempt.end_s, "exited", 0)
-            attempt.run.violation = Failure(passed, PASSES_ANYWAY)
-        self._recent_runs.setdefault(plan, attempt.run)
+        self._recent_runs.setdefault(plan, await self._judge(attempt, pacing))
         return attempt.run
 
     async def _attempt_plan(self, plan: Plan, pacing: Pacing, *, is_fresh: bool = False) -> Attempt:
-        pause = CodeUnderTest(self._clean[-1].run.trace, self.origin_of).pause_before(plan) if plan else None
-        return await self.attempt(plan, pacing, is_fresh=is_fresh, pause=pause)
+        if not plan:
+            return await self.attempt(plan, pacing, is_fresh=is_fresh)
+        pause = CodeUnderTest(self._clean[-1].run.trace, self.origin_of).pause_before(plan)
+        return await self.attempt(plan, pacing, is_fresh=is_fresh, checkpoints=self._checkpoints_for(plan), pause=pause)
+
+    def _checkpoints_for(self, plan: Plan) -> list[Boundary]:
+        """Return the end of the unit that a plan aims at, if a dump there can show more than the final one."""
+        clean = self._clean[-1].recording
+        request = clean.trace.request_at(plan[0].point)
+        unit = None if request is None else Unit.of(request, clean)
+        # A worker may be in the middle of its job when a unit ends.
+        if unit is None or plan[0].action.kind in HOLDS or self._has_background_work or not self.clean_dumps:
+            return []
+        has_writes = any(own.message.is_write for own in unit.requests_in(clean))
+        return [unit.end] if has_writes and lasting_writes(unit.requests_after(clean)) else []
 
     async def _run_race(self, plan: Plan, pacing: Pacing) -> Run:
         """The body is stopped after the pair, so the test's own failure means nothing. The search judges the pair."""
@@ -131,10 +144,10 @@ class JudgedRunner(CaseRunner):
             attempt = await self.attempt(plan, pacing, is_fresh=True)
         if _has_resent_in_vain(attempt.run):
             attempt.run.trace.pair = None  # The plan then counts as not reached.
-        self._recent_runs.setdefault(plan, attempt.run)
+        self._recent_runs.setdefault(plan, JudgedRun(attempt.run))
         return attempt.run
 
-    def take_run_of(self, plan: Plan) -> Run | None:
+    def take_run_of(self, plan: Plan) -> JudgedRun | None:
         """Return the first run of a plan since the last call, if the search needed one."""
         runs, self._recent_runs = self._recent_runs, {}
         return runs.get(plan)
@@ -173,43 +186,80 @@ class JudgedRunner(CaseRunner):
     def _find_excuse(self, failed: Attempt) -> Excuse | None:
         return find_excuse(failed.recording, self._clean[-1].recording)
 
-    async def _judge(self, failed: Attempt, pacing: Pacing) -> None:
-        """Mark the run of a failed test as a violation, or as one that has given up."""
-        run = failed.run
-        failure = _failure_of(failed, self._case.node_id)
-        run.commands = [failure.run]
-        excuse = None
-        if run.trace.hits:  # Only a fault can excuse a failure.
-            excuse = self._find_excuse(failed) or await self._excuse_delay(failed, pacing)
-        if excuse is not None and (surplus := self._find_surplus(run)):
-            excuse = None
-            failure = Failure(failure.run, f"a write is applied twice ({surplus.text}), and {failure.reason}")
-        if excuse is None:
-            run.violation = failure
-            if count_write_calls(run.trace).total() < count_write_calls(self._clean[-1].run.trace).total():
-                run.data = None  # The test stopped early, so its data differs whatever the fault has done.
-            return
-        if (leftovers := await self._find_leftovers(failed, pacing)) is not None:
-            self.leftovers[run.plan] = leftovers
-            if leftovers.half_done:
-                reason = f"the call leaves its work half done ({leftovers.half_done}), and {failure.reason}"
-                failure = Failure(failure.run, reason)
-        run.data = None
-        run.gave_up = failure
-        run.excuses.append(excuse)
+    async def _judge(self, attempt: Attempt, pacing: Pacing) -> JudgedRun:
+        """Mark the run as a violation, or as one that has given up, unless it has passed without a surplus."""
+        run = attempt.run
+        failure = None if attempt.has_passed else _failure_of(attempt, self._case.node_id)
+        run.commands = [failure.run] if failure else []
+        if not run.trace.hits:  # Only a fault can excuse a failure.
+            self._mark_violation(attempt, failure)
+            return JudgedRun(run)
+        excuse = failure and (self._find_excuse(attempt) or await self._excuse_delay(attempt, pacing))
+        examiner = self._examiner_of(attempt, pacing)
+        surplus = await self._find_surplus(run, examiner)
+        if failure is not None and excuse is None:
+            self._mark_violation(attempt, failure)
+        elif surplus:
+            run.violation = self._failure_for_surplus(attempt, failure, surplus[0])
+        if run.violation is not None:
+            return JudgedRun(run)
 
-    def _find_surplus(self, run: Run) -> Difference | None:
-        """Return what a write that was applied twice has left in the final data, unless a rule excuses that."""
-        dumps = self.clean_dumps
-        if run.data is None or len(dumps) < OBSERVED_RUNS or not run.trace.hits:
+        leftovers = await self._find_leftovers(examiner, is_excused=excuse is not None) if examiner else None
+        if failure is not None and excuse is not None:
+            if leftovers is not None and leftovers.half_done is not None:
+                reason = f"the call leaves its work half done ({leftovers.half_done.text}), and {failure.reason}"
+                failure = Failure(failure.run, reason)
+            run.data = None
+            run.gave_up = failure
+            run.excuses.append(excuse)
+        return JudgedRun(run, leftovers, examiner is not None and _may_hide_damage(attempt.recording, examiner.unit))
+
+    def _mark_violation(self, attempt: Attempt, failure: Failure | None) -> None:
+        run = attempt.run
+        run.violation = failure
+        if failure and count_write_calls(run.trace).total() < count_write_calls(self._clean[-1].run.trace).total():
+            run.data = None  # The test stopped early, so its data differs whatever the fault has done.
+
+    def _failure_for_surplus(self, attempt: Attempt, excused: Failure | None, surplus: Difference) -> Failure:
+        if excused is not None:
+            return Failure(excused.run, f"a write is applied twice ({surplus.text}), and {excused.reason}")
+        passed = ProcessRun(PROCESS, self._case.node_id, attempt.start_s, attempt.end_s, "exited", 0)
+        return Failure(passed, PASSES_ANYWAY)
+
+    # -- the data ------------------------------------------------------------------------------------------------------
+
+    def _examiner_of(self, attempt: Attempt, pacing: Pacing) -> UnitExaminer | None:
+        """Return None unless the faults of a run have all hit one unit, and were more than a delay."""
+        recording = attempt.recording
+        unit, *others = {Unit.of(hit, recording) for hit in recording.trace.hits.values()}
+        if unit is None or others or is_only_held(recording):
             return None
-        clean = CleanTraces([attempt.run.trace for attempt in self._clean])
-        baseline = Baseline(dumps, now_s=time.time())
-        surplus = {difference.text for difference in find_surplus(run.trace, run.data, clean, baseline)}
-        if not surplus:
+
+        async def run_clean(checkpoints: Collection[Boundary]) -> Attempt:
+            return await self.attempt((), pacing, checkpoints=checkpoints)
+
+        return UnitExaminer(attempt, self._clean[-1].recording, unit, run_clean, self._known_units)
+
+    async def _find_surplus(self, run: Run, examiner: UnitExaminer | None) -> Sequence[Difference]:
+        """Return what a write that was applied twice has left, in the final data or else at the end of its unit."""
+        surplus = find_unexcused_surplus(run, [clean.run.trace for clean in self._clean], self.clean_dumps)
+        if surplus or examiner is None:
+            return surplus
+        run.earlier_damage = await examiner.find_surplus()
+        return run.earlier_damage
+
+    async def _find_leftovers(self, examiner: UnitExaminer, *, is_excused: bool) -> Leftovers | None:
+        """A test that passes may have missed a 500, or an error that the application has swallowed."""
+        recording = examiner.attempt.recording
+        fault, hit = list(recording.trace.hits.items())[-1]
+        has_failed_openly = is_excused or (hit.http is not None and has_answered_with_failure(hit.http))
+        if not has_failed_openly and not recording.has_failed_for_good(fault):
             return None
-        damage = assess(Run(run.plan, run.trace, data=run.data), Knowledge(clean, baseline), Criteria()).damage
-        return next((difference for difference in damage if difference.text in surplus), None)
+        return await examiner.find_leftovers(self._logs, has_failed_openly=has_failed_openly)
+
+    def damage_of(self, run: Run) -> Sequence[Difference]:
+        """Return how the final data of a run with a fault differs, apart from what the services allow."""
+        return find_damage(run, [self._clean[-1].run.trace], Baseline(self.clean_dumps, now_s=time.time()))
 
     # -- holds ---------------------------------------------------------------------------------------------------------
 
@@ -227,41 +277,13 @@ class JudgedRunner(CaseRunner):
             self._delay_excuses[plan] = same_delay.apply(subject, raised, control, self._clean[-1].run, baseline)
         return self._delay_excuses[plan]
 
-    # -- half-done work ------------------------------------------------------------------------------------------------
 
-    async def _find_leftovers(self, failed: Attempt, pacing: Pacing) -> Leftovers | None:
-        """Return what the interrupted call has left behind, or None if the run cannot tell."""
-        call = InterruptedCall(failed.recording, self._clean[-1].recording)
-        if not call.can_be_judged or is_only_held(failed.recording):
-            return None
-        if call.is_hidden:  # No dump shows the writes within a fixture's transaction.
-            return call.find_hidden_leftovers()
-        if not call.has_partly_written:
-            return Leftovers()
-        if failed.run.data is None:
-            return None
-        usual = await self._observe_step(call.step, pacing)
-        if len(usual.before) < OBSERVED_RUNS:
-            return None
-        return find_leftovers(self.damage_of(failed.run, usual.before), self.damage_of(failed.run, usual.after))
-
-    async def _observe_step(self, step: int, pacing: Pacing) -> _DataAroundStep:
-        """Return the data around a step. The clean runs that this needs are made once for each step."""
-        if step not in self._data_around:
-            usual = self._data_around[step] = _DataAroundStep()
-            for _ in range(OBSERVED_RUNS):
-                unit = Unit(is_http=False, number=step)
-                clean = await self.attempt((), pacing, checkpoints=(unit.start, unit.end))
-                before, after = clean.checkpoints.values()
-                if clean.has_passed and before is not None and clean.run.data is not None:
-                    usual.before.append(before)
-                    usual.after.append(clean.run.data if after is None else after)  # The last step has no next.
-        return self._data_around[step]
-
-    def damage_of(self, run: Run, dumps: Sequence[Dump]) -> Sequence[Difference]:
-        """Return how the data of a run with a fault differs from `dumps`, apart from what the services allow."""
-        knowledge = Knowledge(CleanTraces([self._clean[-1].run.trace]), Baseline(dumps, now_s=time.time()))
-        return assess(Run(run.plan, run.trace, data=run.data), knowledge, Criteria(strict=True)).damage
+def _may_hide_damage(run: Recording, unit: Unit) -> bool:
+    if set(run.trace.hits) <= run.trace.absorbed:
+        return False
+    own_writes = {write.point.shape: write for write in unit.requests_in(run) if write.message.is_write}.values()
+    later_writes = lasting_writes(unit.requests_after(run))
+    return any(overlaps(later, own) for later in later_writes for own in own_writes if not is_commit(own))
 
 
 def _has_resent_in_vain(run: Run) -> bool:

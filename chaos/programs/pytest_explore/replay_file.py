@@ -23,7 +23,7 @@ class ReplayFile(NamedTuple):
     commits: bool = False
     """Whether Django's TestCase is to leave out its transactions."""
     test_passes: bool = False
-    """Whether the test does not notice the damage, so that a replay must compare the data."""
+    """Whether no assertion shows the damage, so that a replay must compare the data."""
 
 
 def write_replay(

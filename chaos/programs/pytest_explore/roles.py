@@ -17,7 +17,7 @@ application on their stack. A role holds for one test. In the test of `AccountFa
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 
 from tenfold.chaos.programs.explore import vocabulary
@@ -54,11 +54,6 @@ class Roles:
     def has_application(self) -> bool:
         """Whether the test sends an HTTP request, or calls code outside the files of tests, that reaches a store."""
         return bool(self._calls) or self._last_served_id > 0
-
-    @property
-    def direct_work(self) -> Mapping[Entry, Sequence[Request]]:
-        """The application's requests outside HTTP requests, without those that arrange data."""
-        return {entry: requests for entry, requests in self._calls.items() if self._roles[entry] is not Role.ARRANGES}
 
     def of(self, request: Request) -> Role:
         """Return the role of a request from any run of the test."""

@@ -20,7 +20,7 @@ from collections.abc import Hashable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
@@ -32,6 +32,7 @@ from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Progress
 from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch, SharedKnowledge
+from tenfold.chaos.programs.pytest_explore.half_done_finding import HalfDoneFinding
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.pytest_process import Stopped
@@ -47,6 +48,8 @@ PROGRESS_INTERVAL_S = 20.0
 REASON_CHARACTERS_MAX = 160
 OVERHEAD_SHARE_MAX = 0.5
 """Restoring the data between the ordinary runs counts against the budget, but never takes more than this of it."""
+
+GradedEntry = TypeVar("GradedEntry", RaceFinding, HalfDoneFinding)
 
 
 class _QueueEntry(NamedTuple):
@@ -85,7 +88,7 @@ class SuiteSearch:
                 return await self._replay_and_compare(case, replay)
             return await self._replay(case, replay)
         start_s = time.monotonic()
-        runner = JudgedRunner(case, self._resources)
+        runner = JudgedRunner(case, self._resources, self._logs)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         self._overhead_s += time.monotonic() - start_s - (first.end_s - first.start_s)
         if not case.is_enabled:
@@ -110,7 +113,7 @@ class SuiteSearch:
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
         """Replay a finding that does not fail its test. The test runs as usual, and then the plan is judged again."""
-        runner = JudgedRunner(case, self._resources)
+        runner = JudgedRunner(case, self._resources, self._logs)
         runner.set_commits(replay.commits)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         if not first.has_passed:
@@ -196,16 +199,13 @@ class SuiteSearch:
 
     def _results(self) -> list[CaseResult]:
         """Finish every search. What several tests have in common is counted for the first of them."""
-        other_tests = self._merge_findings() | self._merge_races()
+        other_tests = self._merge_findings() | self._merge_by_cause(RaceFinding) | self._merge_by_cause(HalfDoneFinding)
         counted_calls: set[str] = set()
-        half_done_sites: set[str] = set()
         results = []
         for search in self._searches:
             result = search.finish(counted_calls)
             for finding in (*result.findings, *result.warnings):
                 finding["also_in"] = other_tests.get(finding["defect"], [])
-            result.half_done = [text for site, text in search.half_done.items() if site not in half_done_sites]
-            half_done_sites.update(search.half_done)
             results.append(result)
         refusal = self._resources.fixtures.refusal
         if results and refusal:
@@ -222,7 +222,7 @@ class SuiteSearch:
         for search in self._searches:
             kept: list[Finding] = []
             for finding in search.exploration.findings:
-                if isinstance(finding, RaceFinding):
+                if isinstance(finding, RaceFinding | HalfDoneFinding):
                     kept.append(finding)
                     continue
                 key, call_path = search.defect_of(finding), search.call_path_of(finding)
@@ -237,25 +237,23 @@ class SuiteSearch:
             search.exploration.findings[:] = kept
         return other_tests
 
-    def _merge_races(self) -> dict[str, list[str]]:
-        """Do the same for races between HTTP requests. Each cause stays with the test that shows its worst harm."""
-        races = [
+    def _merge_by_cause(self, kind: type[GradedEntry]) -> dict[str, list[str]]:
+        """Do the same for the entries that have levels. Each cause stays with the test that shows its worst harm."""
+        entries = [
             (search, entry)
             for search in self._searches
             for entry in search.exploration.entries
-            if isinstance(entry, RaceFinding)
+            if isinstance(entry, kind)
         ]
-        kept: list[tuple[CaseSearch, RaceFinding]] = []
+        kept: list[tuple[CaseSearch, GradedEntry]] = []
         other_tests: dict[str, list[str]] = {}
-        for search, race in sorted(races, key=lambda pair: pair[1].severity):
-            owner, worst = next(
-                ((owner, known) for owner, known in kept if known.shares_cause_with(race)), (None, None)
-            )
+        for search, entry in sorted(entries, key=lambda pair: pair[1].severity):
+            owner, worst = next((pair for pair in kept if pair[1].shares_cause_with(entry)), (None, None))
             if owner is None or worst is None or search.case.is_marked:
-                kept.append((search, race))
+                kept.append((search, entry))
                 continue
-            worst.absorb(race)
-            search.exploration.remove_entry(race)
+            worst.absorb(entry)
+            search.exploration.remove_entry(entry)
             if search is not owner:
                 other_tests.setdefault(owner.defect_of(worst), []).append(search.case.node_id)
         return other_tests

@@ -19,17 +19,22 @@ def find_open_failure(trace: Trace) -> HttpRequest | None:
     """
     for fault, hit in trace.hits.items():
         http = hit.http
-        if http is None or fault.action.kind in HOLDS or fault.pairing is not None or not has_failed_openly(http):
+        if (
+            http is None
+            or fault.action.kind in HOLDS
+            or fault.pairing is not None
+            or not has_answered_with_failure(http)
+        ):
             continue
         repeats = [
             later for later in trace.http if later.number > http.number and later.call.has_same_arguments(http.call)
         ]
-        if all(map(has_failed_openly, repeats)):
+        if all(map(has_answered_with_failure, repeats)):
             return http
     return None
 
 
-def has_failed_openly(http: HttpRequest) -> bool:
+def has_answered_with_failure(http: HttpRequest) -> bool:
     """Return whether a request has answered that the server failed or was overloaded. Any other 4xx is an answer."""
     status = http.status or 0
     return status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS

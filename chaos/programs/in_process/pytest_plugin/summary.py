@@ -127,8 +127,6 @@ class Summary:
             clauses.append(format_count(len(self.warnings), "warning"))
         if self.unjudged_races:
             clauses.append(f"the races of {format_count(len(self.unjudged_races), 'route')} were not judged")
-        if self.half_done:
-            clauses.append(f"faults at {format_count(len(self.half_done), 'site')} left work half done")
         if self.has_budget_ended:
             clauses.append("the budget ended first")
         if self._has_unexplored_test:

@@ -89,7 +89,6 @@ def _remark_lines(summary: Summary) -> list[str]:
     if summary.adapters:
         lines.append(f"adapters: {', '.join(summary.adapters)}")
     lines += [f"note: {text}" for text in summary.notes]
-    lines += _limited([f"half done: {entry['test']}: {entry['text']}" for entry in summary.half_done])
     lines += _limited([f"note: {result.test}: {text}" for result in summary.results for text in result.notes])
     lines += [f"accepted {identifier}: {text}" for identifier, text in summary.accepted.items()]
     counts: Counter[str] = Counter()
