@@ -11,7 +11,7 @@ A *part* is a write that the unit makes last in a clean run. Work is half done i
     DECRBY alice    has lasted                differs from that before the unit     written
     INCRBY bob      is absent                 differs from that after a clean unit  unwritten
 
-A lock and a cache entry are no parts, and neither is what an error handler has written to again.
+A lock, a cache entry and a row of a log are no parts, and neither is what an error handler has written to again.
 
 The gap's *place* is the innermost function from which both of its writes are sent, since that is where a transaction
 would go. Its level is the first of these that applies:
@@ -44,6 +44,7 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Site
 from tenfold.chaos.programs.pytest_explore.recording import Recording, has_lasted
 from tenfold.chaos.programs.pytest_explore.roles import Role, Roles
 from tenfold.chaos.programs.pytest_explore.units import Unit
+from tenfold.client.dump import Record
 
 PARTS_MAX = 50
 """Of the written and of the unwritten parts, this many next to the fault are paired. A bulk load has thousands."""
@@ -113,7 +114,11 @@ class InterruptedWork:
 
     def _is_work(self, write: Request) -> bool:
         is_bookkeeping = bool(write.holdings) or vocabulary.is_acknowledgement(write)
-        return not is_bookkeeping and not self._traces.is_about_lock(write)
+        return not is_bookkeeping and not self._traces.is_about_lock(write) and not self._is_to_log(write)
+
+    def _is_to_log(self, write: Request) -> bool:
+        message = write.message
+        return any(self._logs.is_in_log(Record(message.protocol, name, "", None)) for name in message.resources[:1])
 
     # -- by the trace --------------------------------------------------------------------------------------------------
 

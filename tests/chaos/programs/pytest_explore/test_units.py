@@ -195,3 +195,31 @@ def test_a_warning_can_be_accepted_and_replays_until_it_is_fixed(tmp_path):
     assert explore(tmp_path / "third", options=options, a=[transfer]).warnings[0]["ids"] == warning["ids"]
     fixed = explore(tmp_path / "fourth", options=options, a=[credit_first])
     assert (fixed.warnings, fixed.results["a"].judged) == ([], 1)
+
+
+# -- logs --------------------------------------------------------------------------------------------------------------
+
+
+async def logged_debit(db):
+    await db.insert("accesses", {"path": "/debit"})
+    await debit(db)
+
+
+async def logged_take(db):
+    await db.insert("accesses", {"path": "/take"})
+    await take_nut(db)
+
+
+LOGGED_ROUTES = {"a": [http("POST /debit", logged_debit)], "b": [http("POST /take", logged_take)]}
+
+
+def test_the_row_of_a_log_is_no_half_done_work(tmp_path):
+    suite = explore(tmp_path, **LOGGED_ROUTES)
+    assert "error INCRBY alice" in suite.order and (suite.warnings, suite.notes) == ([], [])
+
+
+def test_such_a_row_counts_once_a_route_reads_its_table(tmp_path):
+    async def list_accesses(db):
+        await db.select("accesses")
+
+    assert len(explore(tmp_path, **LOGGED_ROUTES, c=[http("GET /", list_accesses)]).warnings) == 2
