@@ -89,6 +89,7 @@ class CaseSearch:
         self._ledger, self._logs, self._sites = shared
         self._is_started = False
         self._keys: dict[Candidate, PlanKeys] = {}
+        self._prospects: dict[Candidate, Prospect] = {}
         self._is_disturbed: dict[str, bool] = {}  # by the sites of the plans that have run
         self._first = first.recording
         self._has_chosen_races = any(_selects_races(choice) for choice in self._chosen_faults.choices)
@@ -172,11 +173,18 @@ class CaseSearch:
         return self._ledger.is_covered(self._keys_of(candidate))
 
     def _priority_of(self, candidate: Candidate) -> Priority:
+        if candidate not in self._prospects:
+            self._prospects[candidate] = self._prospect_of(candidate)
+        extra_cost = 0 if self._is_started else START_RANK
+        return self._ledger.priority(self._keys_of(candidate), self._prospects[candidate], extra_cost)
+
+    def _prospect_of(self, candidate: Candidate) -> Prospect:
         request = _request_of(candidate)
         rank = candidate.rank + ROUND_RANK * (candidate.round - Round.FIRST)
         is_write = request.changes_data or is_request_race(candidate.plan)  # A race may be held at a lock.
-        prospect = Prospect(self._code.roles.of(request), is_write, rank)
-        return self._ledger.priority(self._keys_of(candidate), prospect, 0 if self._is_started else START_RANK)
+        siblings = request.http.requests if request.http is not None and is_write else ()
+        writes = {sibling.point.shape for sibling in siblings if sibling.message.is_write and not is_commit(sibling)}
+        return Prospect(self._code.roles.of(request), is_write, rank, len(writes))
 
     def _keys_of(self, candidate: Candidate) -> PlanKeys:
         if candidate not in self._keys:
@@ -200,18 +208,21 @@ class CaseSearch:
         if candidate is None:
             return
         totals_before = self.exploration.coverage.totals.copy()
+        runs_before = self._runner.run_count
         await self._search.step(candidate)
+        runs = self._runner.run_count - runs_before
         new_results = self.exploration.coverage.totals - totals_before
         judged = self._runner.take_run_of(candidate.plan)
         if is_request_race(candidate.plan):
-            self._share_race(candidate, set(new_results))
+            self._share_race(candidate, set(new_results), runs)
             return
         if judged is None:  # The search has assumed the plan's result, so there is nothing to tell the other tests.
             return
         result = self._report_leftovers(judged, set(new_results))
         if result is not None:
             self.exploration.coverage.record(candidate, result)
-        self._share_result(candidate, judged, is_finding=Result.VIOLATION in new_results or result is Result.DIFFERS)
+        is_finding = Result.VIOLATION in new_results or result is Result.DIFFERS
+        self._share_result(candidate, judged, runs, is_finding=is_finding)
 
     async def _start(self) -> None:
         if self._tries_to_commit:
@@ -243,14 +254,14 @@ class CaseSearch:
             )
         return result
 
-    def _share_race(self, candidate: Candidate, results: set[Result]) -> None:
+    def _share_race(self, candidate: Candidate, results: set[Result], runs: int) -> None:
         """The assertions of the test play no part in a race, so no other test can add to one that was judged."""
         keys = self._keys_of(candidate)
         is_judged = not results.isdisjoint(TRIED)
         self.routes.note_results(candidate.plan, results)
         self._note_site(keys.site, is_disturbed=is_judged)
         is_finding = not results.isdisjoint(FINDINGS)
-        self._ledger.record(keys, has_hit=is_judged, is_conclusive=is_judged, is_finding=is_finding)
+        self._ledger.record(keys, has_hit=is_judged, is_conclusive=is_judged, is_finding=is_finding, runs=runs)
 
     def _note_site(self, site: str, *, is_disturbed: bool) -> None:
         self._is_disturbed[site] = is_disturbed or self._is_disturbed.get(site, False)
@@ -284,12 +295,12 @@ class CaseSearch:
                 entry.absorb(milder)
         self.exploration.add_entry(entry)
 
-    def _share_result(self, candidate: Candidate, judged: JudgedRun, *, is_finding: bool) -> None:
+    def _share_result(self, candidate: Candidate, judged: JudgedRun, runs: int, *, is_finding: bool) -> None:
         keys = self._keys_of(candidate)
         has_hit = candidate.plan[-1] in judged.run.trace.hits
         self._note_site(keys.site, is_disturbed=has_hit)
         is_conclusive = is_finding or (has_hit and not self._may_have_missed_damage(judged))
-        self._ledger.record(keys, has_hit=has_hit, is_conclusive=is_conclusive, is_finding=is_finding)
+        self._ledger.record(keys, has_hit=has_hit, is_conclusive=is_conclusive, is_finding=is_finding, runs=runs)
 
     def _may_have_missed_damage(self, judged: JudgedRun) -> bool:
         """Return whether another test could still find something in this plan. Damage that passed gets a note."""

@@ -34,6 +34,8 @@ TESTS_PER_FAULT_MAX = 5
 """A fault that had no effect, or whose damage a test may have missed, is tried in this many tests."""
 OCCURRENCES_MAX = 3
 """The third and all later calls of a loop count as the same call."""
+RUNS_PER_SLICE = 8
+"""Races and other faults alternate after this many runs, which is about what the first race of a route takes."""
 DIGEST_DIGITS = 16
 CACHED_NAMES_MAX = 1 << 14
 """More than the sites and routes of a large suite. Each priority needs their digests."""
@@ -63,6 +65,8 @@ class Prospect(NamedTuple):
     is_write: bool
     rank: int
     """As in `explore/fault_options.py`."""
+    write_count: int = 0
+    """How many different writes its HTTP request sends."""
 
 
 class Priority(NamedTuple):
@@ -77,9 +81,14 @@ class Priority(NamedTuple):
     """Whether the fault seldom shows a bug, as an error at a read. The first fault at a write never counts as such."""
     role: Role = Role.SERVES
     is_site_tried: bool = False
+    """It is False for the first race of a route, and for its first other fault, wherever they are."""
     is_read: bool = False
+    used_slices: int = 0
+    """Of the runs for routes, races get one half and other faults the other. A race takes many more runs."""
     turn: int = 0
-    """How many such plans its route has had, so that routes take turns, and so do races and other faults."""
+    """How many races its route has had, or how many other faults, so that routes take turns."""
+    fewness_of_writes: float = -math.inf
+    """Of two routes, the one with more writes has more to lose."""
     rank: float = -math.inf
 
 
@@ -150,12 +159,13 @@ def _digest(*parts: object) -> str:
 class Ledger:
     """What the tests have tried, in a file to which all workers of xdist append.
 
-    Each run adds one line of words, and the ledger counts each word:
+    Each plan adds one line of words, and the ledger counts each word:
 
         FAULT, CALL     The plan's keys of those names.
         aimed:PLACE     The plan was for this site, or for this route.
         hit:PLACE       Its fault took effect there.
         turn:ROUTE      It was a race, or it was another fault, at a write of this route.
+        run:KIND        For a route, once for each run that the race or the other fault took.
         settled:CALL    No other test needs to run it.
         found:DEFECT    It gave a finding.
     """
@@ -175,10 +185,12 @@ class Ledger:
         self._offset += len(whole_lines) + len(newline)
         self._counts.update(whole_lines.decode().split())
 
-    def record(self, keys: PlanKeys, *, has_hit: bool, is_conclusive: bool, is_finding: bool) -> None:
+    def record(self, keys: PlanKeys, *, has_hit: bool, is_conclusive: bool, is_finding: bool, runs: int = 1) -> None:
         places = [_word_for(keys.site, keys.is_race), _word_for(keys.route)]
         words = [keys.fault, keys.call, f"turn:{_word_for(keys.route, keys.is_race)}"]
         words += [f"aimed:{place}" for place in places]
+        if keys.route:
+            words += [f"run:{keys.is_race}"] * runs
         if has_hit:
             words += [f"hit:{place}" for place in places]
         if is_conclusive:
@@ -205,6 +217,8 @@ class Ledger:
         """Return the priority of a plan. `extra_cost` is added to its rank, and so is each earlier try."""
         counts = self._counts
         is_site_tried = self._is_tried(_word_for(keys.site, keys.is_race))
+        turn = counts[f"turn:{_word_for(keys.route, keys.is_race)}"] if keys.route else 0
+        is_first_turn = bool(keys.route) and turn == 0
         earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
         return Priority(
             arranges_data=prospect.role is Role.ARRANGES,
@@ -212,9 +226,11 @@ class Ledger:
             is_route_tried=not keys.route or self._is_tried(_word_for(keys.route)),
             is_unlikely=prospect.rank >= UNLIKELY and (is_site_tried or not prospect.is_write),
             role=prospect.role,
-            is_site_tried=is_site_tried,
+            is_site_tried=is_site_tried and not is_first_turn,
             is_read=not prospect.is_write,
-            turn=counts[f"turn:{_word_for(keys.route, keys.is_race)}"] if keys.route else 0,
+            used_slices=counts[f"run:{keys.is_race}"] // RUNS_PER_SLICE if keys.route else 0,
+            turn=turn,
+            fewness_of_writes=-prospect.write_count if keys.route else 0,
             rank=prospect.rank + extra_cost + earlier_tries,
         )
 

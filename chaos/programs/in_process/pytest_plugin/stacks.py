@@ -55,6 +55,8 @@ OWN_PACKAGE = __name__.rpartition(".pytest_plugin.")[0]
 """Tenfold's in-process code has two names, depending on whether Tenfold is installed beside pytest."""
 WEB_ADAPTERS = f"{Path(__file__).with_name('web')}/"
 """How the file names of the code begin that stands between a test client and the application."""
+TEST_CLIENT_FILES = ("webtest/", "django_webtest/")
+"""These test clients wrap the application, and so have frames within its HTTP requests too."""
 
 
 class TimedOut(BaseException):
@@ -167,7 +169,9 @@ def own_frames(frames: list[Frame]) -> list[Frame]:
 def own_callers(frames: list[Frame], callers: list[Frame]) -> tuple[Site, ...]:
     """Return `Origin.own_callers`. `callers` are among the `frames` of a stack."""
     within_request = set(takewhile(lambda frame: not frame.filename.startswith(WEB_ADAPTERS), frames))
-    inner = [frame for frame in callers if frame in within_request]
+    inner = [
+        frame for frame in callers if frame in within_request and not frame.site.path.startswith(TEST_CLIENT_FILES)
+    ]
     in_project = [frame for frame in inner if frame.source is Source.PROJECT]
     return tuple(frame.site for frame in in_project or inner)
 

@@ -78,15 +78,26 @@ def test_every_route_that_writes_gets_a_plan_before_any_gets_a_second(tmp_path):
     assert set(order[:2]) == {"INCRBY paid", "DEL session"}
 
 
-def test_a_race_at_a_site_does_not_postpone_its_lost_reply(tmp_path):
+def test_races_and_other_faults_share_the_runs_and_do_not_use_up_each_others_sites(tmp_path):
     async def pay(db):
+        for key in ("paid", "fees", "taxes"):
+            await db.get("price")
+            await db.incr(key)
+        await db.push("receipts", 1)
         await db.get("price")
+        await db.set("status", "paid")
+
+    order = Suite({"a": [http("POST /pay", pay)]}).explore(tmp_path, "double-submit,lose-reply").order
+    assert order[0] == "double-submit INCRBY paid"
+    assert order.index("lose-reply INCRBY paid") < order.index("double-submit RPUSH receipts")
+
+
+def test_the_route_with_the_most_writes_goes_first(tmp_path):
+    async def pay(db):
         await db.incr("paid")
-        await db.get("price")
         await db.push("receipts", 1)
 
-    suite = Suite({"a": [http("POST /pay", pay)]}).explore(tmp_path, "double-submit,lose-reply")
-    assert [plan.partition(" ")[0] for plan in suite.order[:4]] == ["double-submit", "lose-reply"] * 2
+    assert order_of(tmp_path, a=[http("POST /visit", count_visit), http("POST /pay", pay)])[0] == "INCRBY paid"
 
 
 def test_each_likely_fault_of_a_write_precedes_the_failure_of_a_read(tmp_path):
