@@ -65,13 +65,13 @@ def test_a_story_names_the_line_whose_client_retried(explored):
     assert [step.partition(":")[0] for step in finding["steps"]] == ["The client at app.py"] * 2
 
 
-def test_half_done_work_is_a_note_unless_the_call_undoes_it(explored):
+def test_half_done_work_is_a_warning_unless_the_call_undoes_it(explored):
     report, tests = explored
-    visible, hidden = report["half_done"]
+    visible, hidden = sorted(report["warnings"], key=lambda warning: warning["test"])
     assert visible["test"].endswith("test_half_done") and hidden["test"].endswith("test_half_done_in_own_transaction")
-    assert "extra record order" in visible["text"] and "lacks messages" in visible["text"]
-    assert "INSERT orders would last without UPDATE orders" in hidden["text"]
-    assert not tests["half_done"]["findings"]
+    assert "in order: SET order stays without RPUSH messages" in visible["headline"]
+    assert "in sign_up: INSERT orders would last without UPDATE orders" in hidden["headline"]
+    assert len(report["half_done"]) == 2 and not tests["half_done"]["findings"]
 
 
 def test_separate_calls_in_one_statement_are_no_half_done_work(explored):
