@@ -82,11 +82,13 @@ def _write_atomically(tree: Tree, request: ZkRequest, caller: ZkCaller, result: 
 
 def _read_parts(tree: Tree, request: ZkRequest, caller: ZkCaller, result: ZkResult) -> None:
     """Run independent reads on one state. A request without parts only learns the current zxid."""
+    restores_watches = request.opcode in (Op.SET_WATCHES, Op.SET_WATCHES2)
     size = 0
     for part in request.parts:
+        handler = Tree.stat_for_watch if restores_watches else READ_HANDLERS[part.opcode]
         part_result = result.parts.add()
         try:
-            READ_HANDLERS[part.opcode](tree, part, caller, part_result)
+            handler(tree, part, caller, part_result)
         except ZooKeeperError as error:
             part_result.error = error.code
         size += part_result.ByteSize()

@@ -168,6 +168,10 @@ class Tree:
     # -- reads ---------------------------------------------------------------------------------------------------------
 
     def exists(self, request: ZkRequest, caller: ZkCaller, result: ZkResult) -> None:
+        result.stat = self._access(request.path, caller, Permission.READ).stat()
+
+    def stat_for_watch(self, request: ZkRequest, caller: ZkCaller, result: ZkResult) -> None:
+        """Read what a restored watch is compared with. As in ZooKeeper, the ACL is not checked."""
         result.stat = self._get(request.path).stat()
 
     def get_data(self, request: ZkRequest, caller: ZkCaller, result: ZkResult) -> None:

@@ -55,7 +55,8 @@ class Script:
     """Sends the requests of a seed to one server. Session 0 has a digest, and only session 2 has persistent watches.
 
     This avoids two flaws of ZooKeeper 3.8: a persistent and a one-shot watch on one path replace each other, and
-    `checkWatches` also finds the watches of other sessions.
+    `checkWatches` also finds the watches of other sessions. Where ZooKeeper 3.9 refuses `exists` because of an ACL,
+    which 3.8.0 does not, the script sends `getData` instead.
     """
 
     def __init__(self, connect, seed):
@@ -125,6 +126,8 @@ class Script:
                 self.clients[2].call(*self.write())
             self.clients[number] = self.open(number, session=client.session, password=client.password)
             request = set_watches(client.zxid, *([self.path(0)] for _ in range(3)))
+        if request[0] == Op.EXISTS and client.call(Op.GET_DATA, request[1], False)[0] == Error.NO_AUTH:
+            request = (Op.GET_DATA, *request[1:])
         error, body = self.clients[number].call(*request)
         reader = Reader(body + b"end")
         reply = [Error(error).label] if error else self.decode(request[0], reader)

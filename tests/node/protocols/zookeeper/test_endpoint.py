@@ -182,3 +182,16 @@ def test_exploration_finds_a_retried_sequential_create(is_sequential, verdict, t
     options = "--faults", "lose-reply,expire", "--fail-fast", "--json", "--out", tmp_path
     process = tenfold("chaos", "explore", *options, "--", sys.executable, "-c", PRODUCER % is_sequential)
     assert json.loads(process.stdout)["verdict"] == verdict
+
+
+def test_exists_needs_the_permission_to_read_but_a_restored_watch_does_not(connect):
+    owner, stranger = connect(), connect()
+    owner.call(Op.AUTH, 0, "digest", "ada:lovelace")
+    owner.call(Op.CREATE, "/private", b"", [(31, "auth", "")], 0)
+    assert owner.call(Op.EXISTS, "/private", False)[0] == 0
+    assert stranger.call(Op.EXISTS, "/private", True)[0] == Error.NO_AUTH
+    assert stranger.call(Op.CHECK_WATCHES, "/private", 3)[0] == Error.NO_WATCHER
+    assert stranger.call(Op.EXISTS, "/private/missing", False)[0] == Error.NO_NODE
+    stranger.call(*set_watches(stranger.zxid, ["/private"], [], []))
+    assert stranger.take_events() == [], "an unreadable znode is not a deleted one"
+    owner.call(Op.DELETE, "/private", -1)
