@@ -70,7 +70,7 @@ def set_table_options(table: Table, options: Options) -> None:
     A compaction class without a package gets Cassandra's package, in `options` as well.
     """
     for name, value in options.items():
-        if FIXED_OPTIONS.get(name) == value:
+        if FIXED_OPTIONS.get(name) == (value.lower() if isinstance(value, str) else value):
             continue
         if name in FIXED_OPTIONS or name == "id":  # `id` would choose the table's UUID.
             raise unsupported(f"the table option {name}")

@@ -23,7 +23,7 @@ def execute(graph: GraphCopy, text: str, parameters: Mapping[str, Value]) -> Res
     """Run a statement in the copy's open transaction. Raises GraphError, after which that must not continue."""
     columns: list[str] = []
     rows: list[bytes] = []
-    match statement := parse(text):
+    match statement := parse(text, parameters):
         case syntax.SchemaCommand():
             schema.run_schema_command(graph, statement)
         case syntax.Query():

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from enum import IntEnum, auto
+from itertools import chain
 
 from msgspec.structs import replace
 
 from tenfold.node.engines.graph.cypher import syntax
 from tenfold.node.engines.graph.cypher.syntax import Direction, Expression, Labels, Operator, literal
 from tenfold.node.engines.graph.cypher.tokens import Cursor, decode_string, unquote
-from tenfold.node.engines.graph.errors import syntax_error, unsupported
+from tenfold.node.engines.graph.errors import GraphError, Status, syntax_error, unsupported
 from tenfold.node.engines.graph.limits import INTEGER_MAX, INTEGER_MIN
+from tenfold.node.engines.graph.values.types import Value
 
 
 class Precedence(IntEnum):
@@ -48,6 +51,10 @@ UNBOUNDED = INTEGER_MAX
 class ExpressionParser(Cursor, ABC):
     _result_bar_start = -1
     """The position of the `|` before the result of the innermost comprehension. It is no operator on labels."""
+
+    def __init__(self, text: str, parameters: Mapping[str, Value] | None) -> None:
+        super().__init__(text)
+        self._parameters = parameters
 
     @abstractmethod
     def query(self) -> syntax.Query:
@@ -305,13 +312,17 @@ class ExpressionParser(Cursor, ABC):
         operands = [self._label()]
         while self.accept_any(":", "&"):
             operands.append(self._label())
-        return Labels("&", tuple(operands)) if len(operands) > 1 else operands[0]
+        if len(operands) == 1:
+            return operands[0]
+        # A dynamic label may be a conjunction itself.
+        parts = (part.operands if isinstance(part, Labels) and part.symbol == "&" else (part,) for part in operands)
+        return Labels("&", tuple(chain.from_iterable(parts)))
 
     def _label(self) -> Labels | str:
         if self.peek().is_name:
             return self.name()
-        if self.accept_any("$", "parameter"):
-            raise unsupported("A dynamic label or relationship type")
+        if self.peek().key in ("$", "parameter"):
+            return self._dynamic_label()
         if self.accept("%"):
             return Labels("%", ())
         with self.nested():
@@ -322,6 +333,25 @@ class ExpressionParser(Cursor, ABC):
             inner = self._labels()
         self.expect(")")
         return inner
+
+    def _dynamic_label(self) -> Labels | str:
+        """Read `$($parameter)`, and return the label, or all of the labels, that the parameter has."""
+        if not self.is_at("$", "(", "parameter", ")"):
+            raise unsupported("A dynamic label or relationship type other than $($parameter)")
+        self.expect("$", "(")
+        name = self._parameter().name
+        self.expect(")")
+        if self._parameters is None:
+            return name  # The tree is only classified, so any label will do.
+        if name not in self._parameters:
+            raise GraphError(Status.PARAMETER_MISSING, f"the parameter ${name} is missing")
+        value = self._parameters[name]
+        labels = value if type(value) is list else [value]
+        if not all(type(label) is str and label for label in labels):
+            raise GraphError(
+                Status.TYPE_ERROR, f"the label ${name} must be a string that is not empty, or a list of those"
+            )
+        return labels[0] if len(labels) == 1 else Labels("&", tuple(labels))
 
     # -- patterns ------------------------------------------------------------------------------------------------------
 
@@ -340,12 +370,15 @@ class ExpressionParser(Cursor, ABC):
         ahead = self.after_brackets(ahead + 1) if self.peek(ahead + 1).key == "[" else ahead + 1
         return self.peek(ahead).key == "-" and self.peek(ahead + 1).key in ("(", ">")
 
-    def path(self) -> syntax.PathPattern:
+    def path(self, *, is_matched: bool = False) -> syntax.PathPattern:
         name = ""
         if self.peek(1).key == "=":
             name = self.name()
             self.advance()
-        if selector := self.accept_any("SHORTEST", "ANY", "ALL"):
+        selector = self.accept_any("SHORTEST", "ANY", "ALL")
+        if selector == "ALL" and is_matched and not self.is_at("SHORTEST"):  # This is the default.
+            self.accept_any("PATH", "PATHS")
+        elif selector:
             raise unsupported(f"The path selector {selector}", "use shortestPath or allShortestPaths")
         shortest = self.accept_any(*SHORTEST_KEYS)
         if shortest or self.is_at("(", "("):

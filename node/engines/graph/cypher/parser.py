@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec.structs import replace
 
 from tenfold.node.engines.graph import limits
@@ -10,6 +12,7 @@ from tenfold.node.engines.graph.cypher.expression_parser import ExpressionParser
 from tenfold.node.engines.graph.cypher.schema_parser import is_schema_command, parse_schema_command
 from tenfold.node.engines.graph.cypher.syntax import Clause, Projection, literal
 from tenfold.node.engines.graph.errors import GraphError, Status, syntax_error, unsupported
+from tenfold.node.engines.graph.values.types import Value
 
 REFUSED_CLAUSES = {
     "LOAD": ("LOAD CSV", "pass the rows as a parameter, and UNWIND it"),
@@ -17,8 +20,17 @@ REFUSED_CLAUSES = {
     "USING": ("A planner hint with USING", "every property is indexed"),
     "INSERT": ("INSERT", "use CREATE"),
     **{keyword: (keyword, "use WITH") for keyword in ("FILTER", "LET", "NEXT")},
-    **{keyword: (keyword, "") for keyword in ("CYPHER", "EXPLAIN", "PROFILE")},
+    **{keyword: (keyword, "") for keyword in ("EXPLAIN", "PROFILE")},
 }
+QUERY_OPTIONS = {
+    "planner": ("cost", "idp"),
+    "runtime": ("slotted", "pipelined"),  # Those of Neo4j's two editions.
+    "connectcomponentsplanner": ("idp",),
+    **dict.fromkeys(("updatestrategy", "expressionengine", "operatorengine", "replan", "inferschemaparts"), ()),
+    "interpretedpipesfallback": (),
+}
+"""The options after CYPHER, with the names that their default has besides `default`."""
+QUOTED_CHARS_MAX = 40
 ADMINISTRATION = ("ALTER", "DENY", "DROP", "GRANT", "RENAME", "REVOKE", "SHOW", "START", "STOP", "TERMINATE")
 LISTINGS = {"INDEX": "INDEXES", "INDEXES": "INDEXES", "CONSTRAINT": "CONSTRAINTS", "CONSTRAINTS": "CONSTRAINTS"}
 REFUSED_COLUMNS = frozenset(
@@ -30,12 +42,15 @@ LISTING_RESULT = Projection(
 )
 
 
-def parse(text: str) -> syntax.Statement:
-    """Return the tree of a statement. Raises GraphError if it is malformed, unsupported or past a limit."""
+def parse(text: str, parameters: Mapping[str, Value] | None = None) -> syntax.Statement:
+    """Return the tree of a statement. Raises GraphError if it is malformed, unsupported or past a limit.
+
+    `parameters` supply dynamic labels. Without them, the tree serves only to classify the statement.
+    """
     if len(text) > limits.QUERY_CHARS_MAX:
         message = f"a query has at most {limits.QUERY_CHARS_MAX} characters; pass its data as parameters"
         raise GraphError(Status.LIMIT_EXCEEDED, message)
-    parser = Parser(text)
+    parser = Parser(text, parameters)
     statement = parser.statement()
     has_semicolon = parser.accept(";")
     if parser.is_at("end"):
@@ -45,6 +60,7 @@ def parse(text: str) -> syntax.Statement:
 
 class Parser(ExpressionParser):
     def statement(self) -> syntax.Statement:
+        self._skip_default_options()
         if self.is_at("end"):
             raise syntax_error("the query is empty")
         if self.accept("SHOW", "DATABASES"):
@@ -52,7 +68,10 @@ class Parser(ExpressionParser):
                 raise unsupported(f"SHOW DATABASES with {keyword}")
             return syntax.ShowDatabases()
         if self.accept("DROP", "DATABASE"):
-            return syntax.DropDatabase(self.name(), self.accept("IF", "EXISTS"))
+            statement = syntax.DropDatabase(self.name(), self.accept("IF", "EXISTS"))
+            for default in ("RESTRICT",), ("DESTROY", "DATA"), ("NOWAIT",):
+                self.accept(*default)
+            return statement
         if is_schema_command(self):
             return parse_schema_command(self)
         if self.is_at("SHOW") and self.peek(2 if self.is_at("SHOW", "ALL") else 1).key in LISTINGS:
@@ -67,6 +86,18 @@ class Parser(ExpressionParser):
             case [[syntax.CallProcedure()] | [syntax.CallProcedure(), Projection("YIELD")]]:
                 return syntax.Query(((*query.branches[0], PROCEDURE_RESULT),))
         return query
+
+    def _skip_default_options(self) -> None:
+        """Read `CYPHER 5 planner=cost` and the like. Another version or value is refused."""
+        while self.accept("CYPHER"):
+            if self.peek().text[:1].isdigit() and (version := self.advance().text) != "5":
+                raise unsupported(f"CYPHER {version[:QUOTED_CHARS_MAX]}", "the version is 5")
+            while self.peek().is_name and self.peek(1).key == "=":
+                name = self.advance().text.lower()
+                self.expect("=")
+                value = self.advance().text.lower()
+                if name not in QUERY_OPTIONS or value not in ("default", *QUERY_OPTIONS[name]):
+                    raise unsupported(f"The option {name[:QUOTED_CHARS_MAX]}={value[:QUOTED_CHARS_MAX]} of CYPHER")
 
     def _listing(self) -> syntax.Query:
         self.expect("SHOW")
@@ -108,7 +139,7 @@ class Parser(ExpressionParser):
     def _clause(self) -> Clause:
         is_optional = self.accept("OPTIONAL")
         if self.accept("MATCH"):
-            return syntax.Match(self.separated(self.path), self.where(), is_optional)
+            return syntax.Match(self.separated(lambda: self.path(is_matched=True)), self.where(), is_optional)
         if self.accept("CALL"):
             return self._call_procedure(is_optional) if self.peek().is_name else self._call_subquery(is_optional)
         if is_optional:
@@ -191,7 +222,7 @@ class Parser(ExpressionParser):
             target = self.with_suffixes(self.atom())
         key: syntax.Expression
         match target:
-            case syntax.HasLabels(subject, labels) if names := syntax.plain_names(labels, "&"):
+            case syntax.HasLabels(subject, labels) if (names := syntax.plain_names(labels, "&")) is not None:
                 return syntax.SetLabels(subject, names, is_removal)
             case syntax.Variable() if not is_removal and (symbol := self.accept_any("=", "+=")):
                 return syntax.SetProperties(target, self.expression(), keeps_others=symbol == "+=")
@@ -224,10 +255,13 @@ class Parser(ExpressionParser):
             query = self.query()
         self.expect("}")
         batch_size = None
-        if self.accept("IN", "TRANSACTIONS") and self.accept("OF"):
+        is_batched = self.accept("IN", "TRANSACTIONS")
+        if is_batched and self.accept("OF"):
             batch_size = self.expression()
             if not self.accept_any("ROW", "ROWS"):
                 raise self.unexpected("ROWS")
+        if is_batched:
+            self.accept("ON", "ERROR", "FAIL")  # This is the default.
         if self.accept_any("IN", "ON", "REPORT"):
             raise unsupported("IN TRANSACTIONS with CONCURRENT, ON ERROR or REPORT STATUS")
         return syntax.CallSubquery(query, imports, imports_all, is_optional, batch_size)

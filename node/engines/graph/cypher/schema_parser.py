@@ -39,9 +39,20 @@ def parse_schema_command(parser: ExpressionParser) -> syntax.SchemaCommand:
         raise syntax_error("IS NOT NULL applies to one property")
     if index_type == "TEXT" and len(keys) > 1:
         raise syntax_error("a text index applies to one property")
-    if parser.is_at("OPTIONS"):
-        raise unsupported("OPTIONS of an index or a constraint")
+    if parser.accept("OPTIONS"):
+        _require_default_options(parser.expression(), index_type)
     return syntax.SchemaCommand(is_drop, is_conditional, name, kind, rule_type, label, keys)
+
+
+def _require_default_options(options: syntax.Expression, index_type: str) -> None:
+    """Refuse OPTIONS other than an empty `indexConfig` and the default `indexProvider`."""
+    provider = "text-2.0" if index_type == "TEXT" else "range-1.0"
+    defaults = {("indexconfig", syntax.MapLiteral(())), ("indexprovider", syntax.literal(provider))}
+    if (
+        not isinstance(options, syntax.MapLiteral)
+        or {(key.lower(), value) for key, value in options.entries} - defaults
+    ):
+        raise unsupported("OPTIONS of an index or a constraint, other than the defaults,")
 
 
 def _definition(parser: ExpressionParser, index_type: str) -> tuple[str, str, tuple[str, ...]]:

@@ -34,6 +34,7 @@ UNSUPPORTED_OBJECTS = {
 """The unsupported feature that each word after CREATE, ALTER or DROP begins. "or" begins OR REPLACE."""
 LISTINGS = ("cluster", "schema", "keyspaces", "tables", "types", "functions", "aggregates")
 """The words after DESCRIBE that no name follows."""
+DEFAULT_INDEX_CLASS = "legacy_local_table"
 
 
 class SchemaParser(TermParser):
@@ -253,7 +254,9 @@ class SchemaParser(TermParser):
         if self.is_at(","):
             raise unsupported("indexes on several columns")
         self.expect(")")
-        if self.is_at("using") or self.is_at("with"):
+        index_class = self._option_value().lower() if self.accept("using") else DEFAULT_INDEX_CLASS
+        options = self._options() if self.accept("with") else {}
+        if index_class != DEFAULT_INDEX_CLASS or options not in ({}, {"options": {}}):
             raise unsupported("custom and storage-attached indexes")
         return syntax.CreateIndex(table, is_optional, name, column, part)
 

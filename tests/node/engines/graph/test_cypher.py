@@ -11,7 +11,15 @@ from tenfold.node.engines.graph.messages import Extension
 
 CHAIN = """CREATE (:P {name: 'A', n: 1, id: 'a', ok: true, tags: ['x', 'y']})-[:K {w: 1}]->
     (:P {name: 'B', n: 2, id: 'b', ok: false})-[:K {w: 2.5}]->(:P {name: 'C', n: 3, id: 'c'})"""
-PARAMETERS = {"a": "A", "c": "C", "one": 1, "yes": True, "nothing": None, "list": ["q"], "tenth": 0.1 + 0.2}
+PARAMETERS = {
+    "a": "A",
+    "c": "C",
+    "one": 1,
+    "yes": True,
+    "nothing": None,
+    "list": ["q"],
+    "tenth": 0.1 + 0.2,
+}
 PATH = "MATCH p = ({name: 'A'})-[*2]->()"
 ENDS = "MATCH (a {name: $a}), (c {name: $c})"
 
@@ -126,6 +134,18 @@ ANSWERS = {
     "MATCH (a {name: $a}) WITH elementId(a) AS e MATCH (b) WHERE elementId(b) = e RETURN b.name, e = toString(id(b))":
         [["A", True]],
     "MATCH (a {name: $c}) WITH a RETURN labels(a), size(keys(a)), properties(a).n, keys($map)": [[["P"], 3, 3, ["k"]]],
+    # dynamic labels
+    "MATCH (a {n: 1}) SET a:$($a):$($labels) REMOVE a:$($b) RETURN size(labels(a)), a:P&A&L&M": [[4, True]],
+    "CREATE (a:$($labels))-[:$($a)]->(:$($b)) WITH a MATCH (:$($labels))-[r:$($a)]->(b) RETURN type(r), labels(b)":
+        [["A", ["B"]]],
+    "MATCH (a {n: 1}) SET a:$($no_labels) MERGE (a)-[r:$($a)]->(a) RETURN labels(a), type(r)": [[["P"], "A"]],
+    # options at their defaults
+    "CYPHER 5 planner=cost runtime=slotted replan=default MATCH (a:P) RETURN count(a)": [[3]],
+    "MATCH p = ALL PATHS (a {n: 1})-->+(b) RETURN count(p)": [[2]],
+    "CALL { CREATE () } IN TRANSACTIONS OF 1000 ROWS ON ERROR FAIL RETURN 1": [[1]],
+    "CREATE INDEX FOR (n:P) ON (n.n) OPTIONS {indexProvider: 'range-1.0', indexConfig: {}}": [],
+    "CREATE TEXT INDEX FOR (n:P) ON (n.name) OPTIONS {indexProvider: 'text-2.0'}": [],
+    "CREATE CONSTRAINT FOR (n:P) REQUIRE n.n IS UNIQUE OPTIONS {}": [],
     # OPTIONAL MATCH
     "OPTIONAL MATCH (a:P {name: $c}) RETURN a.name": [["C"]],
     "OPTIONAL MATCH (a:P {name: 'Z'}) RETURN a": [[None]],
@@ -297,7 +317,12 @@ REFUSALS = {
     "RETURN point({x: 1, y: 2})": "point",
     "MATCH (a) ((b)-->(c))+ (d) RETURN a": "quantified path",
     "MATCH p = SHORTEST 2 (a)-->+(b) RETURN p": "SHORTEST",
-    "MATCH (a) SET a:$($a)": "dynamic label",
+    "MATCH (a) SET a:$(a.name)": "dynamic label",
+    "MATCH (a:$any($a)) RETURN a": "dynamic label",
+    "CYPHER 25 RETURN 1": "CYPHER 25",
+    "CYPHER runtime=parallel RETURN 1": "runtime=parallel",
+    "MATCH ALL SHORTEST (a)-->+(b) RETURN a": "selector ALL",
+    "CREATE INDEX FOR (n:P) ON (n.n) OPTIONS {indexProvider: 'text-1.0'}": "OPTIONS",
     "RETURN 1 IS :: INTEGER": "type or normalization predicate",
     "CALL { CREATE () } IN TRANSACTIONS ON ERROR CONTINUE": "ON ERROR",
     "CREATE FULLTEXT INDEX f FOR (n:P) ON EACH [n.name]": "FULLTEXT",
@@ -312,6 +337,8 @@ REFUSALS = {
 
 ERRORS = {
     "CALL apoc.help('x')": Status.PROCEDURE_NOT_FOUND,
+    "MATCH (a) SET a:$($one)": Status.TYPE_ERROR,
+    "MATCH (a) SET a:$($missing)": Status.PARAMETER_MISSING,
     "RETURN pageRank()": Status.SYNTAX_ERROR,
     "MATCH (a:Z) CALL { RETURN a.n AS n } RETURN n": Status.SYNTAX_ERROR,
     "CALL { CREATE () } IN TRANSACTIONS OF 0 ROWS": Status.SYNTAX_ERROR,
@@ -362,6 +389,7 @@ ERRORS = {
     "FOREACH (row IN $rows | MERGE (:P {name: row.absent}))": Status.SEMANTIC_ERROR,
 }
 # fmt: on
+PARAMETERS |= {"labels": ["L", "M"], "no_labels": [], "b": "B"}
 PARAMETERS |= {"map": {"k": 1}, "texts": ["{}", "true", "[a] b", "[1]", "9:00", "10:00", "a"]}
 PARAMETERS |= {"rows": [{"name": "A", "more": {"k": 5}}, {"name": "Z", "more": {"k": 6}}]}
 

@@ -173,6 +173,8 @@ async def test_a_batch_over_all_shards_is_applied_completely_or_not_at_all(node)
         ("GRANT SELECT ON t TO ann", "tenfold access"),
         ("SELECT CAST(v AS uuid) FROM t", "cannot be cast"),
         ("ALTER TABLE t WITH cdc = true", "cdc"),
+        ("CREATE INDEX ON t (p) USING 'sai'", "storage-attached"),
+        ("CREATE INDEX ON t (p) WITH OPTIONS = {'ascii': 'true'}", "storage-attached"),
         ("SELECT * FROM t WHERE v = 1", "ALLOW FILTERING"),
         ("INSERT INTO t (p, v) VALUES ('a', 2147483648)", "out of range"),
         (f"INSERT INTO t (p) VALUES ('{'k' * 4001}')", "maximum of 4000"),
@@ -259,6 +261,18 @@ async def test_the_default_options_in_a_schema_dump_of_cassandra_are_accepted(no
     )
     for name, value in {"memtable": "'trie'", "incremental_backups": "false", "extensions": "{'a': 0x00}"}.items():
         assert f"table option {name}" in (await node.refusal(f"ALTER TABLE t WITH {name} = {value}")).message
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "ALTER TABLE t WITH cdc = 'False' AND incremental_backups = 'TRUE'",
+        "CREATE INDEX ON t (v) USING 'legacy_local_table'",
+        "CREATE INDEX ON t (v) WITH OPTIONS = {}",
+    ],
+)
+async def test_an_option_is_accepted_at_its_default(node, text):
+    await node.run("CREATE TABLE t (p int PRIMARY KEY, v int)", text)
 
 
 async def test_a_full_last_page_is_followed_by_an_empty_one_unless_the_result_is_complete(node):
