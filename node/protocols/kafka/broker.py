@@ -22,6 +22,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.record_batches import CATALOG_KEY, TOPIC_NAME
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.stream import catalog
+from tenfold.node.protocols.endpoints.ids import base64_uuid
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.kafka.topic_ids import TopicDirectory, topic_id_of
 from tenfold.node.replication.replica import Replica
@@ -67,7 +68,7 @@ class Broker:
     def __init__(self, endpoints: Endpoints, stream: Stream) -> None:
         self.node = endpoints.node
         self.node_name = self.node.config.node
-        self.cluster_id = self.node.map.current.cluster_id.hex()
+        self.cluster_id = base64_uuid(self.node.map.current.cluster_id)
         self.stream = stream
         self.topics = TopicDirectory(stream, self._is_outdated_id)
         self._endpoints = endpoints

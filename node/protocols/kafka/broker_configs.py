@@ -13,13 +13,27 @@ from kio.schema.errors import ErrorCode
 
 from tenfold.client.stream.topics import PARTITIONS_MAX
 from tenfold.node.protocols.kafka.broker import Broker
-from tenfold.node.protocols.kafka.configs import ConfigChange, Operation
+from tenfold.node.protocols.kafka.configs import BATCH_BYTES_MAX, ConfigChange, ConfigType, Operation
 from tenfold.node.protocols.kafka.errors import KafkaError
 
 KEY = "{kafka}/broker-configs"
 AUTO_CREATE = "auto.create.topics.enable"
 PARTITIONS = "num.partitions"
 DEFAULTS: Mapping[str, str] = MappingProxyType({AUTO_CREATE: "true", PARTITIONS: "1"})
+FIXED: Mapping[str, tuple[ConfigType, str]] = MappingProxyType(
+    {
+        "delete.topic.enable": (ConfigType.BOOLEAN, "true"),
+        "min.insync.replicas": (ConfigType.INT, "1"),
+        "message.max.bytes": (ConfigType.INT, str(BATCH_BYTES_MAX)),
+        "compression.type": (ConfigType.STRING, "producer"),
+        "unclean.leader.election.enable": (ConfigType.BOOLEAN, "false"),
+        "log.cleanup.policy": (ConfigType.LIST, "delete"),
+        "log.retention.ms": (ConfigType.LONG, "-1"),
+        "log.retention.bytes": (ConfigType.LONG, "-1"),
+        "log.message.timestamp.type": (ConfigType.STRING, "CreateTime"),
+    }
+)
+"""The configs that tools read, with the only value that each can have. A request may set that value again."""
 QUOTED_LENGTH_MAX = 100
 """An error message repeats at most this many characters of a name or value from the request."""
 
@@ -55,14 +69,18 @@ async def alter(broker: Broker, changes: Sequence[ConfigChange], *, replaces_all
 def _new_value(change: ConfigChange) -> str | None:
     """Return the value that a change sets, or None if it restores the default. Raises KafkaError if it is invalid."""
     name = change.name
+    operation = getattr(change, "config_operation", Operation.SET)  # AlterConfigs has no operations
+    value = (change.value or "").strip().lower()
+    if name in FIXED:
+        _, fixed_value = FIXED[name]
+        if operation == Operation.DELETE or (operation == Operation.SET and value == fixed_value.lower()):
+            return None
     if name not in DEFAULTS:
         raise _invalid(f"{name[:QUOTED_LENGTH_MAX]} cannot change; only {' and '.join(DEFAULTS)} can")
-    operation = getattr(change, "config_operation", Operation.SET)  # AlterConfigs has no operations
     if operation == Operation.DELETE:
         return None
     if operation != Operation.SET:  # APPEND and SUBTRACT apply only to lists
         raise _invalid(f"{name} is not a list")
-    value = (change.value or "").strip().lower()
     if name == AUTO_CREATE and value not in ("true", "false"):
         raise _invalid(f"{name}={value[:QUOTED_LENGTH_MAX]}, must be true or false")
     if name == PARTITIONS and not _is_partition_count(value):

@@ -110,6 +110,12 @@ def _boolean(default: str, documentation: str) -> Config:
     return Config(ConfigType.BOOLEAN, default, accepts, "true or false", documentation)
 
 
+def _fixed(kind: ConfigType, default: str) -> Config:
+    """Define a config of a feature that does not exist here. Tools that copy a topic send it with Kafka's default."""
+    requirement = f"its default, {default or 'which is empty'}: other values are not supported"
+    return Config(kind, default, lambda value: value.lower() == default.lower(), requirement, ONLY_THE_DEFAULT)
+
+
 def _is_ratio(value: str) -> bool:
     """Return whether a value is a decimal number from 0 to 1."""
     # The quantifiers `++` and `*+` are possessive, so that a long run of digits causes no backtracking.
@@ -124,6 +130,7 @@ def _is_cleanup_policy(value: str) -> bool:
     return bool(value) and set(_split_list(value)) <= {"compact", "delete"}
 
 
+ONLY_THE_DEFAULT = "Only the default is supported."
 NO_SEGMENTS = "Stored only. Partitions have no segment or index files."
 ALWAYS_SYNCED = "Stored only. Every batch is synced to disk before it is acknowledged."
 TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
@@ -169,6 +176,22 @@ TOPIC_CONFIGS: Mapping[str, Config] = MappingProxyType(
         "index.interval.bytes": _integer(NO_SEGMENTS, default=4096, low=0, high=INT_MAX),
         "file.delete.delay.ms": _integer(NO_SEGMENTS, default=60_000, low=0),
         "preallocate": _boolean("false", NO_SEGMENTS),
+        "compression.gzip.level": _fixed(ConfigType.INT, "-1"),
+        "compression.lz4.level": _fixed(ConfigType.INT, "9"),
+        "compression.zstd.level": _fixed(ConfigType.INT, "3"),
+        "errors.deadletterqueue.group.enable": _fixed(ConfigType.BOOLEAN, "false"),
+        "follower.replication.throttled.replicas": _fixed(ConfigType.LIST, ""),
+        "leader.replication.throttled.replicas": _fixed(ConfigType.LIST, ""),
+        "local.retention.bytes": _fixed(ConfigType.LONG, "-2"),
+        "local.retention.ms": _fixed(ConfigType.LONG, "-2"),
+        "max.decompressed.message.bytes": _fixed(ConfigType.INT, "2147483639"),
+        "message.format.version": _fixed(ConfigType.STRING, "3.0-IV1"),
+        "message.timestamp.difference.max.ms": _fixed(ConfigType.LONG, str(LONG_MAX)),
+        "remote.copy.lag.bytes": _fixed(ConfigType.LONG, "-1"),
+        "remote.copy.lag.ms": _fixed(ConfigType.LONG, "0"),
+        "remote.log.copy.disable": _fixed(ConfigType.BOOLEAN, "false"),
+        "remote.log.delete.on.disable": _fixed(ConfigType.BOOLEAN, "false"),
+        "remote.storage.enable": _fixed(ConfigType.BOOLEAN, "false"),
     }
 )
 

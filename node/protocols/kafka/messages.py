@@ -79,9 +79,8 @@ class _RequestReader(NamedTuple):
 
 
 class _ResponseWriter(NamedTuple):
-    """The schema of a response, kio's function that writes one, and the empty tagged fields of a flexible header."""
+    """kio's function that writes a response, and the empty tagged fields of a flexible header."""
 
-    schema: type[Entity]
     write: Callable[[BytesIO, Entity], None]
     tagged_fields: bytes
 
@@ -103,11 +102,16 @@ def decode_request(key: int, version: int, frame: bytes) -> tuple[str, Entity]:
 
 def encode_response(key: int, version: int, correlation_id: int, response: Entity) -> bytes:
     """Return the length-prefixed frame of a response, in the version of its request."""
-    schema, write, tagged_fields = _response_writer(key, version)
+    return encode_frame(convert(response, _response_schema(key, version)), correlation_id)
+
+
+def encode_frame(response: Entity, correlation_id: int) -> bytes:
+    """Return the length-prefixed frame of a response, in the version of its own schema."""
+    write, tagged_fields = _response_writer(type(response))
     frame = BytesIO()
     frame.write(bytes(SIZE_BYTES))  # replaced below, once the size is known
     frame.write(struct.pack(">i", correlation_id) + tagged_fields)
-    write(frame, convert(response, schema))
+    write(frame, response)
     size = frame.tell() - SIZE_BYTES
     frame.seek(0)
     frame.write(size.to_bytes(SIZE_BYTES, "big"))
@@ -179,7 +183,7 @@ def preload_schemas(versions: Mapping[int, int]) -> None:
     """
     for key, version in versions.items():
         _request_reader(key, version)
-        _response_writer(key, version)
+        _response_writer(_response_schema(key, version))
 
 
 @cache
@@ -190,9 +194,11 @@ def _request_reader(key: int, version: int) -> _RequestReader:
 
 
 @cache
-def _response_writer(key: int, version: int) -> _ResponseWriter:
-    """Load the writer for one version of a response."""
-    schema = load_response_schema(key, version)
-    tagged_fields = b"\0" if schema.__header_schema__.__flexible__ else b""
-    entity: type[Entity] = schema  # the same class, with the static type that `entity_writer` takes
-    return _ResponseWriter(entity, entity_writer(entity), tagged_fields)
+def _response_schema(key: int, version: int) -> type[Entity]:
+    return load_response_schema(key, version)
+
+
+@cache
+def _response_writer(schema: Any) -> _ResponseWriter:
+    """Build the writer for the schema of a response."""
+    return _ResponseWriter(entity_writer(schema), b"\0" if schema.__header_schema__.__flexible__ else b"")

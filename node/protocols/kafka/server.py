@@ -38,7 +38,7 @@ from tenfold.node.faults.pipeline import Failure, Pipeline
 from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.faults.ticket import Dropped, Ticket
 from tenfold.node.protocols.endpoints.stream_server import StreamConnection, StreamServer
-from tenfold.node.protocols.kafka import access, faults, sasl, trace, transactions
+from tenfold.node.protocols.kafka import access, describe_configs_v0, faults, sasl, trace, transactions
 from tenfold.node.protocols.kafka.api import Api, Caller, Effect
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import (
@@ -47,6 +47,7 @@ from tenfold.node.protocols.kafka.messages import (
     SIZE_BYTES,
     ApiKey,
     decode_request,
+    encode_frame,
     encode_response,
 )
 
@@ -123,8 +124,11 @@ class KafkaServer(StreamServer["Connection"], Pipeline[KafkaCall, Entity | None]
         """
         key, version, correlation_id = struct.unpack_from(">hhi", frame)
         api = self.apis.get(key)
+        is_removed_version = (key, version) == describe_configs_v0.KEY_AND_VERSION
+        if is_removed_version:
+            version, frame = 1, frame + describe_configs_v0.WITHOUT_SYNONYMS
         if api is None or version not in api.versions:
-            return self._unsupported_version(key, correlation_id)
+            return self._unsupported_version(key, version, correlation_id)
         try:
             caller.client_id, request = decode_request(key, version, frame)
         except Exception as error:  # kio does not limit what it raises for malformed input
@@ -134,6 +138,8 @@ class KafkaServer(StreamServer["Connection"], Pipeline[KafkaCall, Entity | None]
             request = translation.request_with_names(api.newest)
 
         def encode(response: Entity) -> bytes:
+            if is_removed_version:
+                return encode_frame(describe_configs_v0.to_response(response), correlation_id)
             versioned = translation.response_with_ids(response) if translation else response
             return encode_response(key, version, correlation_id, versioned)
 
@@ -217,10 +223,12 @@ class KafkaServer(StreamServer["Connection"], Pipeline[KafkaCall, Entity | None]
     def summarize(self, call: KafkaCall, reply: Entity | None) -> Outcome:
         return trace.summarize(self.operation_of(call), reply)
 
-    def _unsupported_version(self, key: int, correlation_id: int) -> bytes:
+    def _unsupported_version(self, key: int, version: int, correlation_id: int) -> bytes:
         """Return the response to an unknown API or version. Except for ApiVersions, it is only the error code."""
         if key == ApiKey.API_VERSIONS:  # every client can read version 0, and picks a supported version from it
             return encode_response(key, 0, correlation_id, self._build_versions_response(ErrorCode.unsupported_version))
+        # A client that has not asked for the versions fails to decode this, so only the log can tell why.
+        log.warning("request refused", reason=f"version {version} of the API with the key {key} is not supported")
         body = struct.pack(">ih", correlation_id, ErrorCode.unsupported_version)
         return len(body).to_bytes(SIZE_BYTES, "big") + body
 

@@ -104,14 +104,8 @@ class ConfigHandlers:
             ConfigEntry("broker.id", ConfigType.INT, node_id),
             ConfigEntry("node.id", ConfigType.INT, node_id),
             *changeable,
-            ConfigEntry("delete.topic.enable", ConfigType.BOOLEAN, "true"),
             ConfigEntry("default.replication.factor", ConfigType.INT, str(len(self._broker.replica_ids(CATALOG_KEY)))),
-            ConfigEntry("min.insync.replicas", ConfigType.INT, "1"),
-            ConfigEntry("message.max.bytes", ConfigType.INT, str(configs.BATCH_BYTES_MAX)),
-            ConfigEntry("log.cleanup.policy", ConfigType.LIST, "delete"),
-            ConfigEntry("log.retention.ms", ConfigType.LONG, "-1"),
-            ConfigEntry("log.retention.bytes", ConfigType.LONG, "-1"),
-            ConfigEntry("log.message.timestamp.type", ConfigType.STRING, "CreateTime"),
+            *(ConfigEntry(name, kind, value) for name, (kind, value) in broker_configs.FIXED.items()),
         ]
 
     async def alter_configs(self, request: AlterConfigsRequest, caller: Caller) -> AlterConfigsResponse:

@@ -77,6 +77,8 @@ KNOWN_DIFFERENCES = {
         "create with segment.bytes=1000": error("INVALID_CONFIG", "NONE"),
         "alter to segment.bytes=1000": error("INVALID_CONFIG", "NONE"),
         "default of message.downconversion.enable": "value: Kafka None, Tenfold ['true', 1]",
+        "default of message.format.version": "value: Kafka None, Tenfold ['3.0-IV1', 2]",
+        "default of message.timestamp.difference.max.ms": "value: Kafka None, Tenfold ['9223372036854775807', 5]",
         # A topic keeps its records until told otherwise, whichever protocol has created it.
         "default of retention.ms": "value: Kafka 604800000, Tenfold -1",
     },

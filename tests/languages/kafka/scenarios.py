@@ -6,7 +6,6 @@ from datetime import timedelta
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.formats.record_batches import CONTROL
-from tenfold.node.protocols.kafka.configs import TOPIC_CONFIGS
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tests.languages.kafka.connection import TIMEOUT, first_error, wait_for
 from tests.languages.kafka.session import EARLIEST, LATEST, MAX_TIMESTAMP, batch, member_of, outsider
@@ -506,5 +505,7 @@ def configs(s):
     rows = s.configs(topic).results[0].configs
     s.step("replaced").record([(row.name, row.value) for row in rows if row.config_source == 1])
     for row in s.configs(s.create("plain")).results[0].configs:
-        if row.name in TOPIC_CONFIGS and row.name != "segment.ms":  # The test's broker has another.
+        if row.name != "segment.ms":  # The test's broker has another.
             s.step(f"default of {row.name}").record((row.value, row.config_type))
+    copied = {row.name: row.value for row in s.configs(topic).results[0].configs}
+    s.step("create with every described value").create("a", configs=copied, validate_only=True)

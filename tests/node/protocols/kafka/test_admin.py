@@ -1,6 +1,8 @@
 """Topic configs, admin requests and the validation of input. The expected values follow Kafka's source."""
 
 import asyncio
+import base64
+import struct
 import time
 
 import pytest
@@ -91,6 +93,36 @@ async def test_configs_have_sources_synonyms_and_documentation(kafka):
     )
 
 
+async def test_a_broker_config_that_cannot_change_may_be_set_to_its_value(kafka):
+    async def set_configs(configs):
+        resource = {"resource_type": 4, "resource_name": "", "configs": pairs(configs)}
+        return await kafka.error(ApiKey.INCREMENTAL_ALTER_CONFIGS, resources=[resource])
+
+    assert not await set_configs({"compression.type": "producer", "log.message.timestamp.type": "CreateTime"})
+    assert await set_configs({"compression.type": "lz4"}) == ErrorCode.invalid_config
+    assert await kafka.configs("", resource_type=4) == {}
+
+
+async def test_describe_configs_answers_version_0_which_kafka_4_has_removed(kafka):
+    def string(text):
+        return struct.pack(">h", len(text)) + text.encode()
+
+    await kafka.alter("in", RETENTION, "5")
+    topic_and_two_configs = b"\2" + string("in") + struct.pack(">i", 2)
+    header = struct.pack(">hhi", ApiKey.DESCRIBE_CONFIGS, 0, 7) + string("client")
+    request = header + struct.pack(">i", 1) + topic_and_two_configs + string(POLICY) + string(RETENTION)
+    # The correlation id, the throttle time, one result, no error, and a null message.
+    expected = struct.pack(">iiihh", 7, 0, 1, 0, -1) + topic_and_two_configs
+    expected += string(POLICY) + string("delete") + b"\0\1\0"  # Not read-only, the default, and not sensitive.
+    expected += string(RETENTION) + string("5") + b"\0\0\0"
+    assert await kafka.server.respond(request, kafka.caller) == struct.pack(">i", len(expected)) + expected
+
+
+async def test_the_cluster_id_is_a_uuid_in_base64(kafka):
+    cluster_id = (await kafka.call(ApiKey.DESCRIBE_CLUSTER)).cluster_id
+    assert base64.urlsafe_b64decode(cluster_id + "==") == kafka.broker.node.map.current.cluster_id
+
+
 async def test_an_invalid_config_is_refused_by_name_and_changes_nothing(kafka):
     for name, value in (
         ("no.such.config", "1"),
@@ -100,6 +132,8 @@ async def test_an_invalid_config_is_refused_by_name_and_changes_nothing(kafka):
         ("message.timestamp.type", "ArrivalTime"),
         ("min.cleanable.dirty.ratio", "1.5"),
         ("min.insync.replicas", "2"),
+        ("remote.storage.enable", "true"),
+        ("local.retention.ms", "1000"),
         (POLICY, "archive"),
         (RETENTION, None),
     ):
