@@ -30,6 +30,8 @@ FEATURE_INDEX_OPTIONS = "search index options"
 """Feature flag: the node supports changing index settings, all date formats, more analyzers and scrolls by score."""
 FEATURE_LOG_SEARCH = "search of logs"
 """Feature flag: the node has the field types of logs, `collapse`, `min_score` and `_source` in an update."""
+FEATURE_REPOSITORY_SEARCH = "search of repositories"
+"""Feature flag: the node has `track_scores`, and the date formats such as `basic_date_time`."""
 FEATURE_MONGODB = "mongodb"
 """Feature flag: the node has the store of MongoDB collections."""
 FEATURE_MONGODB_TRANSACTIONS = "mongodb transactions"
@@ -66,6 +68,7 @@ FEATURES = (
     FEATURE_READ_LEASES,
     FEATURE_INDEX_OPTIONS,
     FEATURE_LOG_SEARCH,
+    FEATURE_REPOSITORY_SEARCH,
     FEATURE_MULTI_ATTRIBUTE_KEYS,
     FEATURE_OBJECT_PROTECTION,
     FEATURE_REDIS_7,

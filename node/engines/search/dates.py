@@ -71,9 +71,18 @@ RECENT_PARTS = MappingProxyType(
     }
 )
 """The regexes of the parts of a pattern that release 0.3 lacks, as it lacks `RECENT_NAMED_PATTERNS`."""
+REPOSITORY_PATTERNS = MappingProxyType(
+    {
+        "basic_date_time": "yyyyMMdd'T'HHmmss.SSSXXX",
+        "basic_date_time_no_millis": "yyyyMMdd'T'HHmmssXXX",
+        "date_hour_minute_second_fraction": "yyyy-MM-dd'T'HH:mm:ss.SSS",
+    }
+)
+"""The formats that release 0.5 lacks."""
 NAMED_PATTERNS = MappingProxyType(
     {
         **RECENT_NAMED_PATTERNS,
+        **REPOSITORY_PATTERNS,
         "date": "yyyy-MM-dd",
         "year_month_day": "yyyy-MM-dd",
         "year_month": "yyyy-MM",
@@ -180,6 +189,10 @@ class DateFormat:
         return PATTERN_PART.sub(lambda part: _format_part(part, moment, fraction), pattern)
 
     @property
+    def has_repository_pattern(self) -> bool:
+        return any(name.removeprefix("strict_") in REPOSITORY_PATTERNS for name in self._names)
+
+    @property
     def is_recent(self) -> bool:
         """Whether a node of release 0.3 cannot read this format."""
         has_recent_name = any(name.removeprefix("strict_") in RECENT_NAMED_PATTERNS for name in self._names)
@@ -216,7 +229,8 @@ def _compile_format(name: str) -> re.Pattern[str]:
         if not pattern or PATTERN_PART.sub("", pattern):  # something is left that is not a valid part
             raise ValueError
         regex = PATTERN_PART.sub(_part_regex, pattern)
-        if base == "date_time":  # it writes three digits of a second's fraction, but reads one to nine
+        # These write three digits of a second's fraction, but read one to nine.
+        if base in ("date_time", "basic_date_time", "date_hour_minute_second_fraction"):
             regex = regex.replace(r"\d{3})", r"\d{1,9})")
         return re.compile(regex, re.ASCII)
     except (ValueError, re.error):  # re.error: a part occurs twice

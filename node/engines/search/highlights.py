@@ -18,6 +18,7 @@ from typing import NamedTuple
 from tantivy import TextAnalyzerBuilder, Tokenizer
 
 from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.analysis import Analyzer, Token
 from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from tenfold.node.engines.search.errors import parsing_error
@@ -223,10 +224,11 @@ class Highlighter:
         self._layout = layout
         self._markers = markers
         self._fields: dict[str, _FieldHighlighter] = {}
-        defaults = check_keys("highlight", request, f"fields {OPTIONS}")
-        for entry in as_list(defaults.get("fields", {})):
+        shared = check_keys("highlight", request, f"fields {OPTIONS}", defaults=defaults.HIGHLIGHT)
+        for entry in as_list(shared.get("fields", {})):
             for pattern, options in parse_object("fields", entry).items():
-                self._add_fields(pattern, defaults | check_keys(f"highlight of {pattern}", options or {}, OPTIONS))
+                own = check_keys(f"highlight of {pattern}", options or {}, OPTIONS, defaults=defaults.HIGHLIGHT)
+                self._add_fields(pattern, shared | own)
 
     def highlight(self, document: Json) -> dict[str, list[str]]:
         """Return the fragments of each field of a document that contains a match."""

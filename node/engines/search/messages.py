@@ -44,6 +44,8 @@ class ShardRequest(TypedDict, total=False):
     top_hits_sorts: list[list[tuple[str, str]]]
     """The `sort` of each `top_hits`, in the order of `walk_aggregations`. Release 0.3 does not send it."""
     min_score: float
+    track_scores: bool
+    """Asks for the scores of sorted hits, and for the `max_score` of all matches."""
     collapse: str
     """The path of a field. Only the first hit with each of its values is returned, with that value as `group`."""
 
@@ -71,6 +73,7 @@ class ShardResult(TypedDict):
 
     total: int
     hits: list[ShardHit]
+    max_score: NotRequired[float]
     aggs: NotRequired[JsonObject]
     suggest: NotRequired[dict[str, list[JsonObject]]]
     bytes: NotRequired[int]

@@ -68,6 +68,9 @@ class ShardSearch:
         else:
             fetched = self._fetch(hits, request)
         result: ShardResult = {"total": total, "hits": fetched}
+        if request.get("track_scores") and fetched:
+            self._add_scores(fetched)
+            ((result["max_score"], _),) = self._searcher.search(self._query, 1, count=False).hits
         if self._request.get("aggs"):
             aggregator = Aggregator(self._searcher, self._translator, self._query, self._find_top_hits)
             aggregations = parse_aggregations(request["aggs"], request.get("now_ms", 0))
@@ -78,6 +81,14 @@ class ShardSearch:
             suggestions = parse_suggestions(self._request["suggest"])
             result["suggest"] = {suggestion.name: suggest(self._fields, suggestion) for suggestion in suggestions}
         return result
+
+    def _add_scores(self, hits: list[ShardHit]) -> None:
+        """Set the scores of hits that were sorted without them."""
+        for start in range(0, len(hits), SCAN_DOCUMENTS_MAX):
+            by_id = {hit["_id"]: hit for hit in hits[start : start + SCAN_DOCUMENTS_MAX]}
+            only_these = all_of(self._query, constant(self._scanner.ids_query(by_id), score=0.0))
+            for match in self._scanner.scan(only_these, "track_scores"):
+                by_id[match.id]["_score"] = match.score
 
     def _scoring_at_least(self, min_score: float) -> Query:
         """Restrict the query to the matches with at least this score. Raises ElasticsearchError if they are many."""

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.completions import INPUT_LENGTH_MAX, Completion, completion_key
 from tenfold.node.engines.search.custom_analysis.catalog import search_analyzer
 from tenfold.node.engines.search.errors import parsing_error, request_error
@@ -104,7 +105,12 @@ def _parse_fuzzy(value: Json) -> Fuzzy | None:
     """Parse the setting `fuzzy`: an object, true for the defaults, or false, which gives None."""
     if value is False:
         return None
-    settings = check_keys("fuzzy", {} if value is True else value, "fuzziness transpositions min_length prefix_length")
+    settings = check_keys(
+        "fuzzy",
+        {} if value is True else value,
+        "fuzziness transpositions min_length prefix_length",
+        defaults=defaults.FUZZY_SUGGESTION,
+    )
     fuzziness = parse_text("fuzziness", settings.get("fuzziness", 1))
     edit_distance(fuzziness, "")  # raises if it is invalid
     return Fuzzy(

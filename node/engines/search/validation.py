@@ -6,17 +6,37 @@ identifies the value in the error message.
 
 from __future__ import annotations
 
+import json
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from types import MappingProxyType
 
-from tenfold.node.engines.search.errors import parsing_error, request_error
+import msgspec
+
+from tenfold.node.engines.search.defaults import NO_DEFAULTS, Defaults, is_default, spellings
+from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error, request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 
 DURATION = re.compile(r"(\d{1,18}) ?(nanos|micros|ms|s|m|h|d)")
 UNIT_S = MappingProxyType({"nanos": 1e-9, "micros": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0})
+
+
+def decode_request(raw: bytes) -> Json:
+    """Decode the JSON of a request. A repeated key is rejected, since dropping one clause would widen a query."""
+    decoded = msgspec.json.decode(raw)
+    json.loads(raw, object_pairs_hook=_reject_repeated_keys)  # msgspec has no hook for this
+    return decoded
+
+
+def _reject_repeated_keys(members: list[tuple[str, Json]]) -> None:
+    """Raise ElasticsearchError if a JSON object has the same key twice."""
+    seen: set[str] = set()
+    for name, _ in members:
+        if name in seen:
+            raise request_error(f"Duplicate field [{name}]", "x_content_parse_exception")
+        seen.add(name)
 
 
 def as_list(value: Json) -> list[Json]:
@@ -31,20 +51,31 @@ def parse_object(name: str, value: Json) -> JsonObject:
     return value
 
 
-def check_keys(name: str, value: Json, keys: str, required: str = "") -> JsonObject:
+def check_keys(name: str, value: Json, keys: str, required: str = "", defaults: Defaults = NO_DEFAULTS) -> JsonObject:
     """Return `value` if it is an object whose keys are all among the space-separated `keys`.
 
-    The space-separated `required` keys must be present and not null.
+    The space-separated `required` keys must be present and not null. Another key is allowed if it has its value in
+    `defaults`, and is left out of the result.
     """
     options = parse_object(name, value)
     allowed = keys.split()
-    for key in options:
-        if key not in allowed:
-            raise parsing_error(f"[{name}] does not support [{key}]")
+    if unsupported := [key for key in options if key not in allowed]:
+        for key in unsupported:
+            require_default(name, key, options[key], defaults)
+        options = {key: option for key, option in options.items() if key in allowed}
     for key in required.split():
         if options.get(key) is None:
             raise parsing_error(f"[{name}] requires [{key}]")
     return options
+
+
+def require_default(
+    name: str, key: str, value: Json, defaults: Defaults, error: Callable[[str], ElasticsearchError] = parsing_error
+) -> None:
+    """Refuse the option `key`, which `name` does not implement, unless it has its default value."""
+    if not is_default(defaults, key, value):
+        exception = f", except with its default {json.dumps(spellings(defaults[key])[0])}" if key in defaults else ""
+        raise error(f"[{name}] does not support [{key}]{exception}")
 
 
 def parse_boolean(name: str, value: Json) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import as_list, check_keys, matches_wildcard, parse_text, select_by_wildcard
@@ -189,7 +190,7 @@ def _parse_action(body: Json, catalog: Definitions) -> Action:
     if len(body) != 1:
         raise validation_error("an action is one of [add], [remove] and [remove_index]")
     ((kind, options),) = body.items()
-    check_keys(kind, options, f"index indices {ACTION_KEYS[kind]}")
+    check_keys(kind, options, f"index indices {ACTION_KEYS[kind]}", defaults=defaults.ALIAS_ACTION)
     return Action(
         kind,
         indexes=_concrete_indexes(_parse_names(kind, options, "index", "indices"), catalog),

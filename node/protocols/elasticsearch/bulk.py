@@ -18,6 +18,7 @@ from time import perf_counter
 
 import msgspec
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.store import SOURCE_BYTES_MAX
@@ -177,7 +178,7 @@ class _Parser:
         if not isinstance(entry, dict) or len(entry) != 1 or next(iter(entry)) not in KINDS:
             raise request_error(f"Malformed action/metadata line [{line[:QUOTED_BYTES_MAX]!r}]")
         ((kind, action),) = entry.items()
-        return kind, check_keys(kind, action, ACTION_KEYS)
+        return kind, check_keys(kind, action, ACTION_KEYS, defaults=defaults.BULK_ACTION)
 
     def _read_write(self, kind: str, action: JsonObject) -> Write:
         """Read the action's document, if it takes one. A write that fails on its own gets its error as outcome.

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import as_list, check_keys, parse_choice, parse_integer, parse_text
@@ -92,8 +93,10 @@ class ByQueryHandlers:
 
     async def _reindex(self, call: Call) -> Json:
         """Copy every match to another index."""
-        source = dict(check_keys("source", call.body.get("source"), "index query _source", "index"))
-        destination = check_keys("dest", call.body.get("dest"), "index op_type", "index")
+        source = dict(
+            check_keys("source", call.body.get("source"), "index query _source", "index", defaults.REINDEX_SOURCE)
+        )
+        destination = check_keys("dest", call.body.get("dest"), "index op_type", "index", defaults.REINDEX_DESTINATION)
         names = ",".join(parse_text("index", name) for name in as_list(source.pop("index")))
         target = parse_text("index", destination["index"])
         kind = KINDS[parse_choice("op_type", destination.get("op_type", "index"), "index create")]

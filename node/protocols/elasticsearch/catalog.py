@@ -18,7 +18,7 @@ from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import encode_analysis
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.query.field_queries import TEXT_LENGTH_MAX
-from tenfold.node.engines.search.validation import as_list, matches_wildcard, parse_object, parse_text
+from tenfold.node.engines.search.validation import as_list, decode_request, matches_wildcard, parse_object, parse_text
 from tenfold.node.protocols.elasticsearch.dispatch import (
     ACKNOWLEDGED,
     EXPRESSION_PARAMETERS,
@@ -26,7 +26,6 @@ from tenfold.node.protocols.elasticsearch.dispatch import (
     Call,
     Route,
     check_value_count,
-    decode_request,
     with_timeout,
 )
 from tenfold.node.protocols.elasticsearch.errors import not_found_error, validation_error

@@ -50,8 +50,9 @@ Row = dict[str, str]
 class ClusterHandlers:
     """The handlers for cluster information. `nodes` returns this node first, and then the others that are up."""
 
-    def __init__(self, indexes: IndexCatalog, nodes: Callable[[], Sequence[str]]) -> None:
+    def __init__(self, indexes: IndexCatalog, nodes: Callable[[], Sequence[str]], cluster_uuid: str) -> None:
         self._indexes = indexes
+        self._cluster_uuid = cluster_uuid
         self._nodes = nodes
         table_parameters = f"format v h s {METADATA_TIMEOUT}"
         health_parameters = f"wait_for_status wait_for_nodes timeout {METADATA_TIMEOUT}"
@@ -69,7 +70,7 @@ class ClusterHandlers:
 
     async def _info(self, call: Call) -> Json:
         """Answer `GET /`, from which clients read the version."""
-        cluster = {"cluster_name": "tenfold", "cluster_uuid": "_na_"}  # This is Elasticsearch's value for none.
+        cluster = {"cluster_name": "tenfold", "cluster_uuid": self._cluster_uuid}
         return {"name": self._nodes()[0], **cluster, "version": dict(VERSION_INFO), "tagline": "Tenfold"}
 
     async def _data_streams(self, call: Call) -> Json:
@@ -128,7 +129,7 @@ class ClusterHandlers:
             "_shards": {"total": shard_count, "successful": shard_count, "failed": 0},
             "_all": _sum_stats([result for index_results in results for result in index_results]),
             "indices": {
-                index.name: {"uuid": str(index.number)} | _sum_stats(index_results)
+                index.name: {"uuid": index.uuid} | _sum_stats(index_results)
                 for index, index_results in zip(indexes, results, strict=True)
             },
         }

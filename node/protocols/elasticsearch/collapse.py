@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.definitions import nested_paths
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
@@ -49,7 +50,7 @@ def parse_collapse(options: Json, indexes: Sequence[Index], size: int) -> Collap
             )
     searches = {}
     for entry in as_list(options.get("inner_hits", [])):
-        search = {"size": 3} | check_keys("inner_hits", entry, INNER_KEYS, "name")
+        search = {"size": 3} | check_keys("inner_hits", entry, INNER_KEYS, "name", defaults.COLLAPSED_HITS)
         check_keys("collapse of inner_hits", search.get("collapse", {}), "field")
         if parse_integer("from", search.get("from", 0)) + parse_integer("size", search["size"]) > INNER_HITS_MAX:
             raise request_error(f"[from] + [size] of [inner_hits] must be at most {INNER_HITS_MAX}")

@@ -22,7 +22,7 @@ import msgspec
 
 from tenfold.client.search import Search
 from tenfold.cluster.grouping import group_by_key
-from tenfold.node.engines.features import FEATURE_LOG_SEARCH
+from tenfold.node.engines.features import FEATURE_LOG_SEARCH, FEATURE_REPOSITORY_SEARCH
 from tenfold.node.engines.search.definitions import empty_mapping
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject, ShardResult
@@ -39,7 +39,8 @@ from tenfold.proto.gen.search_pb2 import SearchQuery
 SHARDS_MAX = 256
 """The most shards that one search may cover."""
 INDEX_FIELD = re.compile(rb"(?:\\[nrt]|[^\w.])_index\b")
-"""Finds `_index` in an encoded search. Only such a search, or `top_hits`, needs the index's name and aliases.
+"""Finds `_index` in an encoded search. Only such a search needs the index's name and aliases, as do `top_hits` and
+`wrapper`, which hides its query.
 
 It must not be the end of a longer name. In a query string, it may follow whitespace that JSON has escaped.
 """
@@ -129,6 +130,8 @@ class Coordinator:
             self._indexes.require_upgraded("[suggest] or this kind of [sort]")
         if plan.collapse or "min_score" in body:
             self._indexes.require_upgraded("[collapse] or [min_score]", FEATURE_LOG_SEARCH)
+        if "track_scores" in plan.request:
+            self._indexes.require_upgraded("[track_scores]", FEATURE_REPOSITORY_SEARCH)
         if plan.collapse and state and "after" in state:
             raise request_error("[collapse] cannot be used with a [search_after] that has the tie-breaker of a [pit]")
         targets = _select_targets(indexes, state)
@@ -156,7 +159,10 @@ class Coordinator:
             response["hits"] = total | await asyncio.to_thread(plan.format_hits, hits, index_names)
         else:
             response["hits"] = total | plan.format_hits(hits, index_names)
-        if plan.skip and plan.size and not plan.keys:  # the best hit is on an earlier page
+        if "track_scores" in plan.request:
+            scores = (result["max_score"] for result in results.values() if "max_score" in result)
+            response["hits"]["max_score"] = max(scores, default=None)
+        elif plan.skip and plan.size and not plan.keys:  # the best hit is on an earlier page
             scores = (hit["_score"] or 0.0 for result in results.values() for hit in result["hits"])
             response["hits"]["max_score"] = max(scores, default=None)
         if plan.collapse:
@@ -237,7 +243,7 @@ class Coordinator:
         """Return the request for each target. It is encoded only once if all targets get the same."""
         shared_body = msgspec.json.encode(plan.request)
         may_use_index_field = b"_index" in shared_body and INDEX_FIELD.search(shared_body) is not None
-        needs_names = may_use_index_field or b'"top_hits"' in shared_body
+        needs_names = may_use_index_field or b'"top_hits"' in shared_body or b'"wrapper"' in shared_body
         aliases = await self._indexes.aliases_by_index() if needs_names else {}
         searches = []
         for target in targets:

@@ -2,30 +2,31 @@
 
 No parameter or key is silently ignored. It either takes effect, or is stored so that it can be read back, or is
 rejected with an error that names it. A route lists those that it takes, and no handler runs for a request with any
-other. tests/node/protocols/elasticsearch/test_parameters.py checks the lists against the official Python client.
+other, unless that has its default value (parameter_defaults.py).
+tests/node/protocols/elasticsearch/test_parameters.py checks the lists against the official Python client.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial, wraps
 from types import MappingProxyType
 from typing import NamedTuple
 
-import msgspec
-
+from tenfold.node.engines.search.defaults import NO_DEFAULTS, Defaults
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import (
     check_keys,
+    decode_request,
     parse_boolean,
     parse_choice,
     parse_duration_s,
     parse_integer,
 )
+from tenfold.node.protocols.elasticsearch import parameter_defaults
 from tenfold.node.protocols.http.json_size import has_more_values
 
 BODY_BYTES_MAX = 16 * 1024 * 1024
@@ -70,7 +71,7 @@ def _parse_refresh(name: str, value: str) -> str:
 BOOLEAN_PARAMETERS = (
     "pretty human error_trace ignore_unavailable allow_no_indices realtime request_cache ccs_minimize_roundtrips "
     "_source_exclude_vectors typed_keys rest_total_hits_as_int seq_no_primary_term lenient analyze_wildcard v "
-    "create"
+    "create track_scores"
 )
 PARSERS: Mapping[str, Callable[[str, str], Json]] = MappingProxyType(
     {
@@ -210,12 +211,13 @@ def with_timeout(handler: Callable[[Call], Awaitable[Json]]) -> Callable[[Call],
     return wait_for_change
 
 
-def parse_parameters(subject: str, arguments: Mapping[str, str], allowed: str) -> JsonObject:
-    """Parse URL parameters, rejecting any that is not in the space-separated list `allowed`.
+def parse_parameters(subject: str, arguments: Mapping[str, str], allowed: str, defaults: Defaults) -> JsonObject:
+    """Parse the URL parameters in the space-separated list `allowed`. Any other must have its value in `defaults`.
 
     `subject` names the source of the parameters in the error, such as "request".
     """
-    return {name: PARSERS[name](name, value) for name, value in check_keys(subject, arguments, allowed).items()}
+    supported = check_keys(subject, arguments, allowed, defaults=defaults)
+    return {name: PARSERS[name](name, value) for name, value in supported.items()}
 
 
 class Dispatcher:
@@ -261,39 +263,29 @@ def _match_template(template: list[str], segments: list[str]) -> dict[str, str] 
     return variables
 
 
-def decode_request(raw: bytes) -> Json:
-    """Decode the JSON of a request. A repeated key is rejected, since dropping one clause would widen a query."""
-    decoded = msgspec.json.decode(raw)
-    json.loads(raw, object_pairs_hook=_reject_repeated_keys)  # msgspec has no hook for this
-    return decoded
-
-
 def check_value_count(raw: bytes) -> None:
     """Raise ElasticsearchError if a body has too many JSON values to be decoded."""
     if has_more_values(raw, VALUES_MAX):
         raise request_error(f"the body has over {VALUES_MAX} JSON values", "content_too_long_exception", 413)
 
 
-def _reject_repeated_keys(members: list[tuple[str, Json]]) -> None:
-    """Raise ElasticsearchError if a JSON object has the same key twice."""
-    seen: set[str] = set()
-    for name, _ in members:
-        if name in seen:
-            raise request_error(f"Duplicate field [{name}]", "x_content_parse_exception")
-        seen.add(name)
-
-
-def parse_call(route: Route, method: str, path: dict[str, str], arguments: Mapping[str, str], raw: bytes) -> Call:
+def parse_call(
+    route: Route, operation: str, method: str, path: dict[str, str], arguments: Mapping[str, str], raw: bytes
+) -> Call:
     """Validate the parameters and the body of a request against its route, and return the request as a `Call`.
 
     `path` has the variables of the route's path, `arguments` the URL parameters as text, and `raw` the undecoded body.
     Raises ElasticsearchError, or msgspec.DecodeError if the body is not JSON.
     """
-    params = parse_parameters("request", arguments, f"{route.parameters} {COMMON_PARAMETERS}") if arguments else {}
+    params: JsonObject = {}
+    if arguments:
+        defaults = parameter_defaults.PARAMETERS.get(operation, NO_DEFAULTS)
+        params = parse_parameters("request", arguments, f"{route.parameters} {COMMON_PARAMETERS}", defaults)
     body: JsonObject = {}
     if route.body_keys is not None and raw.strip():
         check_value_count(raw)
-        body = check_keys("request body", decode_request(raw), route.body_keys)
+        defaults = parameter_defaults.BODIES.get(operation, NO_DEFAULTS)
+        body = check_keys("request body", decode_request(raw), route.body_keys, defaults=defaults)
     return Call(method, path, params, body, raw)
 
 

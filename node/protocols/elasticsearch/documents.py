@@ -24,6 +24,7 @@ from tenfold.client.search import Search
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.grouping import group_by_key
 from tenfold.node.engines.features import FEATURE_LOG_SEARCH
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import check_keys, parse_boolean, parse_integer, parse_object, parse_text
@@ -86,7 +87,7 @@ class Write:
         elif isinstance(outcome, TenfoldError):
             error = translate_cluster_error(outcome)
         elif outcome.kind == SearchOutcome.CONFLICT:
-            reason = f"[{self.op.id}]: version conflict, current version [{outcome.version}], seqNo [{outcome.seq}]"
+            reason = f"[{self.op.id}]: version conflict, {_describe_conflict(self.op, outcome)}"
             error = request_error(reason, "version_conflict_engine_exception", 409)
         elif outcome.kind == SearchOutcome.REFUSED:
             error = document_error(outcome.source.decode())
@@ -106,6 +107,24 @@ class Write:
                 body["forced_refresh"] = True
             return status, body | {"_shards": {"total": 1, "successful": 1, "failed": 0}}
         return error.status, body | error_response(error)
+
+    def sole_response(self, call: Call) -> tuple[int, JsonObject]:
+        """Return the response to a request with only this write.
+
+        Unlike an item of `_bulk`, an error does not name its document. The Java client could not decode that.
+        """
+        status, body = self.response(call)
+        return status, {"error": body["error"], "status": status} if "error" in body else body
+
+
+def _describe_conflict(op: SearchOp, outcome: SearchOutcome) -> str:
+    """Begin with Elasticsearch's words, by which Spring Data chooses its exception."""
+    if op.if_seq:
+        required = "that no document has" if op.if_seq == NO_SUCH_SEQ else f"[{op.if_seq}]"
+        return f"required seqNo {required}. The last change of the document has seqNo [{outcome.seq}]"
+    if op.external:
+        return f"current version [{outcome.version}] is higher or equal to the one provided [{op.external}]"
+    return f"document already exists (current version [{outcome.version}])"
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,7 +296,7 @@ class DocumentHandlers:
         """Handle a request that writes one document. `kind` is the name of the equivalent bulk action."""
         write = self._parse_write(kind, call, call.raw)
         await self.write([write], WriteOptions.of(call))
-        return write.response(call)
+        return write.sole_response(call)
 
     async def _update(self, call: Call) -> Json:
         """Update one document. With `_source`, the response has the result in `get`."""
@@ -290,7 +309,7 @@ class DocumentHandlers:
             self._indexes.require_upgraded("[_source] in an update", FEATURE_LOG_SEARCH)
             write.op.returns_source = True
         await self.write([write], WriteOptions.of(call))
-        status, response = write.response(call)
+        status, response = write.sole_response(call)
         if write.op.returns_source and isinstance(write.outcome, SearchOutcome) and "error" not in response:
             source = source_filter.source_member(msgspec.json.decode(write.outcome.source))
             response["get"] = {"_seq_no": write.outcome.seq, "_primary_term": PRIMARY_TERM, "found": True} | source
@@ -360,7 +379,7 @@ def parse_operation(kind: str, action: Mapping[str, Json], body: bytes, generate
         _add_conditions(op, action)
     if kind == "update":
         update = msgspec.json.decode(body) if body.strip() else {}
-        _add_update(op, check_keys("update", update, UPDATE_KEYS))
+        _add_update(op, check_keys("update", update, UPDATE_KEYS, defaults=defaults.BULK_UPDATE))
     elif kind != "delete":
         op.source = body.strip()
         if not op.source:
@@ -371,7 +390,7 @@ def parse_operation(kind: str, action: Mapping[str, Json], body: bytes, generate
 def _add_conditions(op: SearchOp, action: Mapping[str, Json]) -> None:
     """Validate the options for optimistic concurrency control, and set them in the operation."""
     by_seq_no = "if_seq_no" in action
-    by_version = "version" in action or "version_type" in action
+    by_version = "version" in action or action.get("version_type", "internal") != "internal"
     if by_seq_no != ("if_primary_term" in action):
         raise validation_error("[if_seq_no] and [if_primary_term] go together")
     # An update is applied atomically by its shard, so it has no conflict to retry.

@@ -48,11 +48,14 @@ from tenfold.node.protocols.elasticsearch.reads import ReadHandlers
 from tenfold.node.protocols.elasticsearch.searches import SearchHandlers
 from tenfold.node.protocols.elasticsearch.template_store import TemplateStore
 from tenfold.node.protocols.elasticsearch.templates import TemplateRoutes
+from tenfold.node.protocols.endpoints.ids import base64_uuid
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import HTTP_REFUSAL
 from tenfold.node.protocols.http.server import Request, Response, serve
 
 PLAINTEXT_REFUSAL = HTTP_REFUSAL
+NO_UUID = "_na_"
+"""What Elasticsearch shows until its cluster has formed."""
 SUMMARIZED_FIELDS = ("result", "_version", "found", "count", "errors", "updated", "deleted")
 """The fields of a response that the trace shows."""
 
@@ -93,6 +96,7 @@ class ElasticsearchEndpoint(Pipeline[RoutedRequest, Result]):
         all_support: Callable[[str], bool],
         settings: ProtocolSettings | None = None,
         hook: RequestHook | None = None,
+        cluster_uuid: str = NO_UUID,
     ) -> None:
         self.hook = hook or RequestHook("elasticsearch")
         templates = TemplateStore(kv)
@@ -101,7 +105,7 @@ class ElasticsearchEndpoint(Pipeline[RoutedRequest, Result]):
         coordinator = Coordinator(search, indexes)
         cursors = CursorHandlers(coordinator, indexes, kv)
         self.routes = [
-            *ClusterHandlers(indexes, nodes).routes,
+            *ClusterHandlers(indexes, nodes, cluster_uuid).routes,
             *CatalogHandlers(indexes).routes,
             *AliasHandlers(indexes).routes,
             *TemplateRoutes(templates, indexes).routes,
@@ -202,7 +206,7 @@ class ElasticsearchEndpoint(Pipeline[RoutedRequest, Result]):
             raw = await request.read_body(route.body_bytes_max)
         except ValueError as failure:
             raise request_error(str(failure), "content_too_long_exception", 413) from None
-        call = parse_call(route, request.method, path, request.arguments, raw)
+        call = parse_call(route, request.operation, request.method, path, request.arguments, raw)
         call.is_tenfold_client = request.headers.get("user-agent") == USER_AGENT
         return route, call
 
@@ -240,6 +244,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         endpoints.node.peers.all_support,
         endpoints.settings,
         endpoints.hook("elasticsearch"),
+        base64_uuid(endpoints.node.map.current.cluster_id),
     )
     # Exempt the modules just loaded from garbage collection: scanning them pauses the node for longer than a search.
     gc.freeze()

@@ -16,6 +16,7 @@ import asyncio
 import re
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property, partial
+from hashlib import blake2b
 
 import msgspec
 
@@ -24,7 +25,7 @@ from tenfold.client.search import LEASE_S, Search
 from tenfold.cluster.access.grants import Right
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.node.engines.features import FEATURE_INDEX_OPTIONS, FEATURE_LOG_SEARCH
+from tenfold.node.engines.features import FEATURE_INDEX_OPTIONS, FEATURE_LOG_SEARCH, FEATURE_REPOSITORY_SEARCH
 from tenfold.node.engines.search.definitions import empty_mapping
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.fields import DOC_COUNT, Field, parse_fields
@@ -39,6 +40,7 @@ from tenfold.node.protocols.elasticsearch.mappings import (
     check_analyzer_names,
     display_properties,
     has_log_fields,
+    has_repository_dates,
     needs_upgraded_nodes,
 )
 from tenfold.node.protocols.elasticsearch.settings import (
@@ -48,6 +50,7 @@ from tenfold.node.protocols.elasticsearch.settings import (
     optional_settings,
 )
 from tenfold.node.protocols.elasticsearch.template_store import TemplateStore, matching_layers, merge_layers
+from tenfold.node.protocols.endpoints.ids import UUID_BYTES, base64_uuid
 from tenfold.proto.gen.search_pb2 import SearchOp, SearchOutcome, SearchQuery
 
 NAME = re.compile(r"(?!\.\.?$)(?![_+-])[^\\/*?\"<>| ,#:]+")
@@ -118,6 +121,11 @@ class Index:
         ]
 
     @property
+    def uuid(self) -> str:
+        """The number of the index, in the form of Elasticsearch's ids."""
+        return base64_uuid(blake2b(str(self.number).encode(), digest_size=UUID_BYTES).digest())
+
+    @property
     def settings(self) -> JsonObject:
         """The settings as Elasticsearch shows them."""
         refresh_s = self.definition["refresh_s"]
@@ -128,7 +136,7 @@ class Index:
             "number_of_replicas": str(self.definition.get("replicas", 1)),
             "refresh_interval": self.definition.get("refresh_interval", default_interval),
             "provided_name": self.name,
-            "uuid": str(self.number),
+            "uuid": self.uuid,
         }
 
     @property
@@ -434,6 +442,8 @@ class IndexCatalog:
 
     def check_supported(self, mappings: JsonObject) -> None:
         """Reject fields that a node of an older release, if there is one, could not index."""
+        if has_repository_dates(mappings):
+            self.require_upgraded("a mapping with this date [format]", FEATURE_REPOSITORY_SEARCH)
         if has_log_fields(mappings):
             self.require_upgraded("a mapping with this type, option or date [format]", FEATURE_LOG_SEARCH)
         if needs_upgraded_nodes(mappings["properties"]):

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.analysis import RECENT_ANALYZERS
 from tenfold.node.engines.search.custom_analysis.catalog import get_catalog
 from tenfold.node.engines.search.dates import DEFAULT_FORMAT, date_format
@@ -102,7 +103,7 @@ def parse_mappings(mappings: Json) -> JsonObject:
     The result always has `properties`, with dotted names expanded. It has the other `MAPPING_KEYS` only if the request
     does. Raises ElasticsearchError.
     """
-    check_keys("mappings", mappings, MAPPING_KEYS)
+    check_keys("mappings", mappings, MAPPING_KEYS, defaults=defaults.MAPPINGS)
     members: JsonObject = {"properties": _parse_properties(mappings.get("properties", {}), prefix="", depth=1)}
     if reserved := METADATA_NAMES & members["properties"].keys():
         raise mapping_error(f"[{min(reserved)}] is a metadata field and cannot be mapped")
@@ -129,7 +130,8 @@ def _parse_dynamic_template(entry: Json) -> JsonObject:
     if len(parse_object("dynamic_templates", entry)) != 1:
         raise mapping_error("each entry of [dynamic_templates] must have exactly one name")
     ((name, rule),) = entry.items()
-    check_keys(name, rule, "match_mapping_type match unmatch path_match path_unmatch mapping", required="mapping")
+    keys = "match_mapping_type match unmatch path_match path_unmatch mapping"
+    rule = check_keys(name, rule, keys, required="mapping", defaults=defaults.DYNAMIC_TEMPLATE)
     for condition in rule.keys() - {"mapping"}:
         for pattern in as_list(rule[condition]):
             parse_text(condition, pattern)
@@ -148,7 +150,7 @@ def _parse_object_mapping(path: str, field: JsonObject, depth: int) -> JsonObjec
 
     The result has `type` only for a nested object, and `enabled` only if it is false.
     """
-    check_keys(path, field, " ".join(("type", *OBJECT_KEYS)))
+    check_keys(path, field, " ".join(("type", *OBJECT_KEYS)), defaults=defaults.OBJECT)
     mapping: JsonObject = {"properties": _parse_properties(field.get("properties", {}), path + ".", depth + 1)}
     if field.get("type") == "nested":
         mapping["type"] = "nested"
@@ -190,7 +192,9 @@ def _parse_field(path: str, field: JsonObject) -> JsonObject:
     if (kind := str(field.get("type"))) not in SLOT_KINDS:
         raise mapping_error(f"No handler for type [{kind}] declared on field [{path}]")
     copy_option = "" if kind in STRUCTURED_TYPES else "copy_to"
-    field = dict(check_keys(path, field, f"type fields meta {copy_option} {FIELD_OPTIONS[kind]}"))
+    field = dict(
+        check_keys(path, field, f"type fields meta {copy_option} {FIELD_OPTIONS[kind]}", defaults=defaults.FIELD)
+    )
     if "copy_to" in field:
         field["copy_to"] = [parse_text("copy_to", target) for target in as_list(field["copy_to"])]
     for option in field.keys() & FLAGS:
@@ -293,6 +297,12 @@ def has_log_fields(mappings: Mapping[str, Json]) -> bool:
         or date_format(field.get("format", DEFAULT_FORMAT)).is_recent
         for _, field, _ in _fields_and_templates(mappings)
     )
+
+
+def has_repository_dates(mappings: Mapping[str, Json]) -> bool:
+    """Return whether mappings have a date format that release 0.5 lacks."""
+    formats = (field.get("format", DEFAULT_FORMAT) for _, field, _ in _fields_and_templates(mappings))
+    return any(date_format(text).has_repository_pattern for text in formats)
 
 
 def _fields_and_templates(mappings: Mapping[str, Json]) -> list[DeclaredField]:

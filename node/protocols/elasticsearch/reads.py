@@ -13,6 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error, request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import check_keys, parse_choice, parse_text
@@ -61,20 +62,12 @@ class ReadHandlers:
             await self._indexes.refresh([index])
         return index
 
-    async def _read_documents(self, index: Index, ids: Sequence[str]) -> dict[str, StoredDocument]:
-        """Return the documents that exist, by id."""
-        read = partial(self._indexes.query_shard, kind=SearchQuery.GET, index=index.number)
-        ids_by_shard = group_by_key((index.shard_for(document_id), document_id) for document_id in ids)
-        rows_by_shard = await asyncio.gather(*(read(shard, ids=shard_ids) for shard, shard_ids in ids_by_shard.items()))
-        documents = [StoredDocument(*row) for rows in rows_by_shard for row in rows if row]
-        return {document.id: document for document in documents}
-
     async def _get(self, call: Call) -> tuple[int, Json]:
         """Return the HTTP status, which is 404 if the document does not exist, and the document with its metadata."""
         source_filter = _source_filter(call)
         document_id = call.path["id"]
         index = await self._get_index(call, call.index_expression)
-        stored = await self._read_documents(index, [document_id])
+        stored = await read_documents(self._indexes, index, [document_id])
         document = _format_document(index, document_id, stored.get(document_id), source_filter)
         return (200 if document["found"] else 404), document
 
@@ -105,7 +98,7 @@ class ReadHandlers:
                     raise
                 errors[index_name] = failure
             else:
-                stored[index_name] = await self._read_documents(indexes[index_name], ids)
+                stored[index_name] = await read_documents(self._indexes, indexes[index_name], ids)
         documents = []
         for index_name, document_id, source_filter in requested:
             if index_name in errors:
@@ -116,6 +109,15 @@ class ReadHandlers:
                 document = stored[index_name].get(document_id)
                 documents.append(_format_document(indexes[index_name], document_id, document, source_filter))
         return {"docs": documents}
+
+
+async def read_documents(indexes: IndexCatalog, index: Index, ids: Sequence[str]) -> dict[str, StoredDocument]:
+    """Return the documents that exist, by id."""
+    read = partial(indexes.query_shard, kind=SearchQuery.GET, index=index.number)
+    ids_by_shard = group_by_key((index.shard_for(document_id), document_id) for document_id in ids)
+    rows_by_shard = await asyncio.gather(*(read(shard, ids=shard_ids) for shard, shard_ids in ids_by_shard.items()))
+    documents = [StoredDocument(*row) for rows in rows_by_shard for row in rows if row]
+    return {document.id: document for document in documents}
 
 
 def _source_filter(call: Call) -> SourceFilter:
@@ -139,7 +141,7 @@ def _parse_mget(call: Call) -> list[RequestedDocument]:
     default_filter = _source_filter(call)
     requested = []
     for entry in entries:
-        check_keys("docs", entry, "_index _id _source", required="_id")
+        check_keys("docs", entry, "_index _id _source", required="_id", defaults=defaults.READ)
         index_name = parse_text("_index", entry.get("_index") or call.index_expression)
         if not index_name:
             raise validation_error("[_index] is missing for a document")

@@ -33,7 +33,7 @@ from tenfold.node.protocols.elasticsearch.sorting import BY_SCORE, SortKey, pars
 BODY_KEYS = (
     "query post_filter size from sort aggs aggregations _source highlight search_after pit track_total_hits version "
     "seq_no_primary_term timeout suggest collapse min_score fields docvalue_fields stored_fields script_fields "
-    "runtime_mappings"
+    "runtime_mappings track_scores"
 )
 DEFAULT_SIZE = 10
 """The number of hits in a page if a search has no `size`."""
@@ -202,6 +202,8 @@ def _build_shard_request(
     }
     if keys:
         request["sort"] = [(key.path, key.order) for key in keys]
+    if _is_set(body, "track_scores") and keys:  # Without keys, hits have scores anyway.
+        request["track_scores"] = True
     if "suggest" in body:
         request["suggest"] = parse_object("suggest", body["suggest"])
         if not body.keys() & {"query", "aggs", "aggregations"}:  # a search that only suggests has no hits

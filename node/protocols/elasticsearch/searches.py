@@ -11,9 +11,19 @@ import math
 from collections.abc import Mapping
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.node.engines.search import defaults
+from tenfold.node.engines.search.defaults import is_default
 from tenfold.node.engines.search.errors import ElasticsearchError, request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.validation import as_list, check_keys, parse_duration_s, parse_object, parse_text
+from tenfold.node.engines.search.validation import (
+    as_list,
+    check_keys,
+    decode_request,
+    parse_duration_s,
+    parse_object,
+    parse_text,
+)
+from tenfold.node.protocols.elasticsearch import parameter_defaults
 from tenfold.node.protocols.elasticsearch.coordinator import Coordinator
 from tenfold.node.protocols.elasticsearch.cursors import CursorHandlers, total_as_int
 from tenfold.node.protocols.elasticsearch.dispatch import (
@@ -21,7 +31,6 @@ from tenfold.node.protocols.elasticsearch.dispatch import (
     Call,
     Route,
     check_value_count,
-    decode_request,
     parse_parameters,
 )
 from tenfold.node.protocols.elasticsearch.errors import (
@@ -32,10 +41,11 @@ from tenfold.node.protocols.elasticsearch.errors import (
 from tenfold.node.protocols.elasticsearch.filters import SOURCE_PARAMETERS, source_from_parameters
 from tenfold.node.protocols.elasticsearch.hit_fields import FIELD_LISTS
 from tenfold.node.protocols.elasticsearch.indexes import IndexCatalog
+from tenfold.node.protocols.elasticsearch.liked_documents import with_liked_documents
 from tenfold.node.protocols.elasticsearch.search_plan import BODY_KEYS, SearchOptions
 
 QUERY_PARAMETERS = "q df default_operator analyzer analyze_wildcard lenient"
-BODY_PARAMETERS = "size from track_total_hits version seq_no_primary_term docvalue_fields stored_fields"
+BODY_PARAMETERS = "size from track_total_hits track_scores version seq_no_primary_term docvalue_fields stored_fields"
 """These replace the key of the same name in the body."""
 SHARED_PARAMETERS = "search_type ccs_minimize_roundtrips typed_keys rest_total_hits_as_int"
 """The parameters that both `_search` and `_msearch` take."""
@@ -77,6 +87,7 @@ class SearchHandlers:
         """Run a search, which may begin a scroll or use a point in time."""
         params = call.params
         body = _with_parameters(call.body, params) if params else call.body
+        body = await with_liked_documents(body, self._indexes, call.index_expression)
         options = SearchOptions(params.get("preference", ""), params.get("typed_keys", False), deadline=_deadline(call))
         if "scroll" in params:
             if "timeout" in params:  # a scroll keeps its body, so that the limit applies to every page
@@ -142,21 +153,23 @@ def _parse_msearch_item(call: Call, header_line: bytes, body_line: bytes) -> Cal
     """Convert a header line and a body line of `_msearch` to the equivalent `_search` call."""
     header = parse_object("msearch header", decode_request(header_line) if header_line.strip() else {})
     names = ",".join(parse_text("index", name) for name in as_list(header.pop("index", call.index_expression)))
-    params = parse_parameters(
-        "msearch header", {key: parse_text(key, value) for key, value in header.items()}, MSEARCH_HEADER
-    )
+    arguments = {key: ",".join(parse_text(key, part) for part in as_list(value)) for key, value in header.items()}
+    params = parse_parameters("msearch header", arguments, MSEARCH_HEADER, parameter_defaults.MSEARCH_HEADER)
     shared = {name: call.params[name] for name in ("typed_keys", "rest_total_hits_as_int") if name in call.params}
-    return Call("POST", {"index": names}, shared | params, check_keys("search", decode_request(body_line), BODY_KEYS))
+    body = check_keys("search", decode_request(body_line), BODY_KEYS, defaults=defaults.SEARCH)
+    return Call("POST", {"index": names}, shared | params, body)
 
 
 def query_from_parameters(params: Mapping[str, Json]) -> JsonObject:
     """Return `{"query": ...}` for the URL parameter `q` and its options, or `{}` if there is no `q`."""
     renamed = {"q": "query", "df": "default_field"}
     names = [name for name in QUERY_PARAMETERS.split() if name in params]
-    if names and "q" not in names:
-        raise request_error(f"[{names[0]}] needs the parameter [q]")
-    options = {renamed.get(name, name): params[name] for name in names}
-    return {"query": {"query_string": options}} if options else {}
+    if "q" in names:
+        return {"query": {"query_string": {renamed.get(name, name): params[name] for name in names}}}
+    for name in names:
+        if not is_default(parameter_defaults.QUERY_PARAMETERS, name, params[name]):
+            raise request_error(f"[{name}] needs the parameter [q]")
+    return {}
 
 
 def _with_parameters(body: JsonObject, params: Mapping[str, Json]) -> JsonObject:

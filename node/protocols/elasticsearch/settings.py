@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.custom_analysis.catalog import SECTIONS, get_catalog
 from tenfold.node.engines.search.custom_analysis.tokenizers import GramSizes
 from tenfold.node.engines.search.definitions import FIELDS_SETTING, add_fields, deep_merge, empty_mapping
@@ -17,6 +18,7 @@ from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.fields import encode_analysis
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.validation import (
+    as_list,
     check_keys,
     matches_wildcard,
     parse_boolean,
@@ -24,6 +26,7 @@ from tenfold.node.engines.search.validation import (
     parse_integer,
     parse_object,
     parse_text,
+    require_default,
 )
 
 CORE_SETTINGS = "refresh_interval", "number_of_replicas", "number_of_shards", "max_ngram_diff", "analysis"
@@ -117,7 +120,10 @@ def _parse_optional(name: str, value: Json) -> Json:
     if key in WRITE_BLOCKS:
         return None if value is None else parse_boolean(name, value)
     if not any(matches_wildcard(pattern, name) for pattern in INERT_SETTINGS.split()):
-        raise request_error(f"[settings] does not support [{name}]")
+        if value is None and name in defaults.SETTINGS:
+            return None
+        require_default("settings", name, value, defaults.SETTINGS, request_error)
+        (value,) = as_list(value)
     text = None if value is None else parse_text(name, value)
     if max(len(name), len(text or "")) > OPTIONAL_LENGTH_MAX:
         raise request_error(

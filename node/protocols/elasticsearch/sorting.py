@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.computed_sort import MODES, ComputedKey
 from tenfold.node.engines.search.definitions import nested_paths
 from tenfold.node.engines.search.errors import query_error, request_error
@@ -162,7 +163,9 @@ def _parse_missing(key: SortKey, missing: Json) -> Json:
 
 def _parse_distance_key(options: JsonObject, indexes: Sequence[Index]) -> SortKey:
     """Return the key for a sort by the distance of a `geo_point` field from one or more points, its origins."""
-    path, location = parse_single_field("_geo_distance", options, "order unit mode distance_type ignore_unmapped")
+    path, location = parse_single_field(
+        "_geo_distance", options, "order unit mode distance_type ignore_unmapped", defaults.DISTANCE_SORT
+    )
     order = parse_choice("order", options.get("order", "asc"), "asc desc")
     mode = parse_choice("mode", options.get("mode", "min" if order == "asc" else "max"), "min max avg median")
     parse_choice("distance_type", options.get("distance_type", "arc"), "arc plane")  # plane permits less precision

@@ -17,6 +17,7 @@ import msgspec
 
 from tenfold.client.kv import Kv
 from tenfold.cluster.errors import TenfoldError
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.definitions import deep_merge
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
@@ -127,7 +128,9 @@ def merge_layers(layers: Iterable[Mapping[str, Json]]) -> IndexDefaults:
             mappings["dynamic_templates"] = [{name: rule} for name, rule in by_name.items()]
         definition = deep_merge(definition, parse_settings(layer.get("settings") or {})) | mappings
         for name, options in parse_object("aliases", layer.get("aliases") or {}).items():
-            aliases[name] = parse_alias_options(check_keys(f"alias {name}", options or {}, "is_write_index"))
+            aliases[name] = parse_alias_options(
+                check_keys(f"alias {name}", options or {}, "is_write_index", defaults=defaults.ALIAS)
+            )
     return IndexDefaults(definition, aliases)
 
 

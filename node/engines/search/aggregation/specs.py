@@ -14,6 +14,7 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import NamedTuple
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.aggregation.intervals import Interval, parse_date_interval, parse_interval
 from tenfold.node.engines.search.errors import parsing_error, request_error
 from tenfold.node.engines.search.fields import UNMAPPED, Field
@@ -319,7 +320,8 @@ def _parse_aggregation(name: str, definition: Json, now_ms: int, depth: int) -> 
     kind = kinds[0]
     options = definition[kind]
     if kind != "filter":
-        check_keys(kind, options, OPTIONS[kind], required=REQUIRED_OPTION.get(kind, ""))
+        required = REQUIRED_OPTION.get(kind, "")
+        options = check_keys(kind, options, OPTIONS[kind], required, defaults.AGGREGATIONS.get(kind, {}))
         _check_hints(options)
     if kind == "global" and depth > 1:
         raise request_error(f"the [global] aggregation [{name}] cannot be a sub-aggregation")

@@ -16,6 +16,7 @@ from types import MappingProxyType
 
 import msgspec
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.analysis import (
     ANALYZERS,
     STEMMED_ONLY,
@@ -148,13 +149,15 @@ def _filters_in_recipe(recipe: JsonObject, section: str) -> list[Json]:
 def _analyzer_recipe(name: str, options: Json) -> JsonObject:
     """Return the steps of an analyzer that is either custom, or a built-in one with options."""
     kind = parse_text("type", parse_object(name, options).get("type", "custom"))
+    option_defaults = defaults.ANALYZERS.get(kind, defaults.LANGUAGE_ANALYZER)
     if kind == "custom":
-        return check_keys(f"analyzer {name}", options, "type tokenizer filter char_filter", required="tokenizer")
+        keys = "type tokenizer filter char_filter"
+        return check_keys(f"analyzer {name}", options, keys, required="tokenizer", defaults=option_defaults)
     if kind in ("keyword", "whitespace", "simple"):
         check_keys(f"analyzer {name}", options, "type")
         return {"tokenizer": "lowercase" if kind == "simple" else kind}
     extra_keys = {"pattern": "pattern lowercase", "snowball": "language"}.get(kind, "")
-    check_keys(f"analyzer {name}", options, f"type stopwords {extra_keys}")
+    check_keys(f"analyzer {name}", options, f"type stopwords {extra_keys}", defaults=option_defaults)
     if kind == "pattern":
         return _pattern_recipe(options)
     if kind == "standard":

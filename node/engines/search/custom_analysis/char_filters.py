@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json
 from tenfold.node.engines.search.validation import as_list, check_keys, parse_text
@@ -81,7 +82,7 @@ class CharFilter(NamedTuple):
 def build_char_filter(kind: str, options: Json) -> CharFilter:
     """Return a filter of this type. Raises ElasticsearchError if the type or an option is not supported."""
     if kind == "html_strip":
-        check_keys(kind, options, "type")
+        check_keys(kind, options, "type", defaults=defaults.HTML_STRIP)
         return CharFilter(MARKUP, _replace_markup, is_per_character=False)
     if kind == "mapping":
         check_keys(kind, options, "type mappings", required="mappings")

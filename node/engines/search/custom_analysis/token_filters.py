@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from tantivy import Filter, TextAnalyzerBuilder, Tokenizer
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.analysis import STEMMED_ONLY, STEMMED_WITH_STOP_WORDS, Token
 from tenfold.node.engines.search.custom_analysis.synonyms import Synonyms
 from tenfold.node.engines.search.custom_analysis.tokenizers import GramSizes
@@ -51,13 +52,14 @@ def build_token_filter(kind: str, options: Json, analyze: Callable[[str], Sequen
 
     Raises ElasticsearchError if the type or an option is not supported.
     """
+    check = partial(check_keys, kind, options, defaults=defaults.TOKEN_FILTERS.get(kind, {}))
     if kind in ("synonym", "synonym_graph"):
-        return TokenFilter(Synonyms(check_keys(kind, options, "type synonyms expand lenient"), analyze).apply)
+        return TokenFilter(Synonyms(check("type synonyms expand lenient"), analyze).apply)
     if kind not in FILTER_TYPES:
         kinds = sorted([*FILTER_TYPES, "synonym", "synonym_graph"])
         raise request_error(f"the token filter [{kind}] is not supported; the types are: {', '.join(kinds)}")
     build, option_names = FILTER_TYPES[kind]
-    return build(check_keys(kind, options, f"type {option_names}"))
+    return build(check(f"type {option_names}"))
 
 
 def _tantivy_word_filter(native_filter: Filter) -> Callable[[str], str]:

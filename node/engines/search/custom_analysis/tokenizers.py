@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import tantivy
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.analysis import GAP_TOKEN, LETTER_TOKENS, STANDARD_TOKENS, Token
 from tenfold.node.engines.search.errors import request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
@@ -73,7 +74,7 @@ def build_tokenizer(kind: str, options: Json) -> Tokenize:
     """Return a tokenizer of this type. Raises ElasticsearchError if the type or an option is not supported."""
     if kind not in OPTIONS:
         raise request_error(f"the tokenizer [{kind}] is not supported; the types are: {', '.join(sorted(OPTIONS))}")
-    check_keys(kind, options, f"type {OPTIONS[kind]}")
+    check_keys(kind, options, f"type {OPTIONS[kind]}", defaults=defaults.TOKENIZERS.get(kind, {}))
     if kind in ("ngram", "edge_ngram"):
         return partial(_grams, GramSizes.parse(kind, options), _character_test(options))
     if kind == "pattern":

@@ -11,6 +11,8 @@ from collections.abc import Callable
 
 from tantivy import Query
 
+from tenfold.node.engines.search import defaults
+from tenfold.node.engines.search.defaults import NO_DEFAULTS, Defaults, is_default
 from tenfold.node.engines.search.errors import parsing_error, query_error
 from tenfold.node.engines.search.geo import EARTH_RADIUS_M, Point, parse_distance_m, parse_point
 from tenfold.node.engines.search.messages import Json, JsonObject
@@ -21,7 +23,9 @@ from tenfold.node.engines.search.validation import check_keys, parse_boolean, pa
 
 def geo_distance(fields: FieldQueries, scanner: Scanner, options: JsonObject) -> Query:
     """Match the documents that have a point within `distance` of the center that the query gives."""
-    path, location = parse_single_field("geo_distance", options, "distance distance_type ignore_unmapped boost")
+    path, location = parse_single_field(
+        "geo_distance", options, "distance distance_type ignore_unmapped boost", defaults.QUERIES["geo_distance"]
+    )
     parse_choice("distance_type", options.get("distance_type", "arc"), "arc plane")  # both are computed as `arc`
     if "distance" not in options:
         raise parsing_error("[geo_distance] requires [distance]")
@@ -39,7 +43,9 @@ def geo_bounding_box(fields: FieldQueries, scanner: Scanner, options: JsonObject
 
     A box whose left edge lies east of its right edge crosses the 180th meridian.
     """
-    path, box = parse_single_field("geo_bounding_box", options, "ignore_unmapped boost")
+    path, box = parse_single_field(
+        "geo_bounding_box", options, "ignore_unmapped boost", defaults.QUERIES["geo_bounding_box"]
+    )
     # Encoding rounds the corners as it has rounded the indexed points, so that a point on an edge is inside the box.
     top_left, bottom_right = (Point.decode(corner.encode()) for corner in _parse_corners(box))
     if top_left.lat < bottom_right.lat:
@@ -58,13 +64,17 @@ def geo_bounding_box(fields: FieldQueries, scanner: Scanner, options: JsonObject
     return _points_in_band(fields, scanner, options, path, (bottom_right.lat, top_left.lat), is_inside)
 
 
-def parse_single_field(name: str, options: Json, option_names: str) -> tuple[str, Json]:
+def parse_single_field(
+    name: str, options: Json, option_names: str, option_defaults: Defaults = NO_DEFAULTS
+) -> tuple[str, Json]:
     """Return the field path and its value from an object that has one field beside its options.
 
-    The path is the one key of `options` that is not among the space-separated `option_names`. Raises ElasticsearchError
-    unless there is exactly one such key. `name` identifies the object in that error.
+    The path is the one key of `options` that is not among the space-separated `option_names`, nor at its value in
+    `option_defaults`. Raises ElasticsearchError unless there is exactly one such key. `name` identifies the object
+    in that error.
     """
-    paths = [key for key in parse_object(name, options) if key not in option_names.split()]
+    others = [key for key in parse_object(name, options) if key not in option_names.split()]
+    paths = [key for key in others if not is_default(option_defaults, key, options[key])]
     if len(paths) != 1:
         listed = ", ".join(f"[{path}]" for path in paths) or "none"
         raise parsing_error(f"[{name}] takes one field besides the options {option_names.split()}, and has {listed}")

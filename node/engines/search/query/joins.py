@@ -16,6 +16,7 @@ import msgspec
 from tantivy import Query, Searcher
 
 from tenfold.cluster.grouping import group_by_key
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.errors import query_error, request_error
 from tenfold.node.engines.search.messages import Json, JsonObject
 from tenfold.node.engines.search.nested import ROOT, Lineage, ancestor_marker, is_within
@@ -119,7 +120,7 @@ class Joins:
 
     def _keep_inner_hits(self, options: Json, level: str, matches: Mapping[str, list[Match]]) -> None:
         """Validate the options of `inner_hits`, and remember the matches for when the hits are fetched."""
-        check_keys("inner_hits", options, "name from size _source")
+        check_keys("inner_hits", options, "name from size _source", defaults=defaults.NESTED_HITS)
         name = parse_text("name", options.get("name", level))
         start = parse_integer("from", options.get("from", 0))
         end = start + parse_integer("size", options.get("size", INNER_HITS_DEFAULT_SIZE))

@@ -1,7 +1,7 @@
 """Translates Elasticsearch's query DSL to tantivy's queries.
 
 Any input results in a query or in ElasticsearchError. An option that `FIELD_QUERIES` or `OTHER_QUERIES` does not list
-is rejected by name, never silently ignored.
+is rejected by name, unless it has its default value (defaults.py).
 
 `FIELD_QUERIES`, `GEO_QUERIES` and `OTHER_QUERIES`, at the end of the file, map the name of each query type to its code.
 A `_prepare_*` function validates the options of a query on one field, and returns a function that builds the query for
@@ -10,6 +10,7 @@ a given field. A `_build_*` function builds any other query directly.
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Callable, Mapping
 from datetime import UTC
 from functools import partial
@@ -18,12 +19,19 @@ from typing import NamedTuple
 
 from tantivy import Occur, Query
 
+from tenfold.node.engines.search import defaults
 from tenfold.node.engines.search.custom_analysis.catalog import index_analyzer
 from tenfold.node.engines.search.dates import date_format, time_zone
 from tenfold.node.engines.search.errors import ElasticsearchError, parsing_error, query_error, request_error
 from tenfold.node.engines.search.fields import Field
 from tenfold.node.engines.search.messages import Json, JsonObject
-from tenfold.node.engines.search.query import function_score, geo_queries, query_string, simple_query_string
+from tenfold.node.engines.search.query import (
+    function_score,
+    geo_queries,
+    more_like_this,
+    query_string,
+    simple_query_string,
+)
 from tenfold.node.engines.search.query.boolean import (
     all_of,
     any_of,
@@ -50,6 +58,7 @@ from tenfold.node.engines.search.query.scanner import Scanner
 from tenfold.node.engines.search.validation import (
     as_list,
     check_keys,
+    decode_request,
     parse_boolean,
     parse_choice,
     parse_float,
@@ -59,6 +68,8 @@ from tenfold.node.engines.search.validation import (
 
 DEPTH_MAX = 30
 """How deep queries may be nested in one another."""
+WRAPPED_LENGTH_MAX = 1_600_000
+"""The characters of a `wrapper`. They hold 1.2 MB of JSON, and so no more values than a request may have."""
 EXCERPT_LENGTH = 100
 """How many characters of a malformed query its error message quotes."""
 Options = Mapping[str, Json]
@@ -125,7 +136,7 @@ class Translator:
     def _translate_field_query(self, name: str, path: str, options: Options) -> Query:
         """Translate a query on one field. Its options are validated even if the field is not mapped."""
         query_type = FIELD_QUERIES[name]
-        _check_options(name, options, query_type)
+        options = _check_options(name, options, query_type)
         build = query_type.prepare(self.fields, options)
         field = self.fields.field(path)
         boosted_fields = [(field, 1.0)] if field else []
@@ -176,7 +187,7 @@ UPPER_BOUND = BoundOptions(exclusive="lt", inclusive="lte", legacy_value="to", l
 def _check_options(name: str, content: Json, query_type: FieldQueryType | QueryType) -> JsonObject:
     """Return the options of a query. Raises ElasticsearchError if one is unknown or a required one is missing."""
     allowed = (*query_type.required, *query_type.optional, "boost")
-    return check_keys(name, content, " ".join(allowed), required=" ".join(query_type.required))
+    return check_keys(name, content, " ".join(allowed), " ".join(query_type.required), defaults.QUERIES.get(name, {}))
 
 
 def _parse_field_query(name: str, content: Json) -> tuple[str, JsonObject]:
@@ -391,6 +402,23 @@ def _build_constant_score(translator: Translator, options: Options) -> Query:
     return constant(translator.translate(options["filter"]))
 
 
+def _build_more_like_this(translator: Translator, options: Options) -> Query:
+    return more_like_this.MoreLikeThis(translator.fields, options).build()
+
+
+def _build_wrapper(translator: Translator, options: Options) -> Query:
+    """Build a `wrapper` query, which holds the JSON of another query in Base64."""
+    encoded = parse_text("query", options["query"])
+    if len(encoded) > WRAPPED_LENGTH_MAX:
+        raise request_error(f"the [query] of [wrapper] has {len(encoded)} characters, at most {WRAPPED_LENGTH_MAX}")
+    try:
+        wrapped = decode_request(b64decode(encoded, validate=True))
+    except (ValueError, RecursionError) as error:
+        reason = error.reason if isinstance(error, ElasticsearchError) else error
+        raise parsing_error(f"the [query] of [wrapper] must be JSON in Base64: {reason}") from None
+    return translator.translate(wrapped)
+
+
 def _build_query_string(translator: Translator, options: Options) -> Query:
     return query_string.QueryString(translator.fields, options).build()
 
@@ -477,6 +505,8 @@ OTHER_QUERIES: Mapping[str, QueryType] = MappingProxyType(
         "nested": QueryType(
             _build_nested, required=("path", "query"), optional=("score_mode", "ignore_unmapped", "inner_hits")
         ),
+        "more_like_this": QueryType(_build_more_like_this, required=("like",), optional=more_like_this.OPTIONS),
+        "wrapper": QueryType(_build_wrapper, required=("query",)),
         "match_all": QueryType(_build_match_all),
         "match_none": QueryType(_build_match_none),
     }

@@ -28,8 +28,8 @@ WITHOUT_EFFECT = {
     ("_delete", "_source"): "the answer has no sources",
     ("_search", "runtime_mappings"): "only an empty object is accepted",
 }
-TESTED_ELSEWHERE = {("_put_mapping", "dynamic_templates")}
-"""In test_mapped_features.py."""
+TESTED_ELSEWHERE = {("_put_mapping", "dynamic_templates"), ("_search", "track_scores")}
+"""In test_mapped_features.py and test_repositories.py."""
 NOT_COMPARABLE = {("_close_pit", "id"), *(("_cat_nodes", name) for name in ("format", "h", "s", "v"))}
 """OpenSearch lacks the first, and its nodes have other names. Tested in test_endpoint.py."""
 
