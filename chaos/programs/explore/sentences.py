@@ -17,6 +17,7 @@ from tenfold.chaos.programs.gating.trace import Request, Status, Trace
 from tenfold.chaos.programs.runtime.process_run import Failure
 
 ORDINALS = ("first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
+SQL_PROTOCOLS = ("postgres", "cassandra")
 RESOURCES_SHOWN = 3
 SUMMARY_CHARACTERS_MAX = 140
 MESSAGE_CHARACTERS_MAX = 200
@@ -35,7 +36,15 @@ def describe_failure(failure: Failure) -> str:
 
 def describe_shape(shape: Shape) -> str:
     """Return a shape without its process, such as "INCR hits"."""
+    if shape.protocol in SQL_PROTOCOLS and shape.form:
+        return shorten(_statement_of(shape), SUMMARY_CHARACTERS_MAX)
     return " ".join(filter(None, (shape.operation, shape.resource, shorten(shape.form, SUMMARY_CHARACTERS_MAX))))
+
+
+def _statement_of(shape: Shape) -> str:
+    """Return the SQL of a shape, which names its tables itself. A form lacks its verb only if that was in capitals."""
+    has_verb = shape.form.upper().startswith((f"{shape.operation} ", "WITH "))
+    return shape.form if has_verb else f"{shape.operation} {shape.form.lstrip('; ')}".rstrip()
 
 
 def describe_plan(plan: Plan) -> str:
