@@ -160,6 +160,13 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """The protocol of each port that is served besides `ports`. Only the temporary cluster of a test has any."""
     sql_superuser: bool | msgspec.UnsetType = msgspec.UNSET
     """Stored only if it is True. It is fixed when the cluster is created."""
+    disposable: bool | msgspec.UnsetType = msgspec.UNSET
+    """Stored only if it is True, which it is in the temporary one-node cluster of an exploration."""
+
+    @property
+    def is_disposable(self) -> bool:
+        """Whether the node skips the fsyncs of its log and of Postgres, because its data never outlives it."""
+        return self.disposable is True
 
     @property
     def has_sql_superuser(self) -> bool:

@@ -33,7 +33,7 @@ from tenfold.node.faults.late_writes import OVERTAKERS_BY_MODE, LateWrite
 from tenfold.node.faults.table import Request
 from tenfold.node.faults.tracer import Decision, Gate, Holding
 from tenfold.proto.gen.fault_pb2 import FaultRule
-from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest, TraceEvent
+from tenfold.proto.gen.trace_pb2 import GATE_MODE_OUTLINE, TracedReply, TracedRequest, TraceEvent
 
 DROPPED = "dropped"
 """The outcome of a request that the gate has kept from running."""
@@ -131,6 +131,11 @@ class Ticket:
         return self._gate is not None or bool(self._watchers)
 
     @property
+    def needs_only_outline(self) -> bool:
+        """Whether of all `Details` only `is_housekeeping`, `in_transaction` and the text of housekeeping are wanted."""
+        return self._gate is not None and self._gate.mode == GATE_MODE_OUTLINE and not self._watchers
+
+    @property
     def loses_reply(self) -> bool:
         return self.failure is not None and self.failure.kind is Kind.LOSE_REPLY
 
@@ -201,12 +206,21 @@ class Ticket:
         traced = self._traced = self._build_message(details)
         if self._gate is None:
             return
+        traced.has_passed = self._gate.lets_pass(traced)
+        if self._gate.mode == GATE_MODE_OUTLINE:
+            traced.is_outline = True
+            self._gate.send(TraceEvent(request=traced))
+            self._traced = traced if self._watchers else None
+            return
+        traced.monotonic_s = time.clock_gettime(time.CLOCK_MONOTONIC)
         arguments = details.arguments
         traced.digest = sha256(arguments if isinstance(arguments, bytes) else ascii(arguments).encode()).digest()
         if self.request.operation in self.hook.operations:
             declared = _declared_faults(self.request.protocol, self.request.operation, frozenset(self.request.traits))
             traced.faults.extend(fault for fault in declared if fault.kind not in details.ruled_out)
         self._gate.send(TraceEvent(request=traced))
+        if traced.has_passed:
+            return
         decision = await self._gate.wait_for_decision(traced)
         if decision.drop:
             self.end(Outcome(code=DROPPED))
@@ -329,7 +343,7 @@ class Ticket:
             fault=self._injected,
             holdings=self._holdings,
         )
-        if self._gate is not None:
+        if self._gate is not None and not self._traced.is_outline:
             self._gate.send(TraceEvent(reply=reply))
         for watcher in self._watchers:
             watcher.add(self._traced, reply)

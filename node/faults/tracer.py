@@ -2,6 +2,9 @@
 
 A *watcher* gets the requests that have finished, and loses some if it reads too slowly. The *gate* gets every request
 before it runs, and decides what happens to it. A node has at most one gate.
+
+A decision costs several times as much as a simple request. A gate that will inject nothing can therefore change its
+*mode* (`GateMode` in trace.proto), so that requests pass at once and are reported in batches.
 """
 
 from __future__ import annotations
@@ -22,6 +25,9 @@ UNREAD_REQUESTS_MAX = 2000
 """A watcher loses the requests that finish while this many wait for it."""
 UNREAD_BYTES_MAX = 1024 * 1024
 BATCH_EVERY_S = 0.05
+GATE_BATCH_EVERY_S = 0.02
+"""The reader measures a program's pauses by the arrival of its events, and does so no more exactly than this."""
+GATE_BATCH_BYTES = 256 * 1024
 HOLDERS_KEPT = 20_000
 """A gate can expire the holdings of this many recent requests."""
 GATE_LAG_MAX_S = 60.0
@@ -53,17 +59,58 @@ class Gate:
         self.lasting_faults: set[Rule] = set()
         """The injected faults that are a state of a service. They end with the gate."""
         self.error: TenfoldError | None = None
+        self.mode = trace_pb2.GATE_MODE_HOLD
+        self._freed_clients: set[str] = set()
+        self._batch = trace_pb2.TraceEvents()
+        self._batch_bytes = 0
+        self._batch_timer: asyncio.TimerHandle | None = None
         self._waiting: dict[int, tuple[str, asyncio.Future[Decision]]] = {}
         self._is_open = True
 
+    def lets_pass(self, request: trace_pb2.TracedRequest) -> bool:
+        """Return whether a request may run without a decision."""
+        if self.mode == trace_pb2.GATE_MODE_RECORD:
+            return request.is_housekeeping or request.client in self._freed_clients
+        return self.mode == trace_pb2.GATE_MODE_OUTLINE
+
     def send(self, event: trace_pb2.TraceEvent) -> None:
-        if self._is_open:
+        """Report an event. Unless every request waits, it goes with the next batch."""
+        if not self._is_open:
+            return
+        if self.mode == trace_pb2.GATE_MODE_HOLD:
             self.events.put_nowait(event)
+            return
+        self._batch.events.append(event)
+        self._batch_bytes += event.ByteSize()
+        if self._batch_bytes >= GATE_BATCH_BYTES:
+            self._send_batch()
+        elif self._batch_timer is None:
+            self._batch_timer = asyncio.get_running_loop().call_later(GATE_BATCH_EVERY_S, self._send_batch)
+
+    def _send_batch(self) -> None:
+        if self._batch_timer is not None:
+            self._batch_timer.cancel()
+            self._batch_timer = None
+        if self._batch.events:
+            self.events.put_nowait(trace_pb2.TraceEvent(batch=self._batch))
+            self._batch = trace_pb2.TraceEvents()
+            self._batch_bytes = 0
+
+    def _set_mode(self, mode: trace_pb2.GateMode.ValueType) -> None:
+        """Raises InvalidArgument."""
+        if mode not in trace_pb2.GateMode.values():
+            raise invalid("mode", f"{mode} is not one of {', '.join(trace_pb2.GateMode.keys())}")
+        if mode != self.mode:
+            self.mode = mode
+            self._freed_clients.clear()
+        self._send_batch()
+        self.events.put_nowait(trace_pb2.TraceEvent(ready=True))
 
     async def wait_for_decision(self, request: trace_pb2.TracedRequest) -> Decision:
         """Return the answer to the event about `request` that has just been sent."""
         if not self._is_open:
             return Decision()
+        self._send_batch()
         decision: asyncio.Future[Decision] = asyncio.get_running_loop().create_future()
         self._waiting[request.id] = request.protocol, decision
         try:
@@ -77,11 +124,15 @@ class Gate:
             del self.holdings[next(iter(self.holdings))]
 
     async def read_decisions(self, messages: AsyncIterator[trace_pb2.GateDecision]) -> None:
-        """Pass each decision to its request, if that still waits. An invalid fault closes the gate with an error."""
+        """Pass each decision to its request, if that still waits. An invalid one closes the gate with an error."""
         try:
             async for message in messages:
                 protocol, decision = self._waiting.get(message.id, ("", None))
-                if decision is not None and not decision.done():
+                if message.HasField("mode"):
+                    self._set_mode(message.mode)
+                elif message.freed_client:
+                    self._freed_clients.add(message.freed_client)
+                elif decision is not None and not decision.done():
                     decision.set_result(Decision(message.drop, _fault_in(message, protocol), message.hold_reply))
         except TenfoldError as error:
             self.error = error
@@ -91,6 +142,7 @@ class Gate:
     def close(self) -> None:
         """End the stream, and let all waiting requests go on."""
         self._is_open = False
+        self._send_batch()
         self.events.put_nowait(None)
         for _, decision in self._waiting.values():
             if not decision.done():

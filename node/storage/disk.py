@@ -62,6 +62,8 @@ class Syncer:
     Inline saves a thread switch but blocks the event loop. It is used while at least a third of the last WINDOW syncs
     took less than INLINE_S. The slower ones say little about the disk: on busy cores they mostly waited for the CPU,
     and would wait longer on a thread. A sync that takes STALL_S sends the next AFTER_STALL syncs to the thread.
+
+    A disposable cluster skips the syncs, and only an injected delay remains of them.
     """
 
     INLINE_S = 0.002
@@ -69,8 +71,9 @@ class Syncer:
     AFTER_STALL = 256
     WINDOW = 9
 
-    def __init__(self, faults: DiskFaults | None = None) -> None:
+    def __init__(self, faults: DiskFaults | None = None, *, is_disposable: bool = False) -> None:
         self.faults = faults
+        self._is_disposable = is_disposable
         self.last_s = 0.0  # the duration of the last sync
         self.inline = True  # whether the next sync runs on the event loop
         self.counts = {"inline": 0, "thread": 0}
@@ -99,6 +102,8 @@ class Syncer:
         delay_s = 0.0
         if self.faults is not None and self.faults.slow:
             delay_s = await self.faults.delay_sync()
+        if self._is_disposable:
+            return
         inline = self.inline
         if inline:
             seconds = timed(call, descriptor)
@@ -248,9 +253,9 @@ class RealDisk:
     Paths are relative to `root`. A creation, rename or removal of a file is durable only after `sync_directory`.
     """
 
-    def __init__(self, root: Path, faults: DiskFaults | None = None) -> None:
+    def __init__(self, root: Path, faults: DiskFaults | None = None, *, is_disposable: bool = False) -> None:
         self.root = root
-        self.syncer = Syncer(faults)
+        self.syncer = Syncer(faults, is_disposable=is_disposable)
         try:
             root.mkdir(parents=True, exist_ok=True)
             fsync_directory(root.parent)

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from tenfold.proto.gen import fault_pb2 as _fault_pb2
 import builtins as _builtins
 import sys
@@ -18,6 +19,30 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _GateMode:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _GateModeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_GateMode.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    GATE_MODE_HOLD: _GateMode.ValueType  # 0
+    """all"""
+    GATE_MODE_RECORD: _GateMode.ValueType  # 1
+    """none that is housekeeping or comes from a freed client"""
+    GATE_MODE_OUTLINE: _GateMode.ValueType  # 2
+    """none; each is reported without its reply, its faults and perhaps its text"""
+
+class GateMode(_GateMode, metaclass=_GateModeEnumTypeWrapper):
+    """Which requests wait for a decision."""
+
+GATE_MODE_HOLD: GateMode.ValueType  # 0
+"""all"""
+GATE_MODE_RECORD: GateMode.ValueType  # 1
+"""none that is housekeeping or comes from a freed client"""
+GATE_MODE_OUTLINE: GateMode.ValueType  # 2
+"""none; each is reported without its reply, its faults and perhaps its text"""
+Global___GateMode: _TypeAlias = GateMode  # noqa: Y015
 
 @_typing.final
 class TracedRequest(_message.Message):
@@ -44,6 +69,9 @@ class TracedRequest(_message.Message):
     IS_HOUSEKEEPING_FIELD_NUMBER: _builtins.int
     IN_TRANSACTION_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
+    HAS_PASSED_FIELD_NUMBER: _builtins.int
+    IS_OUTLINE_FIELD_NUMBER: _builtins.int
+    MONOTONIC_S_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """unique on this node"""
     time: _builtins.float
@@ -72,6 +100,12 @@ class TracedRequest(_message.Message):
     """about the session or its metadata, such as a heartbeat or BEGIN"""
     in_transaction: _builtins.bool
     """its effect lasts only if a later request of the connection commits"""
+    has_passed: _builtins.bool
+    """for a gate: it does not wait for a decision, because of the gate's mode"""
+    is_outline: _builtins.bool
+    """for a gate: see GATE_MODE_OUTLINE"""
+    monotonic_s: _builtins.float
+    """for a gate: CLOCK_MONOTONIC of the node's host, before the request runs"""
     @_builtins.property
     def resources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """queues, tables, topics, buckets or keys, as fault rules match them"""
@@ -106,10 +140,13 @@ class TracedRequest(_message.Message):
         is_housekeeping: _builtins.bool = ...,
         in_transaction: _builtins.bool = ...,
         faults: _abc.Iterable[_fault_pb2.FaultRule] | None = ...,
+        has_passed: _builtins.bool = ...,
+        is_outline: _builtins.bool = ...,
+        monotonic_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["call_id", b"call_id", "client", b"client", "digest", b"digest", "faults", b"faults", "id", b"id", "in_transaction", b"in_transaction", "is_housekeeping", b"is_housekeeping", "is_write", b"is_write", "keys", b"keys", "may_block", b"may_block", "node", b"node", "operation", b"operation", "pid", b"pid", "protocol", b"protocol", "resources", b"resources", "server", b"server", "shape", b"shape", "summary", b"summary", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call_id", b"call_id", "client", b"client", "digest", b"digest", "faults", b"faults", "has_passed", b"has_passed", "id", b"id", "in_transaction", b"in_transaction", "is_housekeeping", b"is_housekeeping", "is_outline", b"is_outline", "is_write", b"is_write", "keys", b"keys", "may_block", b"may_block", "monotonic_s", b"monotonic_s", "node", b"node", "operation", b"operation", "pid", b"pid", "protocol", b"protocol", "resources", b"resources", "server", b"server", "shape", b"shape", "summary", b"summary", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -117,7 +154,7 @@ Global___TracedRequest: _TypeAlias = TracedRequest  # noqa: Y015
 
 @_typing.final
 class TracedReply(_message.Message):
-    """The result of a request, before its reply is written. Every TracedRequest gets exactly one."""
+    """The result of a request, before its reply is written. Every TracedRequest but an outline gets exactly one."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -172,28 +209,54 @@ class TraceEvent(_message.Message):
     REQUEST_FIELD_NUMBER: _builtins.int
     REPLY_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
+    BATCH_FIELD_NUMBER: _builtins.int
     ready: _builtins.bool
-    """the first event: from now on, no request is missed"""
+    """the first event: from now on, no request is missed; also the answer to a `mode`"""
     @_builtins.property
     def request(self) -> Global___TracedRequest: ...
     @_builtins.property
     def reply(self) -> Global___TracedReply: ...
+    @_builtins.property
+    def batch(self) -> Global___TraceEvents: ...
     def __init__(
         self,
         *,
         request: Global___TracedRequest | None = ...,
         reply: Global___TracedReply | None = ...,
         ready: _builtins.bool = ...,
+        batch: Global___TraceEvents | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "ready", b"ready", "reply", b"reply", "request", b"request"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "event", b"event", "ready", b"ready", "reply", b"reply", "request", b"request"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["event", b"event", "ready", b"ready", "reply", b"reply", "request", b"request"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch", b"batch", "event", b"event", "ready", b"ready", "reply", b"reply", "request", b"request"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_event: _TypeAlias = _typing.Literal["request", "reply", "ready"]  # noqa: Y015
+    _WhichOneofReturnType_event: _TypeAlias = _typing.Literal["request", "reply", "ready", "batch"]  # noqa: Y015
     _WhichOneofArgType_event: _TypeAlias = _typing.Literal["event", b"event"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_event) -> _WhichOneofReturnType_event | None: ...
 
 Global___TraceEvent: _TypeAlias = TraceEvent  # noqa: Y015
+
+@_typing.final
+class TraceEvents(_message.Message):
+    """Requests and replies in their order. A gate that lets requests pass collects them for a few milliseconds."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EVENTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___TraceEvent]: ...
+    def __init__(
+        self,
+        *,
+        events: _abc.Iterable[Global___TraceEvent] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TraceEvents: _TypeAlias = TraceEvents  # noqa: Y015
 
 @_typing.final
 class GateDecision(_message.Message):
@@ -205,11 +268,19 @@ class GateDecision(_message.Message):
     DROP_FIELD_NUMBER: _builtins.int
     FAULT_FIELD_NUMBER: _builtins.int
     HOLD_REPLY_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    FREED_CLIENT_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     drop: _builtins.bool
     """close the connection with its backlog, without running the request or writing the reply"""
     hold_reply: _builtins.bool
     """wait for a second decision before the reply is written"""
+    mode: Global___GateMode.ValueType
+    """A message with one of these is about the gate itself, and has no other field.
+    answered by `ready`, after all earlier events; the present mode may be repeated
+    """
+    freed_client: _builtins.str
+    """its requests no longer wait, until the mode changes"""
     @_builtins.property
     def fault(self) -> _fault_pb2.FaultRule:
         """inject this; only its kind and parameters count"""
@@ -221,12 +292,16 @@ class GateDecision(_message.Message):
         drop: _builtins.bool = ...,
         fault: _fault_pb2.FaultRule | None = ...,
         hold_reply: _builtins.bool = ...,
+        mode: Global___GateMode.ValueType | None = ...,
+        freed_client: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_mode", b"_mode", "fault", b"fault", "mode", b"mode"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["drop", b"drop", "fault", b"fault", "hold_reply", b"hold_reply", "id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_mode", b"_mode", "drop", b"drop", "fault", b"fault", "freed_client", b"freed_client", "hold_reply", b"hold_reply", "id", b"id", "mode", b"mode"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__mode: _TypeAlias = _typing.Literal["mode"]  # noqa: Y015
+    _WhichOneofArgType__mode: _TypeAlias = _typing.Literal["_mode", b"_mode"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__mode) -> _WhichOneofReturnType__mode | None: ...
 
 Global___GateDecision: _TypeAlias = GateDecision  # noqa: Y015
 

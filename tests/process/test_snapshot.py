@@ -2,7 +2,7 @@
 
 import os
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import psycopg
 import pytest
@@ -81,7 +81,7 @@ def test_snapshots_are_independent_and_keep_their_files_until_they_are_discarded
     assert clients.chunk_files(["n1"]) == []
 
 
-def test_idle_postgres_sessions_survive_in_every_database_and_busy_ones_do_not_block(cluster, clients):
+def test_idle_postgres_sessions_survive_in_every_database_and_open_transactions_are_rolled_back(cluster, clients):
     with connect(clients) as default:
         default.execute("create database test_shop")
     with closing(connect(clients, dbname="test_shop")) as idle:
@@ -89,30 +89,91 @@ def test_idle_postgres_sessions_survive_in_every_database_and_busy_ones_do_not_b
         snapshot = cluster.snapshot()
         idle.execute("truncate orders")
         with closing(connect(clients, dbname="test_shop", autocommit=False)) as abandoned:
-            abandoned.execute("insert into orders default values")
+            abandoned.execute("insert into orders values (7)")
             cluster.restore(snapshot)
-        idle.execute("insert into orders default values")
+            abandoned.execute("insert into orders values (8)")
+            abandoned.rollback()  # It is still within a transaction.
+            abandoned.execute("insert into orders default values")
+            abandoned.commit()
         assert idle.execute("select id from orders").fetchall() == [(1,), (2,)]
 
 
+SHOP = """
+    create extension citext; create type mood as enum ('sad', 'glad'); create schema billing;
+    create domain cents as int check (value >= 0);
+    create table orders (id serial primary key, mood mood, buyer citext); grant select on orders to clerk;
+    create table billing.invoices (order_id int references orders, amount cents);
+    create view totals as select sum(amount) from billing.invoices;
+    create function one() returns int language sql as 'select 1';
+    insert into orders values (default, 'glad', 'Ann'); insert into billing.invoices values (1, 5)"""
+CHANGES_OF_OBJECTS = {
+    "new objects": "create table notes (id serial, text text, of_id int references orders); create type t as enum ();"
+    " create index on orders (mood); create extension hstore; create schema later; create temporary table scratch ()",
+    "a new column": "alter table orders add note text; delete from billing.invoices",
+    "a dropped table": "drop table orders cascade",
+    "a privilege": "revoke select on orders from clerk",
+    "a function": "create or replace function one() returns int language sql as 'select 2'",
+    "a new role": "create role later; create table owned (); alter table owned owner to later",
+    "a new database": "create database later",
+}
+"""After these, a prepared statement with the saved types still works."""
+CHANGES_OF_TYPES = {
+    "an enum": "alter type mood add value 'mad'",
+    "a domain": "alter domain cents drop constraint cents_check",
+    "the public schema": "drop schema public cascade; create schema public",
+}
+CHANGES_OF_SERVER = {"a role": "alter role clerk login", "a cast": "create cast (mood as int) with inout"}
+STATE = """
+    select (select array_agg(o::text) from orders o), (select sum from totals), one(), nextval('orders_id_seq'),
+        enum_range(null::mood)::text, has_table_privilege('clerk', 'orders', 'select'),
+        (select array_agg(concat(rolname, rolcanlogin) order by rolname) from pg_roles),
+        (select count(*) from pg_database), (select count(*) from pg_cast), (select count(*) from pg_extension),
+        (select count(*) from pg_constraint), (select count(*) from pg_class), (select count(*) from pg_type)"""
+
+
 @pytest.mark.parametrize(
-    ("change", "probe"),
+    "name",
     [
-        ("alter table orders add note text", "select * from orders"),
-        ("revoke select on orders from clerk", "select has_table_privilege('clerk', 'orders', 'select')"),
-        ("create role later", "select count(*) from pg_roles"),
-        ("create database later", "select count(*) from pg_database"),
+        name if name in ("new objects", "a new column", "a role") else pytest.param(name, marks=pytest.mark.extended)
+        for name in CHANGES_OF_OBJECTS | CHANGES_OF_TYPES | CHANGES_OF_SERVER
     ],
 )
-def test_changes_of_the_schema_the_roles_and_the_databases_are_undone(cluster, clients, change, probe):
-    with connect(clients) as connection:
-        connection.execute("create table orders as select 1; create role clerk; grant select on orders to clerk")
-        expected = connection.execute(probe).fetchall()
+def test_a_change_of_the_schema_is_undone_and_a_pool_does_not_notice(cluster, clients, name):
+    with connect(clients) as default:
+        default.execute("create role clerk")
+        default.execute("create database shop")
+    with closing(connect(clients, dbname="shop")) as pooled:
+        pooled.execute(SHOP)
         snapshot = cluster.snapshot()
-        connection.execute(change)
-        assert connection.execute(probe).fetchall() != expected
-        cluster.restore(snapshot)
-        assert connection.execute(probe).fetchall() == expected
+        expected = pooled.execute(STATE).fetchall()
+        for _ in range(2):  # The second restore meets the objects that the first has created.
+            with connect(clients, dbname="shop") as other:
+                other.execute((CHANGES_OF_OBJECTS | CHANGES_OF_TYPES | CHANGES_OF_SERVER)[name])
+            cluster.restore(snapshot)
+            with connect(clients, dbname="shop") if name in CHANGES_OF_SERVER else nullcontext(pooled) as session:
+                assert session.execute(STATE, prepare=False).fetchall() == expected
+            if name in CHANGES_OF_OBJECTS:
+                assert pooled.execute("select mood, buyer from orders", prepare=True).fetchall() == [("glad", "Ann")]
+
+
+def test_snapshots_that_share_a_schema_or_a_database_are_each_restored(cluster, clients):
+    with connect(clients) as default, connect(clients, dbname="postgres") as other:
+        default.execute("create table orders as select 1 as id")
+        first = cluster.snapshot()
+        default.execute("insert into orders values (2)")
+        second = cluster.snapshot()
+        other.execute("create table notes ()")
+        third = cluster.snapshot()
+        default.execute("alter table orders rename to gone")
+        for snapshot, count, has_notes in [(third, 2, True), (first, 1, False), (second, 2, False), (third, 2, True)]:
+            cluster.restore(snapshot)
+            assert default.execute("select count(*) from orders").fetchall() == [(count,)]
+            assert other.execute("select to_regclass('notes') is not null").fetchall() == [(has_notes,)]
+
+
+def test_postgres_syncs_outside_an_exploration(clients):
+    with connect(clients) as connection:
+        assert connection.execute("show fsync").fetchall() == [("on",)]
 
 
 @pytest.mark.parametrize("variable", ["REDIS_URL", "REDIS_CACHE_URL"])

@@ -82,7 +82,7 @@ async def program_runner(
     The `servers` take the place of the cluster's own services.
     """
     async with (
-        temporary_cluster(experiment, directory) as cluster,
+        temporary_cluster(experiment, directory, spares_nodes=True) as cluster,
         create_client(cluster) as client,
         aclosing(ProgramRunner(experiment, cluster, client, directory, servers)) as runner,
     ):

@@ -9,11 +9,15 @@ opens that stream to every node, hands the reports to the driver, and sends the 
 
 When the stream ends, the node lets all waiting requests run. A failure on our side therefore never leaves a client
 hanging.
+
+A caller that will inject nothing for a while can change the gate's mode with `NodeGate.switch`. Requests then pass at
+once, and the driver learns of them up to 20 ms later.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -21,7 +25,7 @@ from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.ports import Channel
-from tenfold.proto.gen.trace_pb2 import ExpireRequest, GateDecision
+from tenfold.proto.gen.trace_pb2 import GATE_MODE_HOLD, ExpireRequest, GateDecision, GateMode, TraceEvent
 
 EXPIRE_TIMEOUT_S = 30.0
 """An expiry is a few replicated writes. This only ends a search whose node hangs."""
@@ -45,13 +49,32 @@ class NodeGate:
     """Our end of the `Trace.Gate` stream to one node. It implements `actors.Gate`."""
 
     def __init__(self, channel: Channel) -> None:
+        self.mode = GATE_MODE_HOLD
         self._channel = channel
         self._stream = channel.stream("Trace", "Gate")
         # The scheduler cannot await, and a stream allows one write at a time, so a task writes the decisions.
         self._decisions: asyncio.Queue[GateDecision] = asyncio.Queue()
+        self._switches: deque[asyncio.Event] = deque()  # those that the node has not confirmed
+        self._passed_id: int | None = None  # of the latest request that did not wait
+        self._is_broken = False
 
     def decide(self, decision: GateDecision) -> None:
-        self._decisions.put_nowait(decision)
+        if decision.id != self._passed_id:  # Without a plan, the driver decides at once, and so about the latest.
+            self._decisions.put_nowait(decision)
+
+    def free(self, client: str) -> None:
+        """In `GATE_MODE_RECORD`, let the further requests from this address pass."""
+        self._decisions.put_nowait(GateDecision(freed_client=client))
+
+    async def switch(self, mode: GateMode.ValueType) -> None:
+        """Change the mode, or repeat it. On return, the driver has had every event that preceded the call."""
+        if self._is_broken:  # The end of `serving` raises the error.
+            return
+        self.mode = mode
+        is_confirmed = asyncio.Event()
+        self._switches.append(is_confirmed)
+        self._decisions.put_nowait(GateDecision(mode=mode))
+        await is_confirmed.wait()
 
     async def expire(self, request_ids: Sequence[int]) -> Sequence[str]:
         reply = await self._channel.call("Trace", "Expire", ExpireRequest(ids=request_ids), timeout_s=EXPIRE_TIMEOUT_S)
@@ -76,13 +99,27 @@ class NodeGate:
     async def _read_events(self, driver: Driver) -> None:
         try:
             while (event := await self._stream.read()) is not None:
-                if event.HasField("request"):
-                    driver.on_request(self, event.request)
-                else:
-                    driver.on_reply(self, event.reply)
+                self._dispatch(event, driver)
         finally:
             self._stream.cancel()  # This releases the waiting requests.
+            self._is_broken = True
+            for is_confirmed in self._switches:
+                is_confirmed.set()
         raise TenfoldError(Code.UNAVAILABLE, "a node has closed its gate")
+
+    def _dispatch(self, event: TraceEvent, driver: Driver) -> None:
+        match event.WhichOneof("event"):
+            case "request":
+                if event.request.has_passed:
+                    self._passed_id = event.request.id
+                driver.on_request(self, event.request)
+            case "reply":
+                driver.on_reply(self, event.reply)
+            case "batch":
+                for part in event.batch.events:
+                    self._dispatch(part, driver)
+            case "ready":
+                self._switches.popleft().set()
 
     async def _write_decisions(self) -> None:
         while True:

@@ -2,7 +2,7 @@
 
 It wraps the explorer's `Search`, and adds what a suite needs. Most tests of a large suite never get a rerun, so the
 plans are first *estimated* from the ordinary run alone. Only when one of them is the suite's best does the search
-*start*: it repeats the test without faults, and plans from both runs. After each plan, it tells the other tests through
+*start*: it runs the test twice without faults, and plans from those. After each plan, it tells the other tests through
 the `Ledger` whether they need to run that plan too.
 
 A test within a transaction of Django's TestCase first tries to do without it. If it still passes, all its reruns
@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
-from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
+from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.findings import Finding
@@ -82,8 +82,6 @@ class CaseSearch:
         self, case: Case, options: Options, runner: JudgedRunner, first: Attempt, shared: SharedKnowledge
     ) -> None:
         self.case = case
-        self.rerun_s = first.end_s - first.start_s - first.shared_setup_s
-        """How long a rerun is expected to take."""
         self._options = options
         self._runner = runner
         self._ledger, self._logs, self._sites = shared
@@ -126,6 +124,15 @@ class CaseSearch:
             self._estimate, obstructed_routes(clean, obstacle) if self._has_chosen_races else {}
         )
         self.hides_commits = clean.has_enclosed_write and not self._tries_to_commit
+
+    @property
+    def rerun_s(self) -> float:
+        return self._runner.rerun_s
+
+    @property
+    def next_step_s(self) -> float:
+        """How long `step` is expected to take, unless its plan fails the test."""
+        return self.rerun_s if self._is_started else (RUNS_WITH_CHECK + 1) * self.rerun_s
 
     @property
     def exploration(self) -> Exploration:

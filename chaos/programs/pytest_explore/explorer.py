@@ -13,7 +13,7 @@ import asyncio
 import os
 import signal
 import sys
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict
 
 import msgspec
@@ -37,6 +37,7 @@ from tenfold.chaos.programs.pytest_explore.options import Options, check_faults,
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess, Stopped
 from tenfold.chaos.programs.pytest_explore.runner import Resources
 from tenfold.chaos.programs.pytest_explore.suite_search import SuiteSearch
+from tenfold.chaos.programs.runtime.clusters import make_disposable
 from tenfold.chaos.programs.runtime.warm_up import start_postgres, started_protocols, warm_up
 from tenfold.client.clusters import create_client
 from tenfold.client.testing.cluster import ClusterFixture
@@ -64,6 +65,7 @@ class SuiteCluster(ClusterFixture):
         launcher = self._facade.launcher
         choose_settings = launcher.choose_settings
         launcher.choose_settings = lambda stored: msgspec.structs.replace(choose_settings(stored), own_user_only=True)
+        make_disposable(launcher)
         serve_further_ports(launcher, options.isolation.further_ports)
 
 
@@ -114,8 +116,12 @@ async def _answer(request: object, suite: SuiteSearch, resources: Resources) -> 
 
 
 async def _serve(process: PytestProcess, cluster: LocalCluster, options: Options, notes: list[str]) -> None:
-    async with create_client(cluster) as client:
-        resources = Resources(process, cluster, client, FixtureData(process, cluster), options.timeout_s)
+    (address,) = cluster.addresses.values()
+    async with create_client(cluster) as client, AsyncExitStack() as stack:
+        channel = cluster.dial(address)
+        stack.push_async_callback(channel.close)
+        fixtures = FixtureData(process, cluster, channel)
+        resources = Resources(process, cluster, client, channel, fixtures, options.timeout_s)
         suite = SuiteSearch(options, resources)
         answer: Done | Refused = Done(asdict(_describe(cluster, options, notes)))
         while True:

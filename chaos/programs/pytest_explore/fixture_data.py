@@ -16,16 +16,16 @@ restored. If even that fails, the cluster is emptied and the setup command runs 
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
 from tenfold.chaos.programs.gating.driver import Driver
-from tenfold.chaos.programs.gating.node_gate import open_gates
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import SCOPES, Phase, PhaseChange, Release, RepeatSetup
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
+from tenfold.cluster.ports import Channel
 
 ALL_SCOPES = SCOPES[-1]
 USELESS_RETRIES_MAX = 3
@@ -43,23 +43,31 @@ class _Layer(NamedTuple):
 class FixtureData:
     """The stack of layers. Fixtures are known by the numbers that pytest's process gives each of their setups."""
 
-    def __init__(self, process: PytestProcess, cluster: LocalCluster) -> None:
+    def __init__(self, process: PytestProcess, cluster: LocalCluster, channel: Channel) -> None:
         self.has_old_fixtures = False
         """Whether any shared fixture was already set up when the current run began."""
         self.refusal = ""
         """Why some data could not be saved."""
         self._process = process
         self._cluster = cluster
+        self._channel = channel
         self._layers: list[_Layer] = []
         self._has_foreign_data = False
         """Whether others had written when the current shared fixture began. Its layer would contain that too."""
         self._had_faults = False
+        self._was_rerun = False
         self._has_committed = False
         self._has_restored = False
         self._useless_retries = 0
 
     async def prepare(
-        self, test: str | None, *, has_faults: bool = False, is_fresh: bool = False, commits: bool = False
+        self,
+        test: str | None,
+        *,
+        has_faults: bool = False,
+        is_rerun: bool = False,
+        is_fresh: bool = False,
+        commits: bool = False,
     ) -> None:
         """Tear down the fixtures that `test` cannot use, or all with `is_fresh`, and restore the data of the others.
 
@@ -77,18 +85,22 @@ class FixtureData:
             scope = "function"
         self._had_faults = has_faults and not commits
         self._has_committed = commits
-        fixtures = await self._release(test, scope)
+        # An ordinary run ends as in pytest, by tearing down what the next test does not share.
+        is_torn_down = scope == "function" and not is_rerun and not self._was_rerun
+        self._was_rerun = is_rerun
+        fixtures = await self._release(test, scope, is_watched=not is_torn_down)
         if self._needs_restore(fixtures):
             fixtures = await self._restore_or_start_over(test, scope, fixtures)
             self._process.has_changed_data = False
+            self._process.transactions.note_rollback()
             self._has_restored = True
         self.has_old_fixtures = bool(fixtures)
 
     async def _restore_or_start_over(self, test: str | None, scope: str, fixtures: Collection[int]) -> Collection[int]:
         """Restore the data of as many of `fixtures` as possible, and return those. All up to `scope` are gone."""
-        # A restore ends open transactions, so their fixtures have to go first.
+        # A restore rolls open transactions back, so the fixtures that keep something in one have to go first.
         for wider in SCOPES[SCOPES.index(scope) + 1 :]:
-            if self._process.transactions.is_any_open():
+            if self._process.transactions.has_shared_state():
                 fixtures = await self._release(test, wider)
         if await self._try_restore(fixtures):
             return fixtures
@@ -112,7 +124,7 @@ class FixtureData:
     def may_have_broken_fixtures(self) -> bool:
         """Return whether a test whose ordinary run got a client's error should have another with fresh fixtures.
 
-        A restore closes some connections, which a shared fixture may have kept.
+        A restore may have to close connections, which a shared fixture may have kept.
         """
         return self.has_old_fixtures and self._has_restored and self._useless_retries < USELESS_RETRIES_MAX
 
@@ -124,11 +136,11 @@ class FixtureData:
         """Note that a test runs while no gate is open, and so may change any data."""
         self._process.has_changed_data = True
 
-    async def _release(self, test: str | None, scope: str) -> Collection[int]:
+    async def _release(self, test: str | None, scope: str, *, is_watched: bool = True) -> Collection[int]:
         """Tear down the fixtures that `test` does not share, and all up to `scope`. Return the shared ones left."""
-        self._process.begin_run()
         # The gate has no plan here. It only shows whether a teardown writes, or ends a transaction.
-        async with open_gates(self._cluster, Driver((), self._process, Pacing())):
+        driver = Driver((), self._process, Pacing())
+        async with self._process.watched(self._channel, driver) if is_watched else nullcontext():
             fixtures: list[int] = (await self._process.exchange(Release(test, scope))).fixtures
         return fixtures
 

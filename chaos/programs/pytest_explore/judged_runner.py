@@ -68,7 +68,7 @@ class JudgedRun(NamedTuple):
 
 
 class JudgedRunner(CaseRunner):
-    """The `Runner` of a test's search. Its first run is the test's ordinary one, which has already happened."""
+    """The `Runner` of a test's search. The test's ordinary run is none of its runs, since that has no data."""
 
     def __init__(self, case: Case, resources: Resources, logs: LogUse) -> None:
         super().__init__(case, resources)
@@ -76,7 +76,7 @@ class JudgedRunner(CaseRunner):
         self._recent_runs: dict[Plan, JudgedRun] = {}
         self._unused_first: Run | None = None  # until the search has taken it as its first clean run
         self._fresh_count = 0
-        self._clean: list[Attempt] = []  # the first, and the latest rerun without faults
+        self._clean: list[Attempt] = []  # the latest two runs without faults
         self._delay_excuses: dict[Plan, Excuse | None] = {}
         self._known_units: dict[Unit, UsualUnit] = {}
 
@@ -87,7 +87,6 @@ class JudgedRunner(CaseRunner):
         if raised and raised.client_errors and self._resources.fixtures.may_have_broken_fixtures():
             first = await self.attempt((), pacing, is_rerun=False, is_fresh=True)
             self._resources.fixtures.note_retry(has_helped=first.has_passed)
-        self._unused_first = first.run
         self._clean.append(first)
         return first
 
@@ -115,7 +114,7 @@ class JudgedRunner(CaseRunner):
         if not attempt.has_passed and attempt.had_old_fixtures:
             attempt = await self._rule_out_old_fixtures(attempt, pacing)
         if attempt.has_passed and not plan:
-            self._clean[1:] = [attempt]
+            self._clean = [self._clean[-1], attempt]
         self._recent_runs.setdefault(plan, await self._judge(attempt, pacing))
         return attempt.run
 

@@ -39,6 +39,13 @@ class Recording:
         writes = (request for request in self.trace.requests if request.message.is_write)
         return any(write.message.id in self.enclosed for write in writes)
 
+    def first_refusal(self) -> Request | None:
+        """Return the first request that a store answered with an error, unless the same one succeeded later."""
+        requests = self.trace.requests
+        last_status = {request.message.digest: request.status for request in requests}
+        errors = (request for request in requests if request.status is Status.ERROR)
+        return next((request for request in errors if last_status[request.message.digest] is Status.ERROR), None)
+
     def has_failed_for_good(self, fault: PlannedFault) -> bool:
         """Return whether the client saw the last attempt of a disturbed call fail, so that it had to give up."""
         # A held request may fail too, but then the service has answered it, and no failure was injected.

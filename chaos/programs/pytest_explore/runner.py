@@ -28,7 +28,6 @@ from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.driver import Driver
-from tenfold.chaos.programs.gating.node_gate import open_gates
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan, Point
 from tenfold.chaos.programs.gating.trace import Request, Trace
@@ -55,10 +54,13 @@ from tenfold.client.client import Client
 from tenfold.client.dump import dump
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.ports import Channel
 from tenfold.proto.gen.trace_pb2 import TracedRequest
 
 INTERRUPT_INTERVAL_S = 1.0
 """How often the watchdog looks at a rerun. Timeouts are many seconds long."""
+GATE_WAIT_S = 0.003
+"""What a request of a rerun costs beyond that of an ordinary run, which does not wait at the gate."""
 
 
 @dataclass(frozen=True)
@@ -68,6 +70,8 @@ class Resources:
     process: PytestProcess
     cluster: LocalCluster
     client: Client
+    channel: Channel
+    """Leads to the cluster's only node."""
     fixtures: FixtureData
     timeout_s: float
 
@@ -115,9 +119,16 @@ class CaseRunner:
         self._case = case
         self._resources = resources
         self._first_duration_s = 0.0
+        self._first_request_count = 0
+        self._quickest_rerun_s = 0.0
         self._compares_data: bool | None = None  # None until a run has shown whether the test leaves data
         self._has_background_work = False
         self._origins: dict[int, Origin] = {}
+
+    @property
+    def rerun_s(self) -> float:
+        """How long a rerun is expected to take: as the quickest so far, or else by the ordinary run."""
+        return self._quickest_rerun_s or self._first_duration_s + GATE_WAIT_S * self._first_request_count
 
     def origin_of(self, request: Request) -> Origin:
         """Return the origin of a request of any run."""
@@ -142,12 +153,11 @@ class CaseRunner:
         sends_pair = is_request_race(plan)
         has_faults = bool(plan) and not sends_pair
         is_fresh = is_fresh or self.needs_fresh_fixtures
-        await fixtures.prepare(test, has_faults=has_faults, is_fresh=is_fresh, commits=self.commits)
+        await fixtures.prepare(test, has_faults=has_faults, is_rerun=is_rerun, is_fresh=is_fresh, commits=self.commits)
         driver = Driver(plan, process, pacing)
         # This is the only shortcut that a test has, and only a fault makes a client back off.
         has_short_backoff = has_faults and Shortcut.SHORT_BACKOFF in pacing.shortcuts
         run = Run(plan, driver.trace, shortcuts=frozenset([Shortcut.SHORT_BACKOFF] if has_short_backoff else []))
-        process.begin_run()
         process.before_request = None if pause is None else partial(_wait_at, pause, run.trace)
         is_observed = is_rerun and not sends_pair
         steps = [boundary.number for boundary in checkpoints if boundary.moment is Moment.BEFORE_STEP]
@@ -163,7 +173,8 @@ class CaseRunner:
         )
         dumps: dict[Boundary, Dump | None] = dict.fromkeys(checkpoints)
         start_s = time.time()
-        async with open_gates(self._resources.cluster, driver), driver.running():
+        holds_body = is_rerun or bool(plan)  # The steps of a rerun are known only while its requests wait.
+        async with process.watched(self._resources.channel, driver, holds_body=holds_body), driver.running():
             watchdog = asyncio.create_task(self._interrupt_when_late(driver, http)) if is_rerun else None
             try:
                 ending, enclosure = await self._follow(command, run, dumps, http)
@@ -173,6 +184,10 @@ class CaseRunner:
                 await http.close()
         if not is_rerun:
             self._first_duration_s = time.time() - start_s - process.shared_setup_s
+            self._first_request_count = len(process.origins)
+        elif not plan:
+            duration_s = time.time() - start_s - process.shared_setup_s
+            self._quickest_rerun_s = min(duration_s, self._quickest_rerun_s or duration_s)
         self.run_count += 1
         self._origins |= process.origins
         self._add_origins(run.trace)
@@ -204,9 +219,11 @@ class CaseRunner:
                 case Ending():
                     return message, enclosure
                 case HttpSubmitted():
+                    await process.catch_up()
                     await self._dump_at(Boundary(Moment.BEFORE_HTTP_REQUEST, len(run.trace.http) + 1), dumps)
                     await http.on_submitted(message)
                 case HttpEnded():
+                    await process.catch_up()
                     await self._dump_at(Boundary(Moment.AFTER_HTTP_REQUEST, message.number), dumps)
                     http.on_ended(message)
                 case Checkpoint():
@@ -214,8 +231,8 @@ class CaseRunner:
                     process.send(Continue())
                 case PhaseChange():
                     has_body_ended = process.phase is Phase.BODY and message.phase is Phase.TEARDOWN
+                    await process.enter(message.phase)
                     await self._resources.fixtures.note_phase(message)
-                    process.enter(message.phase)
                     if has_body_ended:
                         await http.close()  # Ctrl-C may have ended the body in the middle of a pair.
                         enclosure = process.transactions.end_body()
@@ -226,7 +243,9 @@ class CaseRunner:
         """Dump the data, unless nothing will be compared with it. A dump is slow."""
         if is_request_race(run.plan):  # The front has read the data around the pair.
             return None
-        if not is_rerun or self._compares_data is None:
+        if not is_rerun:  # Most tests of a suite never get a rerun, and the others get clean reruns first.
+            return None
+        if self._compares_data is None:
             self._compares_data = self._resources.process.has_changed_data and bool(run.trace.shapes)
         return await self._dump() if self._compares_data else None
 
@@ -255,8 +274,11 @@ class CaseRunner:
         timeout_s = self._resources.timeout_s + self._first_duration_s
         elapsed_s = 0.0
         while True:
+            earlier_count = len(process.origins)
             await asyncio.sleep(INTERRUPT_INTERVAL_S)
-            if process.phase is not Phase.SHARED_FIXTURE:
+            # The requests of the first run did not wait at the gate, so the same ones take much longer now.
+            is_repeating_first_run = earlier_count < len(process.origins) <= self._first_request_count
+            if process.phase is not Phase.SHARED_FIXTURE and not is_repeating_first_run:
                 elapsed_s += INTERRUPT_INTERVAL_S
             if elapsed_s > timeout_s + driver.delay_s:
                 if http.is_sending_pair:

@@ -29,12 +29,13 @@ from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import Pacing
-from tenfold.chaos.programs.gating.trace import ANY_RESOURCE
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Progress
+from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, Request
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus
 from tenfold.chaos.programs.pytest_explore.case_search import CaseSearch, SharedKnowledge
 from tenfold.chaos.programs.pytest_explore.half_done_finding import HalfDoneFinding
 from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.options import Options
+from tenfold.chaos.programs.pytest_explore.progress import SuiteProgress
 from tenfold.chaos.programs.pytest_explore.pytest_process import Stopped
 from tenfold.chaos.programs.pytest_explore.recording import is_request_race
 from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile
@@ -44,10 +45,9 @@ from tenfold.chaos.programs.pytest_explore.sites import Sites
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
-PROGRESS_INTERVAL_S = 20.0
 REASON_CHARACTERS_MAX = 160
-OVERHEAD_SHARE_MAX = 0.5
-"""Restoring the data between the ordinary runs counts against the budget, but never takes more than this of it."""
+CLOSING_SHARE = 0.05
+"""No plan starts in this last part of the budget, which is left for confirming a failure and for the reports."""
 
 GradedEntry = TypeVar("GradedEntry", RaceFinding, HalfDoneFinding)
 
@@ -78,8 +78,7 @@ class SuiteSearch:
         self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
         self._logs = LogUse()
         self._sites = Sites()
-        self._overhead_s = 0.0  # what the ordinary runs took beyond the tests' own time
-        self._shown_s = time.monotonic()
+        self._progress = SuiteProgress(resources.process.show, options.budget_s)
 
     async def run_once(self, case: Case) -> CaseResult | None:
         """Give a test its ordinary run. Return its result, or None if it has plans."""
@@ -89,8 +88,9 @@ class SuiteSearch:
             return await self._replay(case, replay)
         start_s = time.monotonic()
         runner = JudgedRunner(case, self._resources, self._logs)
-        first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
-        self._overhead_s += time.monotonic() - start_s - (first.end_s - first.start_s)
+        async with self._progress.of_first_run(case):
+            first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
+        self._progress.note_first_run(time.monotonic() - start_s - first.shared_setup_s)
         if not case.is_enabled:
             return CaseResult(case.node_id, CaseStatus.EXCLUDED)
         if not first.has_passed:
@@ -104,7 +104,6 @@ class SuiteSearch:
             result.status = CaseStatus.SPARED if first.run.trace.shapes else CaseStatus.NO_REQUESTS
             return result
         self._searches.append(search)
-        self._show(f"{format_count(len(self._searches), 'test')} passed so far that will be explored")
         return None
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
@@ -144,9 +143,10 @@ class SuiteSearch:
         """Spend the budget, and return the result of every test that has plans. `has_time` is False after -x."""
         if has_time:
             budget_s = self._options.budget_s
-            remaining_s = budget_s - min(self._overhead_s, OVERHEAD_SHARE_MAX * budget_s)
+            end_s = time.monotonic() + budget_s
             with suppress(Stopped):
-                await self._try_plans(time.monotonic() + remaining_s)
+                async with self._progress.of_plans(end_s, self._describe_counts):
+                    await self._try_plans(end_s - CLOSING_SHARE * budget_s)
         return self._results()
 
     async def _try_plans(self, deadline_s: float) -> None:
@@ -163,39 +163,27 @@ class SuiteSearch:
         while queue and time.monotonic() < deadline_s:
             entry = heapq.heappop(queue)
             search = self._searches[entry.number]
-            if time.monotonic() + search.rerun_s > deadline_s:  # A quicker test may still fit.
+            if time.monotonic() + search.next_step_s > deadline_s:  # A quicker test may still fit.
                 continue
             self._ledger_in(Path(search.case.directory)).refresh()
             priority = search.priority()
             if priority is not None and priority <= entry.priority:
+                self._progress.test = search.case.node_id
                 await search.step()
                 priority = search.priority()
-                self._show_progress(deadline_s)
             if priority is not None:
                 heapq.heappush(queue, entry._replace(priority=priority))
 
-    @property
-    def _is_progress_due(self) -> bool:
-        return time.monotonic() >= self._shown_s + PROGRESS_INTERVAL_S
-
-    def _show_progress(self, deadline_s: float) -> None:
-        if not self._is_progress_due:  # Counting is slow in a large suite.
-            return
+    def _describe_counts(self) -> str:
         searches = self._searches
         plan_count = sum(search.exploration.coverage.tried for search in searches)
         sites = {site for search in searches for site in search.sites}
         disturbed = {site for search in searches for site, is_disturbed in search.sites.items() if is_disturbed}
         defects = {search.defect_of(finding) for search in searches for finding in search.exploration.findings}
-        self._show(
-            f"{format_count(plan_count, 'plan')} tried at "
-            f"{len(disturbed):,} of {format_count(len(sites), 'request site')}, "
-            f"{format_count(len(defects), 'finding')}, at most {max(0.0, deadline_s - time.monotonic()):.0f} s left"
+        return (
+            f"{format_count(plan_count, 'plan')} at {len(disturbed):,} of {format_count(len(sites), 'request site')}, "
+            f"{format_count(len(defects), 'finding')}"
         )
-
-    def _show(self, text: str) -> None:
-        if self._is_progress_due:
-            self._shown_s = time.monotonic()
-            self._resources.process.send(Progress(text))
 
     def _results(self) -> list[CaseResult]:
         """Finish every search. What several tests have in common is counted for the first of them."""
@@ -262,4 +250,14 @@ class SuiteSearch:
 def _not_passed(case: Case, first: Attempt) -> CaseResult:
     raised = first.recording.ending.raised
     error = shorten(raised.message, REASON_CHARACTERS_MAX) if raised else ""
-    return CaseResult(case.node_id, CaseStatus.NOT_PASSED, error)
+    refused = first.recording.first_refusal() if raised else None
+    notes = [] if refused is None else [_describe_refusal(refused)]
+    return CaseResult(case.node_id, CaseStatus.NOT_PASSED, error, notes=notes)
+
+
+def _describe_refusal(request: Request) -> str:
+    """The test may expect the error, so this names no cause."""
+    place = f" from {request.call_site}" if request.call_site else ""
+    answer = f"{request.outcome} {request.result.removeprefix(request.outcome).strip()}".strip()
+    summary = shorten(request.message.summary, REASON_CHARACTERS_MAX)
+    return f"it fails without faults, and the first request that got an error was {summary}{place}: {answer}"

@@ -25,6 +25,7 @@ from tenfold.proto.gen.trace_pb2 import TracedRequest
 SAVEPOINT_STATEMENT = re.compile(
     r'(?:^|; *)(SAVEPOINT|RELEASE|ROLLBACK(?: WORK| TRANSACTION)? TO)(?: SAVEPOINT)? "?([^\s";]+)', re.IGNORECASE
 )
+STATELESS_OPERATIONS = ("BEGIN", "SELECT", "SHOW")
 
 
 class Enclosure(NamedTuple):
@@ -41,6 +42,8 @@ class _Transaction:
 
     server: str
     is_of_fixture: bool
+    has_shared_state: bool = False
+    """Whether a shared fixture has written in it, or has set a savepoint or a variable."""
     body_requests: list[int] = field(default_factory=list)
     hidden_commits: dict[int, int] = field(default_factory=dict)
     savepoints: dict[str, int] = field(default_factory=dict)
@@ -70,13 +73,15 @@ class Transactions:
     def __init__(self) -> None:
         self._open: dict[str, _Transaction] = {}  # by the client's address
 
-    def note(self, message: TracedRequest, *, is_in_body: bool) -> None:
+    def note(self, message: TracedRequest, *, is_in_body: bool, is_of_shared_fixture: bool = False) -> None:
         if message.protocol != "postgres":
             return
         if not message.in_transaction:
             self._open.pop(message.client, None)
             return
         transaction = self._open.setdefault(message.client, _Transaction(message.server, is_of_fixture=not is_in_body))
+        if is_of_shared_fixture and (message.is_write or message.operation not in STATELESS_OPERATIONS):
+            transaction.has_shared_state = True
         if is_in_body:
             transaction.body_requests.append(message.id)
             transaction.hidden_commits[message.id] = message.id
@@ -94,11 +99,16 @@ class Transactions:
             transaction.hidden_commits.clear()
         return Enclosure(frozenset(enclosed), commits)
 
-    def is_any_open(self) -> bool:
-        """Return whether any is open. The trace does not show that a connection has closed, so ask the kernel."""
+    def has_shared_state(self) -> bool:
+        """Return whether a shared fixture would lose something if all open transactions were rolled back."""
+        # The trace does not show that a connection has closed, so ask the kernel.
         self._open = {
             client: transaction
             for client, transaction in self._open.items()
             if peer_socket_inode(split_address(client), split_address(transaction.server))
         }
-        return bool(self._open)
+        return any(transaction.has_shared_state for transaction in self._open.values())
+
+    def note_rollback(self) -> None:
+        """Note that a restore has emptied all open transactions."""
+        self._open.clear()

@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
+import msgspec
+
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.programs.isolation.cluster_ports import reachable_fallback, serve_further_ports
 from tenfold.chaos.programs.isolation.namespace import has_standard_ports
@@ -16,14 +18,25 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.aws_fallback import empty_fallback
 from tenfold.cluster.local.janitor import CleanupAction, janitor
-from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
+from tenfold.cluster.local.launcher import KILL_GRACE_S, Launcher, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.process import descendants, is_alive
 
 
+def make_disposable(launcher: Launcher) -> None:
+    """Let a one-node cluster that has not started yet skip its fsyncs. Nothing may kill its node and start it again."""
+    choose_settings = launcher.choose_settings
+    launcher.choose_settings = lambda stored: msgspec.structs.replace(choose_settings(stored), disposable=True)
+
+
 @asynccontextmanager
-async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator[LocalCluster]:
-    """Run a fresh cluster during the block. Afterwards, copy its nodes' logs to `logs` and delete it."""
+async def temporary_cluster(
+    experiment: Experiment, logs: Path, *, spares_nodes: bool = False
+) -> AsyncIterator[LocalCluster]:
+    """Run a fresh cluster during the block. Afterwards, copy its nodes' logs to `logs` and delete it.
+
+    `spares_nodes` promises that no fault hits a node itself.
+    """
     aws_fallback = reachable_fallback(experiment.aws_fallback)
     cluster = LocalCluster(
         experiment.nodes,
@@ -35,6 +48,8 @@ async def temporary_cluster(experiment: Experiment, logs: Path) -> AsyncIterator
         aws_fallback=aws_fallback,
     )
     serve_further_ports(cluster.launcher, experiment.isolation.further_ports)
+    if spares_nodes and experiment.nodes == 1:
+        make_disposable(cluster.launcher)
     if aws_fallback:
         note(f"{await empty_fallback(aws_fallback)}; only your own checks see its data")
     with janitor(CleanupAction.DELETE, cluster.layout.root):

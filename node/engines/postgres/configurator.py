@@ -128,6 +128,7 @@ class Configurator:
         if not await query(path, "select name from pg_available_extensions where name = %s", [name]):
             return f"{name} is not installed for Postgres {self._server.major}; install it on every host"
         for (database,) in await query(path, CONNECTABLE_DATABASES, [MAINTENANCE_DATABASE]):
+            self._server.used_databases.add(database)
             try:
                 statement = roles.compose_install_extensions([name], is_superuser=self._server.has_superuser_clients)
                 await query(path, statement, database=database, lock_timeout="10s", **EXTENSION_SESSION)

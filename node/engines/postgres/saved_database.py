@@ -1,9 +1,7 @@
 """Saves the rows and sequences of one Postgres database, and puts them back without ending idle sessions.
 
 A template database would need all sessions to end, both to be taken and to be restored, and pools would notice that.
-
-A *mark* is the number of a table's rows and the sum of their `xmin`. A written row gets a higher `xmin` than any that
-existed, so every committed change alters the mark.
+Only the tables whose marks have changed are replaced (see marks.py).
 """
 
 from __future__ import annotations
@@ -11,15 +9,12 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-import psycopg
 from psycopg import sql
-from psycopg.abc import QueryNoTemplate
-from psycopg.rows import TupleRow
 
 from tenfold.cluster.limits import MIB
+from tenfold.node.engines.postgres.marks import Connection, Marks, fetch, find_changed, read_marks
+from tenfold.node.engines.postgres.saved_schema import SavedSchema
 from tenfold.node.engines.reset.hook import NotRestorable
-
-Connection = psycopg.AsyncConnection[TupleRow]
 
 ROW_BYTES_MAX = 64 * MIB
 SESSION_SETTINGS = {
@@ -27,6 +22,7 @@ SESSION_SETTINGS = {
     "default_transaction_read_only": "off",
     "lock_timeout": "2s",
     "session_replication_role": "replica",  # turns off triggers and foreign keys
+    "client_min_messages": "warning",
     "datestyle": "ISO",
     "intervalstyle": "postgres",
     "extra_float_digits": "3",
@@ -34,17 +30,8 @@ SESSION_SETTINGS = {
 }
 
 LIST_RELATIONS = """
-    select relkind, nspname, relname from pg_class c join pg_namespace n on n.oid = relnamespace
-    where relkind in ('r', 'S') and nspname !~ '^pg_(temp|toast)|^information_schema$'
-        and (nspname <> 'pg_catalog' or relname not in ('pg_class', 'pg_statistic', 'pg_statistic_ext_data'))
-    order by c.oid"""
-COPY_IN = sql.SQL("copy {} from stdin")
-MARK = sql.SQL("(select count(*) || ' ' || coalesce(sum(xmin::text::bigint), 0) from only {})")
-RELATIONS_DIGEST = sql.SQL("""
-    (select md5(string_agg(row(oid, relname, relnamespace, relowner, relkind, relam, relpersistence, relacl, reloptions,
-        relrowsecurity, relforcerowsecurity, relispopulated, relreplident, relispartition)::text, '' order by oid))
-    from pg_class where relkind <> 't')""")
-"""Stands in for the mark of `pg_class`, which TRUNCATE alters without changing the schema."""
+    select relkind, format('%I.%I', nspname, relname) from pg_class c join pg_namespace n on n.oid = relnamespace
+    where relkind in ('r', 'S') and nspname !~ '^pg_(temp|toast|catalog$)|^information_schema$' order by c.oid"""
 FIND_OBSTACLES = """
     select 'the materialized view ' || relname from pg_class where relkind = 'm' and relispopulated
     union all select 'the temporary table ' || relname from pg_class where relkind = 'r' and relpersistence = 't'
@@ -52,81 +39,62 @@ FIND_OBSTACLES = """
     union all select 'a disabled constraint on ' || tgrelid::regclass from pg_trigger
         where tgisinternal and tgenabled = 'D'"""
 """The last is left by `DISABLE TRIGGER ALL`. pg_dump omits it, so a restore would enable the constraint."""
+UNKNOWN_MARK = ""
 
 
 @dataclass
 class SavedDatabase:
     """The rows of each table as COPY writes them, and the marks that they had when they were last in place."""
 
-    catalogs: list[sql.Identifier] = field(default_factory=list)
-    schema_marks: list[str] = field(default_factory=list)
-    tables: list[sql.Identifier] = field(default_factory=list)
-    table_marks: list[str] = field(default_factory=list)
-    rows: list[bytes] = field(default_factory=list)
+    schema: SavedSchema
+    marks: Marks = field(default_factory=dict)
+    rows: dict[str, bytes] = field(default_factory=dict)
     set_sequences: list[sql.Composed] = field(default_factory=list)
 
-    async def save(self, connection: Connection) -> None:
+    async def save_rows(self, connection: Connection) -> None:
         """Raises NotRestorable or psycopg.Error."""
-        for (obstacle,) in await _fetch(connection, FIND_OBSTACLES):
+        for (obstacle,) in await fetch(connection, FIND_OBSTACLES):
             raise NotRestorable(f"Postgres has {obstacle}")
-        for kind, schema, name in await _fetch(connection, LIST_RELATIONS):
-            relation = sql.Identifier(schema, name)
-            if kind == "S":
-                [state] = await _fetch(connection, sql.SQL("select last_value, is_called from {}").format(relation))
-                self.set_sequences.append(sql.SQL("select setval({}, {}, {})").format(relation.as_string(), *state))
-            else:
-                (self.catalogs if schema == "pg_catalog" else self.tables).append(relation)
-        self.schema_marks = await self._read_schema_marks(connection)
-        self.table_marks = await self._read_table_marks(connection)
         bytes_left = ROW_BYTES_MAX
-        for table in self.tables:
-            self.rows.append(await _copy_out(connection, table, bytes_left))
-            bytes_left -= len(self.rows[-1])
+        for kind, name in await fetch(connection, LIST_RELATIONS):
+            if kind == "S":
+                [state] = await fetch(connection, sql.SQL(f"select last_value, is_called from {name}"))
+                self.set_sequences.append(sql.SQL("select setval({}, {}, {})").format(name, *state))
+            else:
+                self.rows[name] = await _copy_out(connection, name, bytes_left)
+                bytes_left -= len(self.rows[name])
+        self.marks = await read_marks(connection, self.rows.keys())
 
-    async def restore(self, connection: Connection) -> bool:
-        """Put back the tables that have changed. Return False, and change nothing, if the schema has changed too."""
+    def forget_marks(self) -> None:
+        """Have the next restore replace every table, because they have been created again."""
+        self.marks = dict.fromkeys(self.marks, UNKNOWN_MARK)
+
+    async def restore_rows(self, connection: Connection) -> None:
+        """Put back the tables that have changed, and the sequences. The schema must be the saved one."""
+        marks = self.marks
         async with connection.transaction():
-            if await self._read_schema_marks(connection) != self.schema_marks:
-                return False
-            marks = self.table_marks
-            if changed := await self._find_changed(connection):
-                only_changed = sql.SQL(", ").join(sql.SQL("only {}").format(self.tables[number]) for number in changed)
-                await connection.execute(sql.SQL("truncate {} cascade").format(only_changed))
-                for number in await self._find_changed(connection):  # now also those that refer to them
-                    async with connection.cursor().copy(COPY_IN.format(self.tables[number])) as copy:
-                        await copy.write(self.rows[number])
-                marks = await self._read_table_marks(connection)
+            if changed := await find_changed(connection, marks):
+                # Unlike DELETE, this gives later rows the same physical order in every run.
+                only_changed = ", ".join(f"only {table}" for table in changed)
+                await connection.execute(sql.SQL(f"truncate {only_changed} cascade"))
+                # Those that refer to them have been emptied too.
+                filled = {table: mark for table, mark in marks.items() if self.rows[table]}
+                emptied = await find_changed(connection, filled)
+                for table in emptied:
+                    async with connection.cursor().copy(sql.SQL(f"copy {table} from stdin")) as copy:
+                        await copy.write(self.rows[table])
+                marks = marks | await read_marks(connection, {*changed, *emptied})
             if self.set_sequences:
                 await connection.execute(sql.SQL(";").join(self.set_sequences))
-        self.table_marks = marks
-        return True
-
-    async def _find_changed(self, connection: Connection) -> list[int]:
-        marks = await self._read_table_marks(connection)
-        return [number for number, mark in enumerate(marks) if mark != self.table_marks[number]]
-
-    async def _read_schema_marks(self, connection: Connection) -> list[str]:
-        return await _read_marks(connection, [RELATIONS_DIGEST, *map(MARK.format, self.catalogs)])
-
-    async def _read_table_marks(self, connection: Connection) -> list[str]:
-        return await _read_marks(connection, list(map(MARK.format, self.tables)))
+        self.marks = marks
 
 
-async def _read_marks(connection: Connection, queries: list[sql.Composable]) -> list[str]:
-    [(marks,)] = await _fetch(connection, sql.SQL("select array[{}]::text[]").format(sql.SQL(", ").join(queries)))
-    return list(marks)
-
-
-async def _copy_out(connection: Connection, table: sql.Identifier, bytes_max: int) -> bytes:
+async def _copy_out(connection: Connection, table: str, bytes_max: int) -> bytes:
     rows = bytearray()
-    async with connection.cursor().copy(sql.SQL("copy {} to stdout").format(table)) as copy:
+    async with connection.cursor().copy(sql.SQL(f"copy {table} to stdout")) as copy:
         async for row in copy:
             rows += row
             if len(rows) > bytes_max:
                 raise NotRestorable(f"a Postgres database has more than {ROW_BYTES_MAX // MIB} MiB of rows")
             await asyncio.sleep(0)  # psycopg does not yield while the server keeps up.
     return bytes(rows)
-
-
-async def _fetch(connection: Connection, query: QueryNoTemplate) -> list[TupleRow]:
-    return await (await connection.execute(query)).fetchall()

@@ -103,6 +103,7 @@ class Server:
         tunnels: Tunnels | None = None,
         *,
         has_superuser_clients: bool = False,
+        is_disposable: bool = False,
     ) -> None:
         """Prepare the Postgres folder and find the programs, without starting the server. Needs a running event loop.
 
@@ -110,6 +111,10 @@ class Server:
         """
         self.node = node
         self.has_superuser_clients = has_superuser_clients
+        self.is_disposable = is_disposable
+        """Whether its data need not survive a crash of the host, so that nothing is synced."""
+        self.used_databases: set[str] = set()
+        """Those that may have changed since a snapshot was last saved or restored, which clears this."""
         self._tunnels = tunnels
         self._faults = faults or NodeFaults(node)
         self._faults.on_change.append(self._update_apply_delay)
@@ -207,7 +212,7 @@ class Server:
     async def _install_new_data(self) -> None:
         """Make NEW_DATA durable and rename it to DATA. A crash at any point leaves a complete data directory."""
         syncfs = ctypes.CDLL(None, use_errno=True).syncfs  # faster than an fsync of each file
-        if await asyncio.to_thread(syncfs, self._folder_fd) != 0:
+        if not self.is_disposable and await asyncio.to_thread(syncfs, self._folder_fd) != 0:
             raise ServerError(IO_ERROR, "syncing the disk failed, see the kernel log")
         await _remove_tree(OLD_DATA)
         if DATA.exists():
@@ -241,6 +246,8 @@ class Server:
             quorum,
             has_statistics_library=self._programs.has_library("pg_stat_statements"),
         )
+        if self.is_disposable:
+            text += settings.WITHOUT_DURABILITY
         self._apply_delay_ms = self._injected_lag_ms()
         if self._apply_delay_ms:
             text += f"\nrecovery_min_apply_delay = {self._apply_delay_ms}\n"

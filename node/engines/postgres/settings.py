@@ -50,6 +50,7 @@ the node forwards the primary's WAL to this server.
 SETTINGS_SINCE_17 = "allow_alter_system = off\n"
 SETTINGS_SINCE_18 = "extension_control_path = '{folder}:$system'\nio_method = sync\n"
 STATEMENT_STATISTICS = "shared_preload_libraries = 'pg_stat_statements'\n"
+WITHOUT_DURABILITY = "fsync = off\nfull_page_writes = off\n"
 USER_SETTINGS_FILE = "user.conf"
 """Holds the settings that users have changed. The main file includes it last, so its values take precedence."""
 

@@ -141,8 +141,7 @@ class ServerWiper:
         If it has too many tables for the server's lock table, the database is dropped and created again instead.
         """
         await _run(path, RESTORE_DEFAULT_DATABASE)
-        is_restricted = self._server.major >= PUBLIC_SCHEMA_RESTRICTED_SINCE_MAJOR
-        statements = [DROP_SCHEMAS, drop_owned, CREATE_PUBLIC_SCHEMA if is_restricted else CREATE_OPEN_PUBLIC_SCHEMA]
+        statements = [DROP_SCHEMAS, drop_owned, compose_public_schema(self._server.major)]
         # A new database is a copy of template1, so the extensions there are the ones to install again.
         enabled = await _run(path, ENABLED_EXTENSIONS, [list(EXTENSIONS)], database="template1")
         extensions = [name for (name,) in enabled]
@@ -158,6 +157,11 @@ class ServerWiper:
                 raise
             await _drop_database(path, USER)
             await _run(path, roles.CREATE_DEFAULT_DATABASE)
+
+
+def compose_public_schema(major: int) -> sql.SQL:
+    """Return the statements that create the schema `public` as this version of Postgres does in a new database."""
+    return CREATE_PUBLIC_SCHEMA if major >= PUBLIC_SCHEMA_RESTRICTED_SINCE_MAJOR else CREATE_OPEN_PUBLIC_SCHEMA
 
 
 async def _drop_database(path: str, name: str) -> None:

@@ -150,6 +150,10 @@ class ClientConnection(ForwardingConnection):
                 self.fail(PostgresError(TRANSACTION_RESOLUTION_UNKNOWN, message))
         self.transport.close()
 
+    async def roll_back(self) -> None:
+        if self._interceptor is not None:
+            await self._interceptor.roll_back()
+
     def on_primary_changed(self) -> None:
         """End the session because another node knows of a new primary. A client without a server keeps waiting."""
         if self._server is not None:

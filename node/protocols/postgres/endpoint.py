@@ -46,7 +46,12 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     tunnels = None if endpoints.peer_streams is None else Tunnels(endpoints.peer_streams)
     settings = endpoints.settings
     server = Server(
-        node.config.node, settings.secret, node.faults, tunnels, has_superuser_clients=settings.has_sql_superuser
+        node.config.node,
+        settings.secret,
+        node.faults,
+        tunnels,
+        has_superuser_clients=settings.has_sql_superuser,
+        is_disposable=settings.is_disposable,
     )
     endpoints.serve_peers(SERVICE, partial(connect_to_own_server, server.socket_path))
     proxy = _create_proxy(endpoints, server)
@@ -100,6 +105,8 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     node = endpoints.node
     proxy = Proxy(partial(_list_servers, endpoints, server), server.socket_path)
     proxy.has_superuser_clients = server.has_superuser_clients
+    proxy.confirms_commits = not server.is_disposable
+    proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: endpoints.shared.isolated
     proxy.hook = endpoints.hook("postgres")
     proxy.now = node.ports.clock.monotonic

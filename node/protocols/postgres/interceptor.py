@@ -52,6 +52,8 @@ REMEMBERED_STATEMENTS_MAX = 1000
 """How many statements of a transaction are remembered, so that a rule for one of them can hit its COMMIT."""
 DESCRIBED_CHARACTERS = 200
 """How much of a statement's text is shown to the user in the list of injected faults."""
+START_AGAIN = messages.encode(messages.QUERY, b"rollback and chain\0")
+"""The new transaction has the isolation level of the old one, and takes no snapshot before its first statement."""
 CAN_CONFLICT = "can conflict"
 """The trait of a statement that Postgres may answer with a serialization failure."""
 
@@ -119,6 +121,13 @@ class Interceptor:
             self._server.transport.close()
         elif not self._server.transport.is_closing():
             self._server.transport.resume_reading()  # The client may have been too slow for the replies.
+
+    async def roll_back(self) -> None:
+        """Replace the open transaction of an idle client with a new one. The client sees nothing of it."""
+        if self._task is None and self._server.is_idle and self._server.in_transaction_block:
+            self._block_requests = []
+            self._trace = trace.SessionTrace()
+            await self._server.run_unseen(START_AGAIN)
 
     def _on_server_lost(self) -> None:
         if self._task is not None:
@@ -208,7 +217,7 @@ class Interceptor:
         request = self._as_one_request(requests) or requests[0]
         with Ticket(self._hook, request, self._origin) as ticket:
             self._is_gated = ticket.is_gated
-            await ticket.before(partial(self._detail, executions), failures=(Kind.HANG, Kind.CUT_REPLY))
+            await ticket.before(partial(self._detail, executions, ticket), failures=(Kind.HANG, Kind.CUT_REPLY))
             if ticket.failure is None:
                 await self._inject_failure(ticket, group, executions)
             await ticket.choose(Kind.STALE_READS)  # This records the hit. The standby's own settings have the effect.
@@ -321,8 +330,8 @@ class Interceptor:
         can_conflict = any(CAN_CONFLICT in request.traits for request in others)
         return first._replace(parts=others, traits=[*first.traits, CAN_CONFLICT] if can_conflict else first.traits)
 
-    def _detail(self, executions: list[Execution]) -> Details:
-        details = trace.detail(executions)
+    def _detail(self, executions: list[Execution], ticket: Ticket) -> Details:
+        details = trace.outline(executions) if ticket.needs_only_outline else trace.detail(executions)
         details.in_transaction = not any(execution.transaction for execution in executions)
         details.ruled_out = [Kind.LOSE_REPLY] if details.in_transaction else []
         return details

@@ -106,6 +106,9 @@ class Session(Protocol):
     def dismiss(self, reason: str = ...) -> None:
         """End the session, by default because the primary has changed."""
 
+    async def roll_back(self) -> None:
+        """Undo the open transaction of an idle client without telling it, for the restore of a snapshot."""
+
 
 class Proxy:
     """The state of one node's proxy. The election updates `lease_valid_until` and calls `set_primary`.
@@ -122,6 +125,10 @@ class Proxy:
         """Whether the default role is a superuser."""
         self.server_connections = Counter[str]()
         """How many connections this node has to each server for clients, including those that are being opened."""
+        self.confirms_commits = True
+        """False in a disposable cluster, whose only node syncs nothing, so that a barrier has nothing to confirm."""
+        self.used_databases: set[str] = set()
+        """Gets the name of a session's database at each of its requests, for the restore of a snapshot."""
         self.primary: str | None = None
         self.lease_valid_until = 0.0
         """The monotonic time until which `primary` is certainly the only primary."""
@@ -211,6 +218,12 @@ class Proxy:
         while self.connection_attempts:
             self.connection_attempts.pop().reschedule(0)  # a time in the past, so it expires at once
 
+    async def roll_back_idle_sessions(self) -> None:
+        """Empty the transactions that clients have left open. A session that does not answer is left as it is."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SERVER_TIMEOUT_S):
+                await asyncio.gather(*(session.roll_back() for session in self.sessions))
+
     def get_barrier(self, server: str) -> Barrier:
         """Return the commit barrier for `server`. A closed one is replaced, and its startup error is logged."""
         previous = self._barriers.get(server)
@@ -269,6 +282,8 @@ class Proxy:
         if server is None or not self.can_reach(server):
             return None
         role = parameters.get(b"user", b"").decode(errors="replace")
+        if role == SUPERUSER:  # Many suites name it, and a lookup needs a connection of its own.
+            role = USER
         if role != USER:
             find_role = FIND_CLIENT_ROLE if self.has_superuser_clients else FIND_ORDINARY_ROLE
             async with self._role_lookups:

@@ -9,7 +9,7 @@ import asyncio
 
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.saved_server import SavedServer
+from tenfold.node.engines.postgres.saved_server import LatestState, SavedServer
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.wipe import ServerWiper
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState, WipeBlocked
@@ -24,6 +24,7 @@ class PostgresReset(ResetHook):
         self._settings = settings
         self._server = server
         self._wiper = ServerWiper(server, settings.secret)
+        self._latest = LatestState()
         self._lock = asyncio.Lock()
         self._last_reset = 0  # the sequence number of the last reset that this node has carried out
 
@@ -39,6 +40,7 @@ class PostgresReset(ResetHook):
             if not proxy.has_local_primary or not proxy.has_valid_lease:
                 raise WipeBlocked("no primary has emptied its databases; see `tenfold sql status`")
             self._wiper.secret = self._settings.secret  # It may have been rotated.
+            self._latest.saved = None
             try:
                 await self._wiper.wipe()
             except ServerError as error:
@@ -49,6 +51,8 @@ class PostgresReset(ResetHook):
         if not self._proxy.has_local_primary:
             raise NotRestorable("Postgres has no primary; see `tenfold sql status`")
         self._wiper.secret = self._settings.secret
-        saved = SavedServer(self._server, self._settings, self._wiper)
+        saved = SavedServer(
+            self._server, self._settings, self._wiper, self._latest, self._proxy.roll_back_idle_sessions
+        )
         await saved.save()
         return saved

@@ -27,6 +27,9 @@ IS_STANDBY = b"in_hot_standby\0on\0"
 IS_PRIMARY = b"in_hot_standby\0off\0"
 READ_ONLY_BY_DEFAULT = b"default_transaction_read_only\0"
 
+NAME_BYTES_MAX = 63
+"""Postgres cuts off a longer name."""
+
 FAILURE_CLASSES = ("08", "40", "53", "57", "58", "XX")
 """The classes of SQLSTATE that are counted as errors. The others report a mistake in a statement or its data."""
 
@@ -61,8 +64,14 @@ class ServerConnection(ForwardingConnection):
         self.on_lost: Callable[[], object] = lambda: None
         self.is_skipping = False
         """Whether the server ignores messages up to the next Sync, as it does after an error."""
+        self.is_idle = False
+        """Whether the server has said that it is ready since the client last sent anything."""
+        self._unseen_reply: bytearray | None = None  # while a query of the proxy's own is running
+        self._has_unseen_reply_ended = asyncio.Event()
         self._last_request_at = time.monotonic()
         self._proxy = proxy
+        database = route.parameters.get(b"database") or route.parameters.get(b"user", b"")
+        self._database = database[:NAME_BYTES_MAX].decode(errors="ignore")
         self._server_path = route.server
         self._barrier = barrier
         self._client: ClientSide | None = None
@@ -100,7 +109,30 @@ class ServerConnection(ForwardingConnection):
     def send(self, data: bytes) -> None:
         """Send the client's bytes to the server."""
         self._last_request_at = time.monotonic()
+        self.is_idle = False
+        self._proxy.used_databases.add(self._database)
         self.transport.write(data)
+
+    async def run_unseen(self, query: bytes) -> None:
+        """Run a Query message of the proxy's own in the idle session, and keep its result from the client."""
+        self.send(query)
+        self._unseen_reply = bytearray()
+        self._has_unseen_reply_ended.clear()
+        await self._has_unseen_reply_ended.wait()
+
+    def _without_unseen_reply(self, reply: bytearray, data: bytes) -> bytes:
+        """Return what the client must still get: the settings that have changed, and whatever follows the reply."""
+        reply += data
+        shown = b""
+        while (message := messages.take_message(reply)) is not None:
+            if message[:1] == messages.PARAMETER_STATUS:
+                shown += message
+            elif message[:1] == messages.READY:
+                self._unseen_reply = None
+                self.is_idle = True
+                self._has_unseen_reply_ended.set()
+                return shown + reply
+        return shown
 
     def attach(self, client: ClientSide) -> None:
         """Start forwarding to `client`, beginning with the messages that are held."""
@@ -108,6 +140,8 @@ class ServerConnection(ForwardingConnection):
         self._forward_held()
 
     def data_received(self, data: bytes) -> None:
+        if self._unseen_reply is not None and not (data := self._without_unseen_reply(self._unseen_reply, data)):
+            return
         if self.rewrite is None or (data := self.rewrite(data)):
             self.pass_on(data)
 
@@ -126,6 +160,7 @@ class ServerConnection(ForwardingConnection):
                     self._count_statement(body)
                 else:
                     self.is_skipping = False
+                    self.is_idle = kind == messages.READY
             elif not self._handle_status_message(kind, body):
                 self.transport.abort()
                 return
@@ -135,7 +170,7 @@ class ServerConnection(ForwardingConnection):
             self._reading_paused = True
             self.transport.pause_reading()
         self._held += data
-        if may_report_commit and self._barrier is not None:
+        if may_report_commit and self._barrier is not None and self._proxy.confirms_commits:
             self._pending_confirmations += 1
             self._barrier.confirm(self._on_barrier_result)
         else:
@@ -150,6 +185,7 @@ class ServerConnection(ForwardingConnection):
         self.release()
         self.on_lost()
         self._disconnected = True
+        self._has_unseen_reply_ended.set()
         if not self.can_serve.done():
             self.can_serve.set_result(False)
         self._forward_held()

@@ -69,8 +69,17 @@ def detail(executions: Sequence[Execution]) -> Details:
         shape=shape,
         arguments=[(execution.text, execution.bound) for execution in executions],
         may_block=WAITS.search(shape) is not None,
-        is_housekeeping=all(_is_housekeeping(request) for execution in executions for request in execution.requests),
+        is_housekeeping=_are_housekeeping(executions),
     )
+
+
+def outline(executions: Sequence[Execution]) -> Details:
+    """Describe only housekeeping, such as a savepoint. Masking the text of other statements is slow."""
+    return detail(executions) if _are_housekeeping(executions) else Details(is_housekeeping=False)
+
+
+def _are_housekeeping(executions: Sequence[Execution]) -> bool:
+    return all(_is_housekeeping(request) for execution in executions for request in execution.requests)
 
 
 def _summarize(executions: Sequence[Execution], replies: GroupReplies) -> Outcome:

@@ -60,7 +60,7 @@ SETUP_OUTPUT_CHARACTERS_MAX = 4000
 
 
 class ExploreHooks:
-    def __init__(self, arguments: Namespace, typed_words: Sequence[str], directory: Callable[[], Path]) -> None:
+    def __init__(self, config: pytest.Config, arguments: Namespace, directory: Callable[[], Path]) -> None:
         self.is_enabled = bool(arguments.tenfold_explore or arguments.tenfold_replay)
         """Whether the whole session is explored, and not only the marked tests."""
         self.has_own_faults = False
@@ -72,8 +72,8 @@ class ExploreHooks:
         self._initial_variables: set[str] = set()
         self._waiting: dict[str, ItemRun] = {}  # the ordinary runs whose reports are held back
         self._adapters: Adapters | None = None
-        self._launch = read_launch(typed_words)
-        self._link = ExplorerLink(self._launch)
+        self._launch = read_launch(list(map(str, config.invocation_params.args)))
+        self._link = ExplorerLink(self._launch, config)
         self._resources.callback(self._link.close)
         self._web = WebContext()
         self.runner = ItemRunner(self._link, self._run_setup, self._web)
@@ -94,7 +94,8 @@ class ExploreHooks:
             restart_obstacle=find_restart_obstacle(config),
             pytest_command=command,
         )
-        answer = self._link.exchange(start)
+        with self._showing("starting a cluster"):
+            answer = self._link.exchange(start)
         if isinstance(answer, Restart):
             self.close()
             restart(config, answer.prefix)
@@ -109,7 +110,15 @@ class ExploreHooks:
             self._resources.enter_context(variables_applied(self.cluster.variables))
             self._initial_variables = set(os.environ)
             self._adapters = Adapters(self.cluster, RefusedPorts(namespace) if namespace else None)
-        self._run_setup()
+        if self._arguments.tenfold_setup:
+            with self._showing("running the setup"):
+                self._run_setup()
+
+    @contextmanager
+    def _showing(self, stage: str) -> Iterator[None]:
+        with self._link.status.opened():
+            self._link.status.show(stage)
+            yield
 
     def _run_setup(self) -> None:
         command = self._arguments.tenfold_setup
@@ -202,6 +211,7 @@ class ExploreHooks:
 
     def _case(self, item: pytest.Item, marker: Marker | None) -> Case:
         choices = marker or Marker()
+        is_worker = hasattr(item.config, "workerinput")
         return Case(
             item.nodeid,
             str(item.path),
@@ -210,6 +220,7 @@ class ExploreHooks:
             is_marked=marker is not None,
             faults=choices.faults or self._arguments.tenfold_faults,
             strict=self._arguments.tenfold_strict if choices.strict is None else choices.strict,
+            test_count=item.session.testscollected if self.is_enabled and not is_worker else 0,
         )
 
     def _run_on_own_cluster(self, item: pytest.Function) -> bool:

@@ -34,7 +34,6 @@ from .messages import (
     Ending,
     Phase,
     PhaseChange,
-    Progress,
     Refused,
     Release,
     Released,
@@ -42,6 +41,7 @@ from .messages import (
     RunTest,
     Stop,
 )
+from .recovery import end_broken_transactions
 from .stacks import TimedOut
 from .web.http_run import HttpRun, WebContext
 
@@ -74,14 +74,15 @@ class ItemRunner:
     def request(self, message: object, session: pytest.Session) -> Any:
         """Send a request, follow the explorer's commands, and return the result. Raises UsageError if it is refused."""
         self.has_open_request = True
-        command = self._link.exchange(message)
-        while not isinstance(command, Done):
-            command = self._link.exchange(self._carry_out(command, session))
+        with self._link.status.opened():
+            command = self._link.exchange(message)
+            while not isinstance(command, Done):
+                command = self._link.exchange(self._carry_out(command, session))
         self.has_open_request = False
         return command.result
 
-    def _carry_out(self, command: Any, session: pytest.Session) -> object | None:
-        """Return the answer to a command, or None if it has none."""
+    def _carry_out(self, command: Any, session: pytest.Session) -> object:
+        """Return the answer to a command."""
         if isinstance(command, Refused):
             raise pytest.UsageError(command.reason)
         if isinstance(command, Release):
@@ -89,11 +90,9 @@ class ItemRunner:
             return Released(sorted(self._shared_fixtures))
         if isinstance(command, RunTest):
             return self._run(command)
-        if isinstance(command, RepeatSetup):
-            self._run_setup()
-            return Continue()
-        _show(command, session.config)
-        return None
+        assert isinstance(command, RepeatSetup)
+        self._run_setup()
+        return Continue()
 
     def stop(self) -> Any:
         """End the request that an exception has interrupted, and return its result."""
@@ -128,6 +127,8 @@ class ItemRunner:
             self._web.run = None
             shorten_backoff(False)
             self.on_run_end()
+        if command.is_rerun:
+            end_broken_transactions()
         obstacles, unraced = tuple(http.obstacles), tuple(http.unraced_requests)
         return replace(run.ending, race_obstacles=obstacles, unraced_requests=unraced, can_commit=http.can_commit)
 
@@ -167,7 +168,8 @@ class ItemRunner:
         assert self._web.run is not None
         self._enter(Phase.BODY)
         try:
-            with self._web.run.body(), run.observer.tracing() if self._is_observed else nullcontext():
+            tracing = run.observer.tracing() if self._is_observed else nullcontext()
+            with self._web.run.body(), run.observer.senders.logging(), tracing:
                 yield
         finally:
             self._enter(Phase.TEARDOWN)
@@ -211,14 +213,3 @@ def _enclosing_node(item: pytest.Item, scope: str) -> Any:
     # Each of these collectors has the scope after the one at the same place in SCOPES.
     classes = (pytest.Class, pytest.Module, pytest.Package, pytest.Session)[SCOPES.index(scope) :]
     return next((node for node in reversed(item.listchain()) if isinstance(node, classes)), None)
-
-
-def _show(progress: Progress, config: pytest.Config) -> None:
-    """Print a line of its own between pytest's dots. A worker of xdist has no terminal."""
-    terminal = config.pluginmanager.get_plugin("terminalreporter")
-    if terminal is not None and not hasattr(config, "workerinput"):
-        terminal.ensure_newline()
-        if terminal._tw.width_of_current_line:
-            terminal.line("")
-        terminal.line(f"Tenfold: {progress.text}")
-        terminal.flush()

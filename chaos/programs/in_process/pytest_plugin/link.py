@@ -5,7 +5,7 @@ The *explorer* owns the cluster and decides what to run. There are two connectio
 - On the *control* connection, the test's thread sends a request such as `Case`, and waits for the answer.
 - On the *probe* connection, the explorer asks while a test is running, and a thread of this module answers. For
   example, when the test's SET waits at the gate, a `Probe` asks which line has sent it, and the `Observer` looks at the
-  stacks. An `Interrupt` on this connection ends a test that hangs.
+  stacks. A `Recall` asks the same about requests that did not wait. An `Interrupt` ends a test that hangs.
 
 Tests replace sockets and threads, as gevent does, so this uses bare file descriptors and a thread of the system.
 """
@@ -27,8 +27,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .messages import LAUNCH_VARIABLE, Launch, Origin, Probe, encode, parse
+from .messages import LAUNCH_VARIABLE, Launch, Origin, Probe, Progress, Recall, Recalled, encode, parse
 from .stacks import TimedOut
+from .status_line import StatusLine
 
 if TYPE_CHECKING:
     from .observer import Observer
@@ -75,7 +76,8 @@ class _Connection:
 class ExplorerLink:
     """The connections to an explorer, which deletes its cluster and exits when they close."""
 
-    def __init__(self, launch: Launch) -> None:
+    def __init__(self, launch: Launch, config: pytest.Config) -> None:
+        self.status = StatusLine(config, _unpatched("allocate_lock")())
         self.observer: Observer | None = None
         """That of the current run."""
         self._is_waiting = False
@@ -135,6 +137,10 @@ class ExplorerLink:
                 observer = self.observer
                 if isinstance(message, Probe):
                     self._probe.send(observer.note_request(message) if observer else Origin(number=message.number))
+                elif isinstance(message, Progress):
+                    self.status.show(message.stage, message.detail)
+                elif isinstance(message, Recall):
+                    self._probe.send(observer.recall(message) if observer else Recalled([], []))
                 elif signal.getsignal(INTERRUPT_SIGNAL) == self._interrupt:  # A test may have replaced the handler.
                     signal.pthread_kill(self._main_thread, INTERRUPT_SIGNAL)
         os.close(self._probe.descriptor)
@@ -145,6 +151,7 @@ class ExplorerLink:
         self._process.wait()
         os.close(self._control.descriptor)
         self._log.close()
+        self.status.close()
 
 
 def _unpatched(name: str) -> Any:

@@ -1,7 +1,8 @@
 """What pytest's process and the explorer's process send to each other, as lines of JSON.
 
 On the control connection, pytest sends a request. The explorer answers with any number of commands, and then with
-`Done` or `Refused`. On the probe connection, the explorer sends a `Probe` and gets an `Origin`, or sends `Interrupt`.
+`Done` or `Refused`. On the probe connection, a `Probe` gets an `Origin`, and a `Recall` gets `Recalled`. `Interrupt`
+and `Progress` have no answer.
 
 An observation gives its time as `after_request`: the number of requests that the test's body had sent by then. A `step`
 counts the lines that the test function has begun. Both count from 1, and steps are known only in reruns.
@@ -81,6 +82,8 @@ class Case:
     is_marked: bool
     faults: str | None
     strict: bool
+    test_count: int = 0
+    """How many tests this process will run, or 0 if that is unknown, as in a worker of xdist."""
 
 
 @dataclass(frozen=True)
@@ -134,13 +137,6 @@ class RepeatSetup:
 @dataclass(frozen=True)
 class Continue:
     pass
-
-
-@dataclass(frozen=True)
-class Progress:
-    """A line for the terminal. It has no answer."""
-
-    text: str
 
 
 @dataclass(frozen=True)
@@ -291,8 +287,24 @@ class Probe:
 
 
 @dataclass(frozen=True)
+class Recall:
+    """Ask who has sent requests that did not wait. Each has its client's port, and its time on CLOCK_MONOTONIC."""
+
+    ports: list[int]
+    times_s: list[float]
+
+
+@dataclass(frozen=True)
 class Interrupt:
     pass
+
+
+@dataclass(frozen=True)
+class Progress:
+    """What `StatusLine` is to show."""
+
+    stage: str
+    detail: str
 
 
 @dataclass(frozen=True)
@@ -316,6 +328,16 @@ class Origin:
     own_callers: tuple[Site, ...] = ()
     """Those of the callers that the user can change, or all if there is none. Within an HTTP request, the code that
     has called the test client is left out."""
+    is_logged: bool = False
+    """Whether the writes to its connection are logged, so that `Recall` can name the senders of further requests."""
+
+
+@dataclass(frozen=True)
+class Recalled:
+    origins: list[Origin]
+    """Each occurs once."""
+    indexes: list[int]
+    """For each request, the place of its origin among those."""
 
 
 @dataclass(frozen=True)

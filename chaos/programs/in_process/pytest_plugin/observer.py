@@ -40,7 +40,7 @@ from .errors import (
     text_of,
     with_causes,
 )
-from .messages import ClientError, Ending, Origin, Probe, Raised, Return, Site, Value
+from .messages import ClientError, Ending, Origin, Probe, Raised, Recall, Recalled, Return, Site, Value
 from .senders import Senders
 from .stacks import APPLICATION, OWN_CODE, Source, Stacks, own_frames
 from .values import describe_value
@@ -82,8 +82,17 @@ class Observer:
         """Count a request that is waiting at the gate, and return its origin. This runs in a thread of its own."""
         self.request_count = probe.number
         origin = Origin(is_from_child=True) if probe.is_from_child else self.senders.origin_of(probe.port)
-        is_from_other_thread = origin.thread not in (0, self._test_thread)
-        return replace(origin, number=probe.number, step=self._step, is_from_other_thread=is_from_other_thread)
+        return replace(self._with_thread(origin), number=probe.number, step=self._step)
+
+    def recall(self, recall: Recall) -> Recalled:
+        """Return the origins of requests that have passed the gate without waiting."""
+        places: dict[Origin, int] = {}
+        origins = map(self.senders.origin_at, recall.ports, recall.times_s)
+        indexes = [places.setdefault(origin, len(places)) for origin in origins]
+        return Recalled(list(map(self._with_thread, places)), indexes)
+
+    def _with_thread(self, origin: Origin) -> Origin:
+        return replace(origin, is_from_other_thread=origin.thread not in (0, self._test_thread))
 
     @contextmanager
     def tracing(self) -> Iterator[None]:

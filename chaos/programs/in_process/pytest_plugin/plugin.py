@@ -138,7 +138,7 @@ def _start(config: pytest.Config, arguments: Namespace) -> None:
         results: Any = config.pluginmanager.get_plugin(RESULTS_NAME)
         return Path(results.directory)
 
-    hooks = ExploreHooks(arguments, list(map(str, config.invocation_params.args)), directory)
+    hooks = ExploreHooks(config, arguments, directory)
     config.add_cleanup(hooks.close)
     hooks.start(config)
     config.pluginmanager.register(hooks, HOOKS_NAME)

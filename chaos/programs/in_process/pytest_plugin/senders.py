@@ -1,8 +1,9 @@
-"""Name the line of code that sent a request, while that request is waiting at the gate.
+"""Name the line of code that sent a request.
 
 The gate knows only the port from which a request came. There are two ways from a port to a stack:
 
-1. Most clients write to a Python socket. Its methods are wrapped, and record the stack of each write by its port.
+1. Most clients write in a Python function that `writes.py` wraps. The stack of each write is logged with its port and
+   its time, so the request need not wait at the gate.
 2. A client that is written in C, or that sends from a thread or task of its own, leaves no useful record. Its caller is
    waiting for the reply, though. So all threads and asyncio tasks are examined, and if exactly one place is inside a
    client, that is the sender. Otherwise the origin stays unknown, since a wrong line is worse than none.
@@ -10,15 +11,13 @@ The gate knows only the port from which a request came. There are two ways from 
 
 from __future__ import annotations
 
-import _socket
 import inspect
-import os
-import socket
 import sys
 import threading
 import traceback
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import closing, suppress
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from itertools import takewhile
 from types import FrameType, MemberDescriptorType
 from typing import Any, NamedTuple
@@ -27,6 +26,7 @@ import pytest
 
 from .messages import Layer, Origin
 from .stacks import TRANSPORTS, Frame, Source, Stacks, is_in_client, own_callers, own_frames
+from .writes import WriteLog, local_port, watch_writes
 
 LINK_MODULE = f"{__package__}.link"
 CONNECTION_HOLDERS = ("cursor", "connection", "dbapi_connection")
@@ -47,27 +47,37 @@ class Senders:
 
     def __init__(self, stacks: Stacks) -> None:
         self._stacks = stacks
-        self._last_writers: dict[int, Origin | None] = {}  # by local port
+        self._log = WriteLog()
+        self._is_logging = False
+        self._logged_ports: set[int] = set()  # those whose requests may no longer wait for a probe
         self._submitters: dict[int, list[Frame]] = {}  # of the function that each thread of a pool is running
 
     def watch(self, patch: pytest.MonkeyPatch) -> None:
-        """Record who writes to sockets, until `patch` is undone."""
-        for name in ("send", "sendall", "sendmsg"):
-            patch.setattr(socket.socket, name, self._wrap_send(getattr(socket.socket, name)))
+        """Watch who writes to connections, until `patch` is undone."""
+        watch_writes(patch, self._note_write)
         if uvloop := sys.modules.get("uvloop"):
             patch.setattr(uvloop.Loop, "run_forever", _run_uvloop)
         if pools := sys.modules.get("concurrent.futures.thread"):
             patch.setattr(pools.ThreadPoolExecutor, "submit", self._wrap_submit(pools.ThreadPoolExecutor.submit))
 
-    def _wrap_send(self, send: Callable[..., Any]) -> Callable[..., Any]:
-        def record_and_send(connection: socket.socket, *arguments: Any, **keywords: Any) -> Any:
-            if connection.family in (socket.AF_INET, socket.AF_INET6):
-                with suppress(OSError):  # The socket is closed, which the real method will report.
-                    frames = self._sending_frames(sys._getframe(1))
-                    self._last_writers[connection.getsockname()[1]] = _origin_of(_Stack(frames, threading.get_ident()))
-            return send(connection, *arguments, **keywords)
+    @contextmanager
+    def logging(self) -> Iterator[None]:
+        """Log the writes during the block. Reading a stack is slow, and nobody asks about those of fixtures."""
+        self._is_logging = True
+        try:
+            yield
+        finally:
+            self._is_logging = False
 
-        return record_and_send
+    def _note_write(self, descriptor: int, writer: FrameType | None) -> None:
+        if not self._is_logging or (port := local_port(descriptor)) is None:
+            return
+        origin = None
+        if writer is not None:
+            origin = _origin_of(_Stack(self._sending_frames(writer), threading.get_ident()))
+            if origin is None and port in self._logged_ports:  # A task of the client writes for a waiting caller.
+                origin = self._waiting_origin(port)
+        self._log.add(port, origin)
 
     def _wrap_submit(self, submit: Callable[..., Any]) -> Callable[..., Any]:
         """A pool's thread that runs only a client's method sends on behalf of the line that has submitted it."""
@@ -94,8 +104,17 @@ class Senders:
 
     def origin_of(self, port: int) -> Origin:
         """Return the origin of the request that has come from `port`. This runs in a thread of its own."""
-        if recorded := self._last_writers.get(port):
-            return recorded
+        if logged := self._log.latest(port):
+            self._logged_ports.add(port)
+            return replace(logged, is_logged=True)
+        return self._waiting_origin(port)
+
+    def origin_at(self, port: int, time_s: float) -> Origin:
+        """Return the origin of a request that came from `port` at this time, and did not wait."""
+        return self._log.at(port, time_s) or Origin()
+
+    def _waiting_origin(self, port: int) -> Origin:
+        """Return the one place that may be waiting for a reply on `port`, or an unknown origin."""
         stacks = list(self._current_stacks(port))
         on_connection = [stack for stack in stacks if stack.has_connection]
         origins = list(filter(None, map(_origin_of, on_connection or _possible_senders(stacks))))
@@ -176,11 +195,11 @@ def _libpq_port(frames: Iterable[FrameType]) -> int | None:
             with suppress(Exception):  # This is no method of a connection, or that has been closed.
                 connection = frame.f_locals["self"]
                 descriptor = connection.pgconn.socket if hasattr(connection, "pgconn") else connection._fileno
-                return _local_port(descriptor)
+                return local_port(descriptor)
     return None
 
 
-def _psycopg2_ports(innermost: FrameType) -> set[int]:
+def _psycopg2_ports(innermost: FrameType) -> set[int | None]:
     """Return the ports of the connections that a frame has at hand. psycopg2 has no frames, so this is its caller's."""
     ports = set()
     if "psycopg2" in sys.modules:
@@ -188,7 +207,7 @@ def _psycopg2_ports(innermost: FrameType) -> set[int]:
             for candidate in (value, *(inspect.getattr_static(value, name, None) for name in CONNECTION_HOLDERS)):
                 with suppress(Exception):  # The connection may have been closed.
                     if (connection := _psycopg2_connection(candidate, value)) is not None:
-                        ports.add(_local_port(connection.fileno()))
+                        ports.add(local_port(connection.fileno()))
     return ports
 
 
@@ -200,11 +219,6 @@ def _psycopg2_connection(candidate: Any, holder: object) -> Any:
     if issubclass(type(candidate), extensions.cursor):
         return candidate.connection
     return candidate if issubclass(type(candidate), extensions.connection) else None
-
-
-def _local_port(descriptor: int) -> int:
-    with closing(_socket.socket(fileno=os.dup(descriptor))) as duplicate:
-        return int(duplicate.getsockname()[1])
 
 
 def _run_uvloop(self: Any) -> None:

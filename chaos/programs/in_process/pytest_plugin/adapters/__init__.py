@@ -16,10 +16,10 @@ from functools import partial
 from ...import_hook import ImportHook
 from ...refused_ports import RefusedPorts
 from ..messages import Cluster
-from . import advice, botocore, fixed_addresses, libpq, moto, testcontainers
+from . import advice, botocore, fixed_addresses, libpq, moto, psycopg2_calls, testcontainers
 from .context import Context, Patches
 
-ADAPTERS = (botocore, fixed_addresses, libpq, moto, testcontainers)
+ADAPTERS = (botocore, fixed_addresses, libpq, moto, psycopg2_calls, testcontainers)
 
 
 class Adapters:
