@@ -46,6 +46,13 @@ GROUPS = {
             *("test_queues", "test_search", "test_start_up", "test_stream_commands"),
         )
     },
+    **{
+        f"process/{stem}": "explorations"
+        for stem in (
+            *("test_explore", "test_isolation", "test_pytest_command", "test_pytest_excuses", "test_pytest_explore"),
+            *("test_pytest_first_run", "test_pytest_races", "test_released_findings", "test_request_races"),
+        )
+    },
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "commands",
     "bench/test_space": "commands",
@@ -133,6 +140,12 @@ class GroupScheduler(LoadScopeScheduling):
         if stem == "test_seeds":  # These sweeps share nothing, and are too slow for one worker.
             return nodeid
         return GROUPS.get(f"{folder}/{stem}", "process" if folder == "process" else module)
+
+    def _assign_work_unit(self, node):
+        """Start the groups first. Each takes minutes, so one that starts late would run on with a core idle."""
+        for group in sorted({*GROUPS.values(), "process"} & self.workqueue.keys()):
+            self.workqueue.move_to_end(group, last=False)
+        super()._assign_work_unit(node)
 
 
 def pytest_xdist_make_scheduler(config, log):

@@ -17,8 +17,8 @@ __all__ = ["installed"]
 pytestmark = pytest.mark.long
 
 EXAMPLES = sorted(path.parent.name for path in REPOSITORY.glob("examples/*/experiment.yaml"))
-ALWAYS_RUN = ("chat", "photos", "shop")
-"""Each experiment takes half a minute. These use the most services, apart from the tickets, which the demo runs."""
+ALWAYS_RUN = ("shop",)
+"""Each experiment takes half a minute. The demo also runs that of the tickets."""
 EXPERIMENTS = [
     *(
         pytest.param(name, "experiment.yaml", id=name, marks=() if name in ALWAYS_RUN else pytest.mark.extended)
