@@ -17,7 +17,7 @@ commit, and it is planned again from such a run.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
@@ -25,6 +25,7 @@ from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.exploration import Exploration
+from tenfold.chaos.programs.explore.fault_options import LIKELY, LOST_REPLY
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.planner import Planner
@@ -36,7 +37,7 @@ from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing
-from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan
+from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
 from tenfold.chaos.programs.pytest_explore.case_report import CaseReport
@@ -118,6 +119,8 @@ class CaseSearch:
 
         traces = CleanTraces([clean.trace])
         planned = [*race_candidates(traces, selection), *Planner(traces, selection).single_faults()]
+        if self._tries_to_commit:
+            planned += _lost_replies_after_commits(clean, selection)
         self._estimate = [candidate for candidate in planned if candidate.round is not Round.REST]
         self._estimate_queue = [(BEST_PRIORITY, position) for position in range(len(self._estimate))]
         self.routes = RouteCoverage(
@@ -386,6 +389,15 @@ class CaseSearch:
             self._runner.commits,
         )
         return report.write()
+
+
+def _lost_replies_after_commits(clean: Recording, selection: Selection) -> Iterator[Candidate]:
+    """Yield the plans that a test will probably have once it commits. No reply within its transaction can be lost."""
+    for calls in clean.trace.shapes.values():
+        for write in calls.kept[:1]:
+            fault = PlannedFault(write.point, LOST_REPLY)
+            if write.has_changed_data and write.message.id in clean.enclosed and selection.includes(fault, write):
+                yield Candidate((fault,), digest(fault), Round.FIRST, LIKELY, write)
 
 
 def _request_of(candidate: Candidate) -> Request:

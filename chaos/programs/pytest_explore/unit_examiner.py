@@ -5,7 +5,7 @@
 
 Two things can be wrong then: a write has left a *surplus* (`explore/surplus.py`), or the work is *half done*
 (`half_done.py`). Only if the trace suggests one of these are two further clean runs made, which show the usual data
-around the unit. They serve for all later plans of that unit.
+around the unit. They also observe the test's other HTTP requests with several writes, and serve for all later plans.
 """
 
 from __future__ import annotations
@@ -31,6 +31,9 @@ from tenfold.chaos.programs.pytest_explore.units import Boundary, Unit
 OBSERVED_RUNS = 2
 """The usual data is taken from two clean runs, which shows the values that vary."""
 
+FURTHER_UNITS_MAX = 6
+"""Each costs two dumps in each of those runs. For a large schema, a dozen dumps take about as long as the run."""
+
 RunClean = Callable[[Collection[Boundary]], Awaitable[Attempt]]
 """Runs the test without faults, and dumps the data at these boundaries."""
 
@@ -42,6 +45,13 @@ class UsualUnit:
     before: list[Dump] = field(default_factory=list)
     after: list[Dump] = field(default_factory=list)
     traces: list[Trace] = field(default_factory=list)
+
+    def learn(self, unit: Unit, clean: Attempt) -> None:
+        before, after = clean.checkpoints[unit.start], data_at_end(unit, clean)
+        if clean.has_passed and before is not None and after is not None:
+            self.before.append(before)
+            self.after.append(after)
+            self.traces.append(unit.trace_until_end(clean.recording))
 
 
 @dataclass(frozen=True)
@@ -101,19 +111,23 @@ class UnitExaminer:
 
     async def _observe(self) -> UsualUnit | None:
         """Return None if a clean run has failed, or its data could not be read."""
-        unit = self.unit
-        if unit not in self.known_units:
-            usual = self.known_units[unit] = UsualUnit()
+        if self.unit not in self.known_units:
+            observed = {unit: UsualUnit() for unit in (self.unit, *self._further_units())}
+            self.known_units.update(observed)
             for _ in range(OBSERVED_RUNS):
-                clean = await self.run_clean((unit.start, unit.end))
-                before, after = clean.checkpoints[unit.start], data_at_end(unit, clean)
-                if not clean.has_passed or before is None or after is None:
-                    break
-                usual.before.append(before)
-                usual.after.append(after)
-                usual.traces.append(unit.trace_until_end(clean.recording))
-        usual = self.known_units[unit]
+                clean = await self.run_clean([boundary for unit in observed for boundary in (unit.start, unit.end)])
+                for unit, usual in observed.items():
+                    usual.learn(unit, clean)
+        usual = self.known_units[self.unit]
         return usual if len(usual.traces) == OBSERVED_RUNS else None
+
+    def _further_units(self) -> list[Unit]:
+        """Return the first HTTP request of each route that can be half done. Its plans will probably come soon."""
+        by_route: dict[str, Unit] = {}
+        for http in self.clean.trace.http:
+            if len(lasting_writes(http.requests)) > 1:
+                by_route.setdefault(http.route, Unit(is_http=True, number=http.number))
+        return [unit for unit in by_route.values() if unit not in self.known_units][:FURTHER_UNITS_MAX]
 
 
 def _is_write_of_application(request: Request, run: Recording) -> bool:

@@ -6,6 +6,7 @@ calls are the application, and a lambda that calls the client itself is the test
     [lambda db: db.set("alice", 100), transfer, expect("alice", 90), http("POST /close", close)]
 """
 
+import asyncio
 import copy
 import itertools
 import sys
@@ -129,6 +130,7 @@ class SuiteWorld(World):
             step=self.step,
             is_from_other_thread=self.is_in_other_thread,
         )
+        message.client = asyncio.current_task().get_name()  # Each HTTP request has its own task and connection.
         if message.operation == "GetItem":
             message.faults.append(STALE_READ)
         return super().serve(client, message, effect, expire)

@@ -1,7 +1,9 @@
 """Which requests of a suite get their faults first, and what their sites are called."""
 
 import inspect
+from unittest import mock
 
+from tenfold.chaos.programs.pytest_explore import sharing
 from tests.chaos.programs.pytest_explore.suite_world import Suite, expect, http
 
 
@@ -74,22 +76,25 @@ def test_every_route_that_writes_gets_a_plan_before_any_gets_a_second(tmp_path):
     async def leave(db):
         await db.delete("session")
 
-    order = order_of(tmp_path, a=[http("POST /pay", pay)], b=[http("POST /leave", leave)])
-    assert set(order[:2]) == {"INCRBY paid", "DEL session"}
+    tests = {"a": [http("POST /pay", pay)], "b": [http("POST /leave", leave)]}
+    assert order_of(tmp_path, "error,lose-reply,double-submit", **tests)[1] == "DEL session"
 
 
 def test_races_and_other_faults_share_the_runs_and_do_not_use_up_each_others_sites(tmp_path):
     async def pay(db):
-        for key in ("paid", "fees", "taxes"):
-            await db.get("price")
-            await db.incr(key)
-        await db.push("receipts", 1)
         await db.get("price")
-        await db.set("status", "paid")
+        await db.set("paid", 1)
+        await db.get("price")
+        await db.set("fees", 1)
+        await db.get("price")
+        await db.set("taxes", 1)
+        await db.get("price")
+        await db.set("tips", 1)
 
-    order = Suite({"a": [http("POST /pay", pay)]}).explore(tmp_path, "double-submit,lose-reply").order
-    assert order[0] == "double-submit INCRBY paid"
-    assert order.index("lose-reply INCRBY paid") < order.index("double-submit RPUSH receipts")
+    with mock.patch.object(sharing, "RUNS_PER_SLICE", 1):
+        order = Suite({"a": [http("POST /pay", pay)]}).explore(tmp_path, "double-submit,throttle").order
+    # The first race has also run the serial orders.
+    assert order[:3] == ["double-submit SET paid", "throttle SET paid", "throttle SET fees"]
 
 
 def test_the_route_with_the_most_writes_goes_first(tmp_path):

@@ -182,6 +182,33 @@ def test_an_error_that_is_swallowed_between_two_writes_is_a_warning(tmp_path):
     assert len(explore(tmp_path, a=[transfer_quietly]).warnings) == 1
 
 
+def test_a_write_that_is_kept_for_later_is_only_a_note(tmp_path):
+    async def transfer_soon(db):
+        await db.incr("alice", -10)
+        try:
+            await db.incr("bob", 10)
+        except ConnectionError:
+            await db.push("credits", "bob")
+
+    suite = explore(tmp_path, a=[transfer_soon])
+    assert [entry for entry in suite.warnings if len(entry["faults"]) == 1] == []
+    assert any("INCRBY alice stays without INCRBY bob" in note for note in suite.notes)
+
+
+def test_the_same_clean_runs_observe_all_http_requests_of_a_test(tmp_path):
+    async def sell(db):
+        await take_nut(db)
+        await db.incr("sales")
+
+    def count_clean_runs(folder, *steps):
+        suite = explore(tmp_path / folder, a=steps)
+        assert len(suite.warnings) == len(steps)
+        return suite.results["a"].runs - len(suite.order)
+
+    pay = http("POST /pay", transfer)
+    assert count_clean_runs("two", pay, http("POST /sell", sell)) == count_clean_runs("one", pay)
+
+
 def test_a_warning_can_be_accepted_and_replays_until_it_is_fixed(tmp_path):
     (warning,) = explore(tmp_path / "first", a=[transfer]).warnings
     accepted = explore(tmp_path / "second", options={"accepted": warning["ids"]}, a=[transfer])
