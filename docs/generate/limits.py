@@ -390,12 +390,24 @@ def _mongodb() -> Rows:
         ("A collection has at most {} indexes.", _count(f"{engine}.catalog.INDEXES_MAX")),
         ("A document has at most {} keys in one index.", _count(f"{engine}.indexes.KEYS_MAX")),
         ("`$in` has at most {} values.", _count(f"{engine}.language.filters.CHOICES_MAX")),
+        (
+            "The options and index definitions of a collection take at most {}.",
+            _size(f"{engine}.catalog.DEFINITION_BYTES_MAX"),
+        ),
+        ("Views are nested at most {} deep.", _count(f"{engine}.pipeline.VIEW_DEPTH_MAX")),
+        (
+            "A regular expression that needs backtracking has at most {} characters.",
+            _count(f"{engine}.language.backtracking.PATTERN_CHARS_MAX"),
+        ),
         ("A pipeline has at most {} stages.", _count(f"{engine}.pipeline.STAGES_MAX")),
         (
             "A computed document, and the result of `distinct`, is at most {} long.",
             _size(f"{engine}.language.values.COMPUTED_BYTES_MAX"),
         ),
-        ("A sort without an index, or a `$group`, holds at most {}.", _size(f"{engine}.sorting.MEMORY_BYTES_MAX")),
+        (
+            "A sort without an index, a `$group` or a window stage holds at most {}.",
+            _size(f"{engine}.sorting.MEMORY_BYTES_MAX"),
+        ),
         (
             "The running queries and open cursors of a node hold at most {} of documents together.",
             _size(f"{engine}.sorting.NODE_MEMORY_BYTES_MAX"),

@@ -36,6 +36,8 @@ FEATURE_MONGODB = "mongodb"
 """Feature flag: the node has the store of MongoDB collections."""
 FEATURE_MONGODB_TRANSACTIONS = "mongodb transactions"
 """Feature flag: the node has MongoDB's transactions, change log, collations, and text and geospatial indexes."""
+FEATURE_MONGODB_OPTIONS = "mongodb collection options"
+"""Feature flag: the node has MongoDB's default collations, validators, views, hidden indexes and renames."""
 FEATURE_MULTI_ATTRIBUTE_KEYS = "multi-attribute index keys"
 """Feature flag: the node maintains indexes of items whose partition key or sort key has several attributes."""
 FEATURE_OBJECT_PROTECTION = "object protection"
@@ -83,6 +85,7 @@ FEATURES = (
     FEATURE_GRAPH_FORMAT_2,
     FEATURE_MONGODB,
     FEATURE_MONGODB_TRANSACTIONS,
+    FEATURE_MONGODB_OPTIONS,
     FEATURE_SETTINGS_VERSIONS,
     FEATURE_EARLY_EXPIRY,
     FEATURE_TRANSACTION_CHECKS,

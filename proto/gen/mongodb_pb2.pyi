@@ -297,6 +297,8 @@ class MongoRevision(_message.Message):
         """of the collection"""
         INDEX: MongoRevision._Kind.ValueType  # 5
         """an index has become ready"""
+        RENAME: MongoRevision._Kind.ValueType  # 6
+        """logged under both `source` and `target`"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     INSERT: MongoRevision.Kind.ValueType  # 0
@@ -307,11 +309,17 @@ class MongoRevision(_message.Message):
     """of the collection"""
     INDEX: MongoRevision.Kind.ValueType  # 5
     """an index has become ready"""
+    RENAME: MongoRevision.Kind.ValueType  # 6
+    """logged under both `source` and `target`"""
 
     KIND_FIELD_NUMBER: _builtins.int
     REMOVED_ENTRIES_FIELD_NUMBER: _builtins.int
     ASSIGNED_PATHS_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
     kind: Global___MongoRevision.Kind.ValueType
+    source: _builtins.str
+    target: _builtins.str
     @_builtins.property
     def removed_entries(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -324,10 +332,12 @@ class MongoRevision(_message.Message):
         kind: Global___MongoRevision.Kind.ValueType = ...,
         removed_entries: _abc.Iterable[_builtins.bytes] | None = ...,
         assigned_paths: _abc.Iterable[_builtins.str] | None = ...,
+        source: _builtins.str = ...,
+        target: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assigned_paths", b"assigned_paths", "kind", b"kind", "removed_entries", b"removed_entries"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assigned_paths", b"assigned_paths", "kind", b"kind", "removed_entries", b"removed_entries", "source", b"source", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -369,6 +379,34 @@ class MongoChange(_message.Message):
 Global___MongoChange: _TypeAlias = MongoChange  # noqa: Y015
 
 @_typing.final
+class MongoVersion(_message.Message):
+    """The state of a collection that a rename copies."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    DEFINITION_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    definition: _builtins.bytes
+    position: _builtins.int
+    """the end of its shard's change log"""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        definition: _builtins.bytes = ...,
+        position: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["definition", b"definition", "name", b"name", "position", b"position"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MongoVersion: _TypeAlias = MongoVersion  # noqa: Y015
+
+@_typing.final
 class MongoOp(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -401,6 +439,18 @@ class MongoOp(_message.Message):
         COMMIT: MongoOp._Kind.ValueType  # 11
         ABORT: MongoOp._Kind.ValueType  # 12
         ABORT_IF_IDLE: MongoOp._Kind.ValueType  # 13
+        MODIFY: MongoOp._Kind.ValueType  # 14
+        """On a collection again:
+        collMod
+        """
+        FREEZE: MongoOp._Kind.ValueType  # 15
+        """On the source of a rename:"""
+        THAW: MongoOp._Kind.ValueType  # 16
+        RETIRE: MongoOp._Kind.ValueType  # 17
+        BEGIN_DRAFT: MongoOp._Kind.ValueType  # 18
+        """On the collection that `draft` will replace:"""
+        PUBLISH_DRAFT: MongoOp._Kind.ValueType  # 19
+        DROP_DRAFT: MongoOp._Kind.ValueType  # 20
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     WRITE: MongoOp.Kind.ValueType  # 0
@@ -426,6 +476,18 @@ class MongoOp(_message.Message):
     COMMIT: MongoOp.Kind.ValueType  # 11
     ABORT: MongoOp.Kind.ValueType  # 12
     ABORT_IF_IDLE: MongoOp.Kind.ValueType  # 13
+    MODIFY: MongoOp.Kind.ValueType  # 14
+    """On a collection again:
+    collMod
+    """
+    FREEZE: MongoOp.Kind.ValueType  # 15
+    """On the source of a rename:"""
+    THAW: MongoOp.Kind.ValueType  # 16
+    RETIRE: MongoOp.Kind.ValueType  # 17
+    BEGIN_DRAFT: MongoOp.Kind.ValueType  # 18
+    """On the collection that `draft` will replace:"""
+    PUBLISH_DRAFT: MongoOp.Kind.ValueType  # 19
+    DROP_DRAFT: MongoOp.Kind.ValueType  # 20
 
     KIND_FIELD_NUMBER: _builtins.int
     STATEMENTS_FIELD_NUMBER: _builtins.int
@@ -438,6 +500,12 @@ class MongoOp(_message.Message):
     VIEW_FIELD_NUMBER: _builtins.int
     TRANSACTION_FIELD_NUMBER: _builtins.int
     IS_LOST_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    BYPASSES_VALIDATION_FIELD_NUMBER: _builtins.int
+    DRAFT_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    DROPS_TARGET_FIELD_NUMBER: _builtins.int
     kind: Global___MongoOp.Kind.ValueType
     ordered: _builtins.bool
     """stop at the first statement that fails"""
@@ -452,6 +520,15 @@ class MongoOp(_message.Message):
     """every node has the feature flag for MongoDB transactions"""
     is_lost: _builtins.bool
     """WRITE: return its outcomes, but roll it back, for a `lose-write` fault"""
+    options: _builtins.bytes
+    """CREATE and MODIFY: a document with fields of the client's command"""
+    bypasses_validation: _builtins.bool
+    draft: _builtins.str
+    """the name of a hidden collection; a WRITE goes there instead"""
+    target: _builtins.str
+    """RETIRE: the new name"""
+    drops_target: _builtins.bool
+    """a draft may replace an existing collection"""
     @_builtins.property
     def statements(self) -> _containers.RepeatedCompositeFieldContainer[Global___MongoStatement]: ...
     @_builtins.property
@@ -460,6 +537,10 @@ class MongoOp(_message.Message):
 
     @_builtins.property
     def transaction(self) -> Global___MongoTransaction: ...
+    @_builtins.property
+    def source(self) -> Global___MongoVersion:
+        """of a rename"""
+
     def __init__(
         self,
         *,
@@ -474,10 +555,16 @@ class MongoOp(_message.Message):
         view: Global___MongoView | None = ...,
         transaction: Global___MongoTransaction | None = ...,
         is_lost: _builtins.bool = ...,
+        options: _builtins.bytes = ...,
+        bypasses_validation: _builtins.bool = ...,
+        draft: _builtins.str = ...,
+        source: Global___MongoVersion | None = ...,
+        target: _builtins.str = ...,
+        drops_target: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction", "view", b"view"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source", "transaction", b"transaction", "view", b"view"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_statement", b"first_statement", "indexes", b"indexes", "is_lost", b"is_lost", "is_upgraded", b"is_upgraded", "kind", b"kind", "ordered", b"ordered", "session", b"session", "statements", b"statements", "transaction", b"transaction", "txn_number", b"txn_number", "view", b"view"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bypasses_validation", b"bypasses_validation", "draft", b"draft", "drops_target", b"drops_target", "first_statement", b"first_statement", "indexes", b"indexes", "is_lost", b"is_lost", "is_upgraded", b"is_upgraded", "kind", b"kind", "options", b"options", "ordered", b"ordered", "session", b"session", "source", b"source", "statements", b"statements", "target", b"target", "transaction", b"transaction", "txn_number", b"txn_number", "view", b"view"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -496,6 +583,9 @@ class MongoResult(_message.Message):
     BLOCKER_FIELD_NUMBER: _builtins.int
     TRANSACTION_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
+    IS_FROZEN_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    REPLY_FIELD_NUMBER: _builtins.int
     unfinished: _builtins.bool
     """WRITE: the next statement needs a scan; otherwise: send the operation again"""
     created: _builtins.bool
@@ -504,6 +594,10 @@ class MongoResult(_message.Message):
     indexes_after: _builtins.int
     position: _builtins.int
     """BARRIER"""
+    is_frozen: _builtins.bool
+    """WRITE: nothing has run, because the collection is being renamed"""
+    reply: _builtins.bytes
+    """MODIFY: a document with fields for the client"""
     @_builtins.property
     def outcomes(self) -> _containers.RepeatedCompositeFieldContainer[Global___MongoOutcome]:
         """of the statements that have run, which may be fewer than were sent"""
@@ -516,6 +610,10 @@ class MongoResult(_message.Message):
 
     @_builtins.property
     def transaction(self) -> Global___MongoTransaction: ...
+    @_builtins.property
+    def version(self) -> Global___MongoVersion:
+        """FREEZE"""
+
     def __init__(
         self,
         *,
@@ -528,10 +626,13 @@ class MongoResult(_message.Message):
         blocker: Global___MongoTransactionId | None = ...,
         transaction: Global___MongoTransaction | None = ...,
         position: _builtins.int = ...,
+        is_frozen: _builtins.bool = ...,
+        version: Global___MongoVersion | None = ...,
+        reply: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "failure", b"failure", "transaction", b"transaction"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "failure", b"failure", "transaction", b"transaction", "version", b"version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "created", b"created", "failure", b"failure", "indexes_after", b"indexes_after", "indexes_before", b"indexes_before", "outcomes", b"outcomes", "position", b"position", "transaction", b"transaction", "unfinished", b"unfinished"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocker", b"blocker", "created", b"created", "failure", b"failure", "indexes_after", b"indexes_after", "indexes_before", b"indexes_before", "is_frozen", b"is_frozen", "outcomes", b"outcomes", "position", b"position", "reply", b"reply", "transaction", b"transaction", "unfinished", b"unfinished", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -558,6 +659,8 @@ class MongoQuery(_message.Message):
         """the end of the change log, or its position before `time_ms`; it has no key"""
         CHANGE_LOG: MongoQuery._Kind.ValueType  # 6
         """changes after `position`, of the key's collection or else of the names with `prefix`"""
+        OPTIONS: MongoQuery._Kind.ValueType  # 7
+        SIZES: MongoQuery._Kind.ValueType  # 8
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     SCAN: MongoQuery.Kind.ValueType  # 0
@@ -571,6 +674,8 @@ class MongoQuery(_message.Message):
     """the end of the change log, or its position before `time_ms`; it has no key"""
     CHANGE_LOG: MongoQuery.Kind.ValueType  # 6
     """changes after `position`, of the key's collection or else of the names with `prefix`"""
+    OPTIONS: MongoQuery.Kind.ValueType  # 7
+    SIZES: MongoQuery.Kind.ValueType  # 8
 
     KIND_FIELD_NUMBER: _builtins.int
     REQUEST_FIELD_NUMBER: _builtins.int
@@ -583,9 +688,10 @@ class MongoQuery(_message.Message):
     WANTS_COUNT_FIELD_NUMBER: _builtins.int
     POSITION_FIELD_NUMBER: _builtins.int
     TIME_MS_FIELD_NUMBER: _builtins.int
+    WANTS_DESCRIPTIONS_FIELD_NUMBER: _builtins.int
     kind: Global___MongoQuery.Kind.ValueType
     request: _builtins.bytes
-    """SCAN and EXPLAIN: a document with `filter`, `sort`, `hint`, `variables`, `collation`, `ring`"""
+    """SCAN and EXPLAIN: a document with the fields of a `Source`, and `collation`"""
     limit: _builtins.int
     """the most documents in this page"""
     without_documents: _builtins.bool
@@ -597,6 +703,8 @@ class MongoQuery(_message.Message):
     """SCAN: the answer may have `count` instead of `records`"""
     position: _builtins.int
     time_ms: _builtins.int
+    wants_descriptions: _builtins.bool
+    """LIST_COLLECTIONS: return a document for each name"""
     @_builtins.property
     def after(self) -> Global___MongoPosition:
         """where the previous page ended"""
@@ -617,10 +725,11 @@ class MongoQuery(_message.Message):
         wants_count: _builtins.bool = ...,
         position: _builtins.int = ...,
         time_ms: _builtins.int | None = ...,
+        wants_descriptions: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_time_ms", b"_time_ms", "after", b"after", "time_ms", b"time_ms", "view", b"view"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_time_ms", b"_time_ms", "after", b"after", "is_upgraded", b"is_upgraded", "kind", b"kind", "limit", b"limit", "position", b"position", "prefix", b"prefix", "request", b"request", "time_ms", b"time_ms", "view", b"view", "wants_count", b"wants_count", "without_documents", b"without_documents"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_time_ms", b"_time_ms", "after", b"after", "is_upgraded", b"is_upgraded", "kind", b"kind", "limit", b"limit", "position", b"position", "prefix", b"prefix", "request", b"request", "time_ms", b"time_ms", "view", b"view", "wants_count", b"wants_count", "wants_descriptions", b"wants_descriptions", "without_documents", b"without_documents"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__time_ms: _TypeAlias = _typing.Literal["time_ms"]  # noqa: Y015
     _WhichOneofArgType__time_ms: _TypeAlias = _typing.Literal["_time_ms", b"_time_ms"]  # noqa: Y015
@@ -675,6 +784,26 @@ Global___MongoPosition: _TypeAlias = MongoPosition  # noqa: Y015
 class MongoAnswer(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class IndexBytesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     DOCUMENTS_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
@@ -690,6 +819,9 @@ class MongoAnswer(_message.Message):
     CHANGES_FIELD_NUMBER: _builtins.int
     HAS_MORE_CHANGES_FIELD_NUMBER: _builtins.int
     ABANDONED_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    DOCUMENT_BYTES_FIELD_NUMBER: _builtins.int
+    INDEX_BYTES_FIELD_NUMBER: _builtins.int
     is_sorted: _builtins.bool
     """the documents are in the requested order"""
     has_work: _builtins.bool
@@ -700,6 +832,10 @@ class MongoAnswer(_message.Message):
     position: _builtins.int
     """POSITION; CHANGE_LOG: how far the log was read"""
     has_more_changes: _builtins.bool
+    options: _builtins.bytes
+    """OPTIONS; for a scan, they come instead of a page if the caller must act on them"""
+    document_bytes: _builtins.int
+    """SIZES, with `count`"""
     @_builtins.property
     def documents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -726,6 +862,8 @@ class MongoAnswer(_message.Message):
     def abandoned(self) -> _containers.RepeatedCompositeFieldContainer[Global___MongoTransaction]:
         """NEEDS_MAINTENANCE: old transactions that still have staged writes"""
 
+    @_builtins.property
+    def index_bytes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]: ...
     def __init__(
         self,
         *,
@@ -744,10 +882,13 @@ class MongoAnswer(_message.Message):
         changes: _abc.Iterable[Global___MongoChange] | None = ...,
         has_more_changes: _builtins.bool = ...,
         abandoned: _abc.Iterable[Global___MongoTransaction] | None = ...,
+        options: _builtins.bytes = ...,
+        document_bytes: _builtins.int = ...,
+        index_bytes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["failure", b"failure", "last", b"last"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "changes", b"changes", "count", b"count", "documents", b"documents", "documents_examined", b"documents_examined", "failure", b"failure", "has_more_changes", b"has_more_changes", "has_work", b"has_work", "is_sorted", b"is_sorted", "keys_examined", b"keys_examined", "last", b"last", "names", b"names", "position", b"position", "records", b"records", "scores", b"scores"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "changes", b"changes", "count", b"count", "document_bytes", b"document_bytes", "documents", b"documents", "documents_examined", b"documents_examined", "failure", b"failure", "has_more_changes", b"has_more_changes", "has_work", b"has_work", "index_bytes", b"index_bytes", "is_sorted", b"is_sorted", "keys_examined", b"keys_examined", "last", b"last", "names", b"names", "options", b"options", "position", b"position", "records", b"records", "scores", b"scores"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

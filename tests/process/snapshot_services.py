@@ -189,8 +189,17 @@ def mongodb(clients):
     users = clients.mongodb.shop.users
     users.insert_many([{"_id": number, "email": number} for number in range(6)])
     users.create_index("email", unique=True)
+    shop = users.database
+    shop.create_collection("tags", collation={"locale": "en", "strength": 2}, validator={"_id": {"$type": "string"}})
+    shop.tags.insert_one({"_id": "New"})
+    shop.create_collection("early", viewOn="users", pipeline=[{"$match": {"_id": {"$lt": 2}}}])
 
     def run():
+        assert shop.early.count_documents({}) == 2 and shop.tags.find_one("NEW")
+        with pytest.raises(pymongo.errors.WriteError, match="failed validation"):
+            shop.tags.insert_one({"_id": 1})
+        shop.early.drop()
+        shop.tags.rename("labels")
         assert users.estimated_document_count() == 6
         with pytest.raises(pymongo.errors.DuplicateKeyError):
             users.insert_one({"email": 1})

@@ -300,6 +300,8 @@ def test_mongodb(cluster, owner, reader, admin):
     assert admin.mongodb[GRANTED].things.create_index("name") and admin.mongodb[OTHER].list_collection_names() == []
     cursor_id = owner.mongodb[GRANTED].command("find", "things", batchSize=1)["cursor"]["id"]
     join = {"$lookup": {"from": "secrets", "pipeline": [], "as": "stolen"}}
+    owner.mongodb[GRANTED].command("collMod", "things", validator={"_id": {"$type": "int"}})
+    owner.mongodb[GRANTED].create_collection("things_view", viewOn="secrets")
     with log_in(cluster, "writer-of-things", f"write:mongodb:{GRANTED}.things") as writer:
         database = writer.mongodb[GRANTED]
         with writer.mongodb.start_session() as session, session.start_transaction():
@@ -314,6 +316,14 @@ def test_mongodb(cluster, owner, reader, admin):
             reader.mongodb.watch,
             lambda: database.things.drop(),
             lambda: database.things.aggregate([{"$facet": {"joined": [join]}}]),
+            lambda: database.things.aggregate([{"$unionWith": "secrets"}]),
+            lambda: database.things_view.find_one(),
+            lambda: database.secrets.aggregate([{"$out": "things"}]),
+            lambda: things.aggregate([{"$merge": "things"}]),
+            lambda: database.things.insert_one({}, bypass_document_validation=True),
+            lambda: database.command("collMod", "things", validator={}),
+            lambda: admin.mongodb.admin.command("renameCollection", f"{GRANTED}.things", to=f"{OTHER}.stolen"),
+            lambda: admin.mongodb.admin.command("renameCollection", f"{OTHER}.things", to=f"{GRANTED}.stolen"),
         ):
             with pytest.raises(pymongo.errors.OperationFailure, match="Unauthorized"):
                 request()

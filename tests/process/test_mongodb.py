@@ -1,10 +1,19 @@
-"""MongoDB on real nodes: endpoint faults, cursors through other nodes, maintenance, and a backup."""
+"""MongoDB on real nodes: endpoint faults, cursors through other nodes, maintenance, a backup and a failover."""
 
 import datetime
+import itertools
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from pymongo import MongoClient
-from pymongo.errors import AutoReconnect, DuplicateKeyError, ExecutionTimeout, NotPrimaryError, OperationFailure
+from pymongo.errors import (
+    AutoReconnect,
+    DuplicateKeyError,
+    ExecutionTimeout,
+    NotPrimaryError,
+    OperationFailure,
+    WriteError,
+)
 
 from tenfold.client.sync_cluster import SyncLocalCluster
 from tests.process.command import run_json, run_text, wait_until
@@ -62,14 +71,54 @@ def test_a_ttl_index_deletes_documents(database):
     wait_until(lambda: database.sessions.distinct("_id") == ["new"], "the document never expired")
 
 
-def test_a_backup_has_documents_and_indexes(cluster, database, tmp_path):
-    database.users.create_index("email", unique=True)
-    database.users.insert_one({"email": "ada"})
+def define_users(database):
+    """Create a collection with a collation, a validator and a unique index under another name, and a view of it."""
+    drafts = database.create_collection("new", collation={"locale": "en", "strength": 2}, validator={"age": {"$gt": 0}})
+    drafts.create_index("email", unique=True)
+    drafts.insert_one({"email": "ada", "age": 36})
+    drafts.rename("users")
+    database.create_collection("adults", viewOn="users", pipeline=[{"$match": {"age": {"$gte": 18}}}])
+
+
+def check_users(database):
+    assert database.adults.distinct("email") == ["ada"]
+    with pytest.raises(DuplicateKeyError):
+        database.users.insert_one({"email": "ADA", "age": 1})
+    with pytest.raises(WriteError, match="failed validation"):
+        database.users.insert_one({"email": "bob"})
+
+
+def test_a_backup_has_documents_indexes_and_options(cluster, database, tmp_path):
+    define_users(database)
     run_text(cluster.layout.root, "backup", tmp_path / "backup")
     restored = tmp_path / "restored"
     try:
         run_text(restored, "restore", tmp_path / "backup", "--nodes", "1")
-        with MongoClient(run_json(restored, "env")["MONGODB_URI"]) as client, pytest.raises(DuplicateKeyError):
-            client.test.users.insert_one({"email": "ada"})
+        with MongoClient(run_json(restored, "env")["MONGODB_URI"]) as client:
+            check_users(client.test)
     finally:
         run_text(restored, "down")
+
+
+@pytest.mark.extended
+def test_options_survive_a_failover(cluster, database):
+    failing_over = database.client.failover
+    define_users(failing_over)
+    for shard in (1, 2):
+        cluster.kill(cluster.leaders()[shard])
+        check_users(failing_over)
+        cluster.up()
+
+
+@pytest.mark.extended
+def test_renames_lose_no_concurrent_write(database):
+    logs = database.client.logs
+    logs.current.insert_one({"_id": 0})
+    with ThreadPoolExecutor(3) as pool:
+        writes = [pool.submit(logs.current.insert_one, {"_id": number}) for number in range(1, 120)]
+        for rotation in itertools.takewhile(lambda _: not writes[-1].done(), itertools.count()):
+            logs.create_collection("current", check_exists=False)
+            logs.current.rename(f"old{rotation}")
+    assert all(write.result().acknowledged for write in writes) and rotation > 1
+    stored = [document["_id"] for name in logs.list_collection_names() for document in logs[name].find()]
+    assert sorted(stored) == list(range(120))

@@ -1,7 +1,7 @@
 """Creates and drops the MongoDB collections and indexes of a shard, and does the shard's maintenance.
 
-*Maintenance* deletes expired documents and dropped rows, and continues index builds. Long work is split into *steps*.
-Each step is one commit, which ends after about `STEP_S` or `WRITTEN_BYTES`.
+*Maintenance* deletes expired documents, dropped rows and abandoned drafts, and continues index builds. Long work is
+split into *steps*. Each step is one commit, which ends after about `STEP_S` or `WRITTEN_BYTES`.
 
 A *record* is the row ID of a document, and an *entry* is one row of an index. The key of an entry starts with a
 *prefix*: the collection's ID, followed by the index's number.
@@ -26,7 +26,7 @@ from bson import DatetimeMS
 
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.engines.mongodb import changes
-from tenfold.node.engines.mongodb.collection import ID_BYTES, Collection, record_range
+from tenfold.node.engines.mongodb.collection import ID_BYTES, Collection, Definition, record_range
 from tenfold.node.engines.mongodb.indexes import ID_INDEX_NAME, Index, parse_specification
 from tenfold.node.engines.mongodb.language import values
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, needs_upgrade
@@ -55,20 +55,27 @@ class BuildFailure(NamedTuple):
 
 
 def require_collection(sql: Execute, name: str) -> Collection:
-    """Return the collection with this full name. Raises MongoError if it does not exist."""
+    """Return the collection with this full name. Raises MongoError if it does not exist or is a view."""
     collection = Collection.find(sql, name)
     if collection is None:
         raise MongoError(ErrorCode.NAMESPACE_NOT_FOUND, f"ns does not exist: {name}")
+    collection.refuse_view()
     return collection
 
 
 def drop_collection(sql: Execute, name: str) -> None:
     """Drop a collection if it exists, and do one step of deleting garbage. Maintenance deletes the rest."""
     if (collection := Collection.find(sql, name)) is not None:
-        sql("DELETE FROM mongo_collection WHERE id=?", (collection.id,))
-        sql("INSERT INTO mongo_garbage VALUES(?)", (collection.prefix,))
-        changes.append(sql, name, MongoRevision(kind=MongoRevision.DROP))
+        remove_collection(collection)
+        if not collection.definition.options.is_view and not collection.definition.draft_expiry_ms:
+            changes.append(sql, name, MongoRevision(kind=MongoRevision.DROP))
         _delete_garbage(sql)
+
+
+def remove_collection(collection: Collection) -> None:
+    """Remove a collection from the catalog, and note its rows as garbage."""
+    collection.sql("DELETE FROM mongo_collection WHERE id=?", (collection.id,))
+    collection.sql("INSERT INTO mongo_garbage VALUES(?)", (collection.prefix,))
 
 
 # -- indexes -----------------------------------------------------------------------------------------------------------
@@ -87,9 +94,11 @@ def create_indexes(sql: Execute, name: str, requests: list[Value], *, is_upgrade
     """
     if len(requests) > INDEXES_MAX:  # Duplicates count too, because this also limits the time for parsing.
         raise MongoError(ErrorCode.CANNOT_CREATE_INDEX, f"createIndexes takes at most {INDEXES_MAX} indexes")
-    specifications = [parse_specification(request) for request in requests]
     existing = Collection.find(sql, name)
-    collection = existing or Collection.create(sql, name)
+    definition = Definition() if existing is None else existing.definition
+    specifications = [parse_specification(request, definition.options.collation) for request in requests]
+    collection = existing or Collection.create(sql, name, definition)
+    collection.refuse_view()
     ready_count = sum(not index.is_building for index in collection.indexes)
     _define_missing_indexes(collection, specifications, is_upgraded)
     names = {specification["name"] for specification in specifications}
@@ -200,18 +209,18 @@ def drop_indexes(sql: Execute, name: str, selector: Value) -> MongoResult:
         dropped = list(collection.indexes[1:])  # The first index is the one on `_id`.
     else:
         selectors = selector if type(selector) is list else [selector]
-        dropped = [_find_index(collection, name_or_pattern) for name_or_pattern in selectors]
+        dropped = [find_index(collection, name_or_pattern) for name_or_pattern in selectors]
+    if any(index.name == ID_INDEX_NAME for index in dropped):
+        raise MongoError(ErrorCode.INVALID_OPTIONS, "cannot drop the _id index")
     _remove_indexes(collection, dropped)
     return MongoResult(indexes_before=count)
 
 
-def _find_index(collection: Collection, selector: Value) -> Index:
-    """Return the index to drop, by name or key pattern. Raises MongoError if it is absent or the one on `_id`."""
+def find_index(collection: Collection, selector: Value) -> Index:
+    """Return an index by its name or key pattern. Raises MongoError if there is none."""
     key = sort_key(selector)
     for index in collection.indexes:
         if key in (sort_key(index.name), sort_key(index.specification["key"])):
-            if index.name == ID_INDEX_NAME:
-                raise MongoError(ErrorCode.INVALID_OPTIONS, "cannot drop the _id index")
             return index
     raise MongoError(ErrorCode.INDEX_NOT_FOUND, f"index not found: {values.quote(selector)}")
 
@@ -233,7 +242,7 @@ def has_maintenance(sql: Execute) -> bool:
 
     Each TTL index gets only one short scan, so an expired document can be missed.
     """
-    if sql("SELECT 1 FROM mongo_garbage LIMIT 1").fetchall() or changes.needs_trimming(sql):
+    if sql("SELECT 1 FROM mongo_garbage LIMIT 1").fetchall() or changes.needs_trimming(sql) or _abandoned_draft(sql):
         return True
     return any(
         any(index.is_building for index in collection.indexes) or _expired_documents(collection, 1)
@@ -253,6 +262,8 @@ def maintain(sql: Execute) -> bool:
         if any(index.is_building for index in collection.indexes):
             _continue_build(collection)
             return True
+    if (draft := _abandoned_draft(sql)) is not None:
+        remove_collection(draft)
     return _delete_garbage(sql) or changes.trim(sql)
 
 
@@ -266,10 +277,24 @@ def _delete_for_one_step(collection: Collection, documents: list[Match]) -> None
             break
 
 
-def _maintained_collections(sql: Execute) -> Iterator[Collection]:
-    """Yield the collections that have a TTL index or an index that is being built."""
+def _marked_collections(sql: Execute) -> Iterator[Collection]:
     for (name,) in sql("SELECT name FROM mongo_collection WHERE needs_maintenance").fetchall():
         yield require_collection(sql, name)
+
+
+def _maintained_collections(sql: Execute) -> Iterator[Collection]:
+    """Yield the collections that have a TTL index or an index that is being built, unless a rename is using them."""
+    for collection in _marked_collections(sql):
+        if not collection.definition.is_frozen and not collection.definition.draft_expiry_ms:
+            yield collection
+
+
+def _abandoned_draft(sql: Execute) -> Collection | None:
+    """Return a draft that has expired. None is returned while a prepared commit may be about to publish it."""
+    for collection in _marked_collections(sql):
+        if 0 < collection.definition.draft_expiry_ms < time.time() * 1000:
+            return None if sql("SELECT 1 FROM intent LIMIT 1").get else collection
+    return None
 
 
 def _expired_documents(collection: Collection, count_max: int) -> list[Match]:
@@ -287,7 +312,7 @@ def _expired_documents(collection: Collection, count_max: int) -> list[Match]:
         expired_before = DatetimeMS(int((time.time() - seconds) * 1000))
         query = {field: {"$lt": expired_before}}
         with suppress(MongoError):
-            scan = Scan(collection, Selection(query, sort={}, hint=index.name))
+            scan = Scan(collection, Selection(query, sort={}, hint=index.number))
             with closing(scan.run()) as matches:
                 unlocked = (match for match in matches if collection.stage_of(match.record) is None)
                 if expired := list(islice(unlocked, count_max)):

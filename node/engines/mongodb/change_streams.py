@@ -21,9 +21,17 @@ from tenfold.node.engines.mongodb import pipeline
 from tenfold.node.engines.mongodb.cursors import BATCH_BYTES, Cursor
 from tenfold.node.engines.mongodb.language import paths, values
 from tenfold.node.engines.mongodb.language.collations import SIMPLE, Collating
-from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value, refuse_other_fields
+from tenfold.node.engines.mongodb.language.errors import (
+    ErrorCode,
+    MongoError,
+    bad_value,
+    non_default_fields,
+    refuse_other_fields,
+)
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.values import MISSING, Document, Value
+from tenfold.node.engines.mongodb.options import not_for_view
+from tenfold.node.engines.mongodb.pipeline_context import Context
 from tenfold.node.engines.mongodb.router import Source
 from tenfold.node.engines.mongodb.transactions import read_positions
 from tenfold.proto.gen.mongodb_pb2 import MongoChange, MongoCursorBatch, MongoQuery, MongoRevision
@@ -36,10 +44,20 @@ IMAGE_OPTIONS = {
     "fullDocumentBeforeChange": ("off", "whenAvailable", "required"),
 }
 """The values of the two options that add a document to an event. The first is the default."""
-TOKEN = re.compile(r"((?:[0-9A-F]{4}[0-7][0-9A-F]{15})+)(0[012])")
-"""Each shard with its position, and then the phase."""
+ONLY_DEFAULTS = dict.fromkeys(
+    ("showExpandedEvents", "showSystemEvents", "showMigrationEvents", "showRawUpdateDescription"), False
+)
+TOKEN = re.compile(
+    r"(?:82(?P<seconds>[0-9A-F]{8})(?P<increment>[0-9A-F]{8}))?"
+    r"(?P<positions>(?:[0-9A-F]{4}[0-7][0-9A-F]{15})+)(?P<phase>0[012])"
+)
+"""A timestamp, each shard with its position, and the phase.
+
+MongoDB's tokens start with such a timestamp, which connectors read. Those of 0.5.0 have none.
+"""
+ENDING_KINDS = (MongoRevision.DROP, MongoRevision.RENAME)
 OPEN, DROPPED, INVALIDATED = "00", "01", "02"
-"""The phases of a stream. After the event `drop`, the stream of a collection sends `invalidate` and ends."""
+"""The phases of a stream. After `drop` or `rename`, the stream of a collection sends `invalidate` and ends."""
 CAUGHT_UP = b""
 """What a stream yields when it has no further event for now."""
 FILTERED = b"\0"
@@ -49,9 +67,13 @@ FILTERED = b"\0"
 class ChangeStream:
     """The events of the collection `name`, or without a name those of all collections that start with `prefix`."""
 
-    def __init__(self, context: pipeline.Context, name: str, prefix: str, options: Document, stages: Value) -> None:
+    def __init__(self, context: Context, name: str, prefix: str, options: Document, stages: Value) -> None:
         context.router.require_upgraded("change streams")
-        refuse_other_fields(options, (*START_OPTIONS, *IMAGE_OPTIONS, "allChangesForCluster"), "$changeStream")
+        refuse_other_fields(
+            non_default_fields(options, ONLY_DEFAULTS),
+            (*START_OPTIONS, *IMAGE_OPTIONS, "allChangesForCluster"),
+            "$changeStream",
+        )
         for option, choices in IMAGE_OPTIONS.items():
             if options.get(option, choices[0]) not in choices:
                 raise bad_value(f"'{option}' of $changeStream must be one of {', '.join(choices)}")
@@ -66,9 +88,12 @@ class ChangeStream:
         self._positions: dict[int, int] = {}
         self._phase = OPEN
         self._future_start_ms = 0
+        self._token_time = _cluster_time(int(time.time() * 1000))
 
     async def start(self) -> None:
         """Find the starting positions. Raises MongoError."""
+        if self._name and (await self._router.options_of(self._name)).is_view:
+            raise not_for_view(self._name)
         client = self._router.client
         shards = [client.shard_of(self._name.encode())] if self._name else list(range(1, client.shards + 1))
         match self._options:
@@ -77,6 +102,7 @@ class ChangeStream:
             case {"startAtOperationTime": Timestamp(time=seconds, inc=increment)}:
                 time_ms = seconds * 1000 + min(max(increment - 1, 0), 1000)
                 self._positions = await read_positions(self._router, shards, time_ms)
+                self._token_time = _cluster_time(min(time_ms, int(time.time() * 1000)))
                 self._future_start_ms = time_ms if time_ms > time.time() * 1000 else 0
             case {"startAtOperationTime": _}:
                 raise MongoError(ErrorCode.TYPE_MISMATCH, "'startAtOperationTime' must be a timestamp")
@@ -87,18 +113,23 @@ class ChangeStream:
         parsed = TOKEN.fullmatch(str(paths.get_nested(token, ("_data",))))
         if parsed is None:
             raise MongoError(ErrorCode.FAILED_TO_PARSE, "the resume token is not valid")
-        positions = {int(shard, 16): int(position, 16) for shard, position in re.findall("(.{4})(.{16})", parsed[1])}
+        pairs = re.findall("(.{4})(.{16})", parsed["positions"])
+        positions = {int(shard, 16): int(position, 16) for shard, position in pairs}
+        self._token_time = Timestamp(int(parsed["seconds"] or "0", 16), int(parsed["increment"] or "0", 16))
         if not positions.keys() >= set(shards):
             raise MongoError(ErrorCode.INVALID_RESUME_TOKEN, "the resume token belongs to another change stream")
-        if parsed[2] == INVALIDATED and "resumeAfter" in self._options:
+        if parsed["phase"] == INVALIDATED and "resumeAfter" in self._options:
             raise MongoError(ErrorCode.INVALID_RESUME_TOKEN, "only 'startAfter' can resume after 'invalidate'")
         self._positions = {shard: positions[shard] for shard in shards}
-        self._phase = DROPPED if parsed[2] == DROPPED else OPEN
+        self._phase = DROPPED if parsed["phase"] == DROPPED else OPEN
 
     @property
     def token(self) -> str:
         """The token from which a stream continues after the last event that `events` has yielded."""
-        return "".join(f"{shard:04X}{position:016X}" for shard, position in self._positions.items()) + self._phase
+        token = "".join(f"{shard:04X}{position:016X}" for shard, position in self._positions.items()) + self._phase
+        if not self._router.has_collection_options():  # The driver may resume through a node of an older release.
+            return token
+        return f"82{self._token_time.time:08X}{self._token_time.inc:08X}{token}"
 
     async def events(self) -> AsyncIterator[bytes]:
         """Yield encoded events, CAUGHT_UP and FILTERED, until the stream is invalidated."""
@@ -109,7 +140,8 @@ class ChangeStream:
             async for change in self._next_changes(behind, memory):
                 if change.time_ms < self._future_start_ms:
                     continue
-                if self._name and change.revision.kind == MongoRevision.DROP:
+                self._token_time = max(self._token_time, _cluster_time(change.time_ms))  # Tokens must sort in order.
+                if self._name and change.revision.kind in ENDING_KINDS:
                     self._phase = DROPPED
                 yield await self._encode(change.time_ms, await self._describe(change))
                 if self._phase != OPEN:
@@ -143,11 +175,9 @@ class ChangeStream:
     async def _describe(self, change: MongoChange) -> Document:
         """Return the fields of an event that depend on its kind."""
         kind = change.revision.kind
-        database, _, collection = change.collection.partition(".")
-        event: Document = {
-            "operationType": MongoRevision.Kind.Name(kind).lower(),
-            "ns": {"db": database, "coll": collection},
-        }
+        event: Document = {"operationType": MongoRevision.Kind.Name(kind).lower(), "ns": _namespace(change.collection)}
+        if kind == MongoRevision.RENAME:
+            return event | {"ns": _namespace(change.revision.source), "to": _namespace(change.revision.target)}
         if kind == MongoRevision.DROP:
             return event
         before, after = (values.decode(body) if body else {} for body in (change.before, change.after))
@@ -169,13 +199,22 @@ class ChangeStream:
     async def _encode(self, time_ms: int, fields: Document) -> bytes:
         """Pass an event through the stream's stages. Return the encoded result, or FILTERED."""
         token = {"_data": self.token}
-        seconds, milliseconds = divmod(time_ms, 1000)
-        event = {"_id": token, "clusterTime": Timestamp(seconds, milliseconds + 1), "wallTime": DatetimeMS(time_ms)}
+        event = {"_id": token, "clusterTime": _cluster_time(time_ms), "wallTime": DatetimeMS(time_ms)}
         results = [result async for result in self._transform(event | fields)]
         if results and results[0].get("_id") != token:
             message = "a stage has changed the _id of an event, so the stream could not be resumed"
             raise MongoError(ErrorCode.CHANGE_STREAM_FATAL_ERROR, message)
         return values.encode(results[0]) if results else FILTERED
+
+
+def _cluster_time(time_ms: int) -> Timestamp:
+    seconds, milliseconds = divmod(time_ms, 1000)
+    return Timestamp(seconds, milliseconds + 1)
+
+
+def _namespace(name: str) -> Document:
+    database, _, collection = name.partition(".")
+    return {"db": database, "coll": collection}
 
 
 def describe_update(before: Document, after: Document, assigned_paths: Sequence[str]) -> Document:

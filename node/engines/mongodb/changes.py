@@ -29,6 +29,8 @@ PAGE_CHANGES = 200
 PAGE_BYTES = 512 << 10
 NO_RECORD = 0
 """The record of a change to a whole collection."""
+OUT_SOURCE = ".$tmp.agg_out"
+"""Follows the database in the name from which `$out` appears to rename its results. No collection has it."""
 
 
 def end_position(sql: Execute) -> int:
@@ -108,11 +110,19 @@ def read_page(sql: Execute, name: str, prefix: str, after: int) -> MongoAnswer:
             size += change.ByteSize()
             if answer.changes and size > PAGE_BYTES:
                 break
-            if change.revision.kind != MongoRevision.INDEX:
+            # A stream that watches both names of a rename reports it once, under the old name.
+            is_repeated = not name and _is_second_half_of_rename(change, prefix)
+            if change.revision.kind != MongoRevision.INDEX and not is_repeated:
                 answer.changes.append(change)
         answer.position = position
     answer.has_more_changes = answer.position < end_position(sql)
     return answer
+
+
+def _is_second_half_of_rename(change: MongoChange, prefix: str) -> bool:
+    revision = change.revision
+    is_logged_under_source = not revision.source.endswith(OUT_SOURCE)
+    return change.collection == revision.target and revision.source.startswith(prefix) and is_logged_under_source
 
 
 def _read_change(sql: Execute, position: int) -> MongoChange:

@@ -13,10 +13,13 @@ Invariant: a method that raises MongoError or Blocked has not changed any docume
 
 from __future__ import annotations
 
+import hashlib
+import time
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import closing
 from functools import lru_cache
 from typing import NamedTuple
+from uuid import UUID
 
 from bson import Int64, Regex
 
@@ -29,6 +32,7 @@ from tenfold.node.engines.mongodb.language.filters import REFERENCE_FIELDS
 from tenfold.node.engines.mongodb.language.ordering import AFTER_ALL
 from tenfold.node.engines.mongodb.language.values import DOCUMENT_BYTES_MAX, Document
 from tenfold.node.engines.mongodb.language.work_limit import check_work
+from tenfold.node.engines.mongodb.options import Options, not_for_view
 from tenfold.proto.gen.mongodb_pb2 import MongoRevision, MongoTransactionId
 
 COUNTER_BITS = 36
@@ -38,6 +42,10 @@ RECORD_BYTES = 8
 ID_BYTES = 4
 """The size of the collection's ID, and of the index's number, at the start of an entry's key."""
 CACHED_DEFINITIONS_MAX = 256
+DRAFT_NAME_PREFIX = "$draft "
+"""Starts the name of a hidden collection; see drafts.py."""
+IS_NO_DRAFT = f"name NOT LIKE '{DRAFT_NAME_PREFIX}%'"
+"""The SQL condition for a row of `mongo_collection` that clients can see."""
 NO_STAGE = 0
 ORDER = {False: "ASC", True: "DESC"}
 SELECT_LAST_RECORD = """SELECT max(
@@ -64,6 +72,13 @@ class Definition(NamedTuple):
     """The number that the next new index gets."""
     built_up_to: int = 0
     """The last record that the indexes which are being built have seen."""
+    options: Options = Options()
+    uuid: bytes = b""
+    """Set only by a rename, which must keep it. Otherwise it follows from the collection's ID and name."""
+    frozen_until_ms: int = 0
+    """Until this time, writes wait for a rename."""
+    draft_expiry_ms: int = 0
+    """Set only for a draft: when it counts as abandoned."""
 
     def encode(self) -> bytes:
         """Return the definition as BSON for the catalog. Each index is a list of the fields of `Index`, in order."""
@@ -71,19 +86,40 @@ class Definition(NamedTuple):
         for fields, index in zip(indexes, self.indexes, strict=True):
             if index.array_fields is not None:  # An older release cannot read this field.
                 fields.append(index.array_fields)
-        return values.encode({"indexes": indexes, "next": self.next_index, "built": Int64(self.built_up_to)})
+        stored = {"indexes": indexes, "next": self.next_index, "built": Int64(self.built_up_to)}
+        optional = {
+            "options": self.options.listed,
+            "uuid": self.uuid,
+            "frozen": Int64(self.frozen_until_ms),
+            "draft": Int64(self.draft_expiry_ms),
+        }
+        return values.encode(stored | {name: value for name, value in optional.items() if value})
+
+    @property
+    def is_frozen(self) -> bool:
+        return self.frozen_until_ms > 0 and self.frozen_until_ms > time.time() * 1000
 
     @property
     def needs_maintenance(self) -> bool:
-        """Whether the collection has background work: an index that is being built, or a TTL index."""
+        """Whether the collection has background work: an index that is being built, a TTL index, or its expiry."""
+        if self.draft_expiry_ms:
+            return True
         return any(index.is_building or "expireAfterSeconds" in index.specification for index in self.indexes)
 
 
 @lru_cache(CACHED_DEFINITIONS_MAX)
-def _decode_definition(data: bytes) -> Definition:
+def decode_definition(data: bytes) -> Definition:
     """Reverse `Definition.encode`. The result is cached and shared, so it must not be modified."""
     stored = values.decode(data)
-    return Definition(tuple(Index(*fields) for fields in stored["indexes"]), stored["next"], int(stored["built"]))
+    return Definition(
+        tuple(Index(*fields) for fields in stored["indexes"]),
+        stored["next"],
+        int(stored["built"]),
+        Options(stored.get("options", {})),
+        stored.get("uuid", b""),
+        int(stored.get("frozen", 0)),
+        int(stored.get("draft", 0)),
+    )
 
 
 def record_range(collection_id: int) -> range:
@@ -101,6 +137,7 @@ class Collection:
         self.definition = definition
         self.records = record_range(collection_id)
         self._own_stage = NO_STAGE
+        self.bypasses_validation = False
         self.written_bytes = 0
         """Roughly how many bytes the writes so far add to the Raft log entry."""
 
@@ -111,14 +148,13 @@ class Collection:
         if not rows:
             return None
         collection_id, encoded_definition = rows[0]
-        return cls(sql, collection_id, name, _decode_definition(encoded_definition))
+        return cls(sql, collection_id, name, decode_definition(encoded_definition))
 
     @classmethod
-    def create(cls, sql: Execute, name: str) -> Collection:
+    def create(cls, sql: Execute, name: str, definition: Definition) -> Collection:
         """Add an empty collection with this full name to the catalog, and return it. It must not exist yet."""
-        definition = Definition()
-        # SQLite chooses the ID, and a new collection needs no maintenance.
-        rows = sql("INSERT INTO mongo_collection VALUES(NULL,?,?,0) RETURNING id", (name, definition.encode()))
+        row = (name, definition.encode(), definition.needs_maintenance)
+        rows = sql("INSERT INTO mongo_collection VALUES(NULL,?,?,?) RETURNING id", row)  # SQLite chooses the ID.
         (collection_id,) = rows.fetchall()[0]
         return cls(sql, collection_id, name, definition)
 
@@ -131,6 +167,16 @@ class Collection:
     @property
     def indexes(self) -> tuple[Index, ...]:
         return self.definition.indexes
+
+    @property
+    def uuid(self) -> bytes:
+        """The UUID that `listCollections` reports. A collection that is dropped and created again gets another."""
+        digest = hashlib.sha256(f"{self.id} {self.name}".encode()).digest()
+        return self.definition.uuid or UUID(bytes=digest[:16], version=4).bytes
+
+    def refuse_view(self) -> None:
+        if self.definition.options.is_view:
+            raise not_for_view(self.name)
 
     @property
     def prefix(self) -> bytes:
@@ -162,6 +208,7 @@ class Collection:
     def insert(self, document: Document, body: bytes) -> None:
         """Add a document, whose encoding is `body`. Raises MongoError if it is invalid or has a duplicate key."""
         _check_storable(document, body)
+        self._validate(document, old_body=None)
         record = self.sql(SELECT_LAST_RECORD, (self.records.start, self.records.stop)).get + 1
         _, added = self._changed_entries(record, None, document, self.indexes)
         self.store(record, None, body, MongoRevision(kind=MongoRevision.INSERT), added)
@@ -174,11 +221,16 @@ class Collection:
         self._require_writable(record)
         document = values.decode(body)
         _check_storable(document, body)
+        self._validate(document, old_body)
         indexes = self.indexes[1:]  # The first index is on `_id`, whose entry stays the same.
         removed, added = self._changed_entries(record, values.decode(old_body) if indexes else None, document, indexes)
         kind = MongoRevision.REPLACE if assigned_paths is None else MongoRevision.UPDATE
         revision = MongoRevision(kind=kind, removed_entries=removed, assigned_paths=assigned_paths)
         self.store(record, old_body, body, revision, added)
+
+    def _validate(self, document: Document, old_body: bytes | None) -> None:
+        if not self.bypasses_validation:
+            self.definition.options.validate(self.name, document, old_body)
 
     def delete(self, record: int, body: bytes) -> None:
         """Delete a document and its index entries. `body` is its stored encoding."""
@@ -197,7 +249,9 @@ class Collection:
             self.sql("DELETE FROM mongo_document WHERE id=?", (record,))
         else:
             self.sql("INSERT INTO mongo_document VALUES(?1,?2) ON CONFLICT DO UPDATE SET body=?2", (record, body))
-        self.written_bytes += len(body or b"") + changes.append(self.sql, self.name, revision, record, old_body)
+        self.written_bytes += len(body or b"")
+        if not self.definition.draft_expiry_ms:
+            self.written_bytes += changes.append(self.sql, self.name, revision, record, old_body)
 
     def stage_of(self, record: int) -> int | None:
         """Return the stage in which a transaction has a new version of a document, if there is one."""

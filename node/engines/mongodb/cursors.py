@@ -122,6 +122,10 @@ class Cursors:
         self._forward = forward
         self._cursors: dict[int, Cursor] = {}
 
+    @property
+    def open_count(self) -> int:
+        return len(self._cursors)
+
     def keep(self, cursor: Cursor) -> int:
         """Register a cursor that has more documents, and return its ID.
 

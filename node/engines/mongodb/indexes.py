@@ -14,18 +14,21 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import NamedTuple
 
+from bson import Regex
+
 from tenfold.node.engines.mongodb import cells
 from tenfold.node.engines.mongodb.language import arithmetic, geometry, ordering, paths
-from tenfold.node.engines.mongodb.language.collations import Collating, Collation, collated_key, parse_collation
+from tenfold.node.engines.mongodb.language.collations import SIMPLE, Collating, Collation, collated_key, parse_collation
 from tenfold.node.engines.mongodb.language.errors import (
     ErrorCode,
     MongoError,
     bad_value,
+    non_default_fields,
     refuse_other_fields,
     unsupported,
 )
 from tenfold.node.engines.mongodb.language.expressions import text_score_of
-from tenfold.node.engines.mongodb.language.filters import Filter, compile_filter
+from tenfold.node.engines.mongodb.language.filters import BIT_TESTS, Filter, compile_filter
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.paths import Path
 from tenfold.node.engines.mongodb.language.text import ALL_FIELDS, TextFields
@@ -34,6 +37,7 @@ from tenfold.node.engines.mongodb.language.values import (
     TEXT_SCORE,
     Document,
     Value,
+    encode,
     is_number,
     is_truthy,
     too_large,
@@ -46,8 +50,21 @@ KEY_BYTES_MAX = 1 << 20
 FIELDS_MAX = 32
 TTL_S_MAX = (1 << 31) - 1
 ID_INDEX_NAME = "_id_"
-OPTIONS = ("key", "name", "v", "unique", "sparse", "partialFilterExpression", "expireAfterSeconds", "background")
+OPTIONS = (
+    *("key", "name", "v", "unique", "sparse", "partialFilterExpression", "expireAfterSeconds", "collation", "hidden"),
+    "background",
+)
 """The fields of an index in `createIndexes`. `background` is ignored, as it has been since MongoDB 4.2."""
+FLAT_DEFAULTS: Document = {"bits": 26, "min": -180, "max": 180}
+"""The options of a 2d index, with the only values that cells.py supports."""
+ONLY_DEFAULTS: Document = {
+    **FLAT_DEFAULTS,
+    **dict.fromkeys(("dropDups", "prepareUnique", "clustered"), False),
+    **{option: {} for option in ("storageEngine", "wildcardProjection", "weights")},
+    **{"default_language": "english", "language_override": "language", "textIndexVersion": 3},
+    "2dsphereIndexVersion": 3,
+}
+"""The options that are accepted at their defaults. An index of the kind to which one belongs may support more."""
 TEXT_DEFAULTS: Document = {
     "weights": {},
     "default_language": "english",
@@ -58,6 +75,7 @@ TEXT_KEY = "_fts"
 """The name that stands for all text fields in a key pattern."""
 WEIGHT_MAX = 99_999
 GEO_KINDS = ("2d", "2dsphere")
+NEWER_OPERATORS = ("$regex", "$jsonSchema", *BIT_TESTS)
 EVERY_FIELD = (1 << FIELDS_MAX) - 1
 
 
@@ -91,7 +109,7 @@ class Index:
     """One index of a collection.
 
     `number` identifies it in the keys of its stored entries. `specification` is what `listIndexes` returns. It contains
-    `unique` and `sparse` only if they are true.
+    `unique`, `sparse` and `hidden` only if they are true.
     """
 
     number: int
@@ -151,6 +169,14 @@ class Index:
     def is_sparse(self) -> bool:
         return "sparse" in self.specification
 
+    @property
+    def is_hidden(self) -> bool:
+        return "hidden" in self.specification
+
+    @property
+    def serves_queries(self) -> bool:
+        return not self.is_building and not self.is_hidden
+
     @cached_property
     def partial_filter(self) -> Filter | None:
         query = self.specification.get("partialFilterExpression")
@@ -192,10 +218,11 @@ class Index:
 ID_INDEX = Index(0, {"v": 2, "key": {"_id": 1}, "name": ID_INDEX_NAME})
 
 
-def parse_specification(request: Value) -> Document:
+def parse_specification(request: Value, default_collation: Collation = SIMPLE) -> Document:
     """Validate one index of a `createIndexes` command, and return it without the options that are off.
 
     Any valid request for the key `{"_id": 1}` returns the specification of the built-in index, whatever name it gives.
+    `default_collation` is the collection's, which an index gets unless it names another.
     """
     if type(request) is not dict or type(request.get("key")) is not dict or type(request.get("name")) is not str:
         raise MongoError(ErrorCode.FAILED_TO_PARSE, "an index needs an object 'key' and a string 'name'")
@@ -203,18 +230,22 @@ def parse_specification(request: Value) -> Document:
     defaults = TEXT_DEFAULTS if "text" in kinds else {}
     if "2dsphere" in kinds:
         defaults = {"2dsphereIndexVersion": 3}
-    refuse_other_fields(request, (*OPTIONS, "collation", *defaults), "an index")
+    refuse_other_fields(non_default_fields(request, ONLY_DEFAULTS), (*OPTIONS, *defaults), "an index")
+    request = {option: value for option, value in request.items() if value is not None}
     _check_key_pattern(request["key"])
     if request["name"] in ("", "*"):
         raise MongoError(ErrorCode.CANNOT_CREATE_INDEX, f"'{request['name']}' is not a valid name for an index")
     specification = {"v": 2, "key": request["key"], "name": request["name"]}
-    specification |= {option: True for option in ("unique", "sparse") if is_truthy(request.get(option))}
+    specification |= {option: True for option in ("unique", "sparse", "hidden") if is_truthy(request.get(option))}
     if "partialFilterExpression" in request:
         specification["partialFilterExpression"] = _parse_partial_filter(request, is_sparse="sparse" in specification)
     if "expireAfterSeconds" in request:
-        specification["expireAfterSeconds"] = _parse_ttl_s(request)
-    if collation := parse_collation(request.get("collation")).specification:
-        specification["collation"] = collation
+        specification["expireAfterSeconds"] = parse_ttl_s(request, ErrorCode.CANNOT_CREATE_INDEX)
+    collation = parse_collation(request["collation"]) if request.get("collation") else default_collation
+    if collation.specification:
+        specification["collation"] = collation.specification
+    if "2d" in kinds:
+        specification |= {option: request[option] for option in FLAT_DEFAULTS if option in request}
     specification |= {option: request.get(option, default) for option, default in defaults.items()}
     if any(type(kind) is str for kind in kinds) and specification.keys() & {"unique", "expireAfterSeconds"}:
         raise unsupported("a text or geospatial index with 'unique' or 'expireAfterSeconds'")
@@ -222,10 +253,31 @@ def parse_specification(request: Value) -> Document:
         specification |= _parse_text_fields(specification)
     if request["key"] != ID_INDEX.specification["key"]:
         return specification
-    has_options = bool(specification.keys() - ID_INDEX.specification.keys())
-    if has_options:
+    if specification.keys() - {*ID_INDEX.specification, "collation"}:
         raise MongoError(ErrorCode.INVALID_INDEX_SPECIFICATION_OPTION, "the index on _id takes no options")
-    return ID_INDEX.specification
+    if collation.specification != default_collation.specification:
+        raise bad_value("the index on _id must have the collation of its collection")
+    return specification | {"name": ID_INDEX_NAME}
+
+
+def needs_collection_options(request: Value) -> bool:
+    """Return whether a node from before collection options would misread a requested index."""
+    if type(request) is not dict:
+        return False
+    collation = parse_collation(request.get("collation")).specification
+    has_newer_collation = "@" in collation.get("locale", "") or collation.get("maxVariable") == "space"
+    return (
+        is_truthy(request.get("hidden"))
+        or has_newer_collation
+        or has_newer_operator(request.get("partialFilterExpression"))
+    )
+
+
+def has_newer_operator(query: Value) -> bool:
+    """Return whether a filter has an operator that 0.5.0 lacks, or a pattern, whose `$` it matches differently."""
+    if type(query) is dict:
+        return not query.keys().isdisjoint(NEWER_OPERATORS) or any(map(has_newer_operator, query.values()))
+    return any(map(has_newer_operator, query)) if type(query) is list else type(query) is Regex
 
 
 def _parse_text_fields(specification: Document) -> Document:
@@ -254,16 +306,18 @@ def _parse_partial_filter(request: Document, *, is_sparse: bool) -> Document:
     if type(query) is not dict or is_sparse or "$expr" in query:
         message = "partialFilterExpression must be a filter without $expr, and excludes the option sparse"
         raise MongoError(ErrorCode.CANNOT_CREATE_INDEX, message)
+    if any(name in encode(query) for name in (b"$sampleRate\0", b"$rand\0")):
+        raise MongoError(ErrorCode.CANNOT_CREATE_INDEX, "partialFilterExpression cannot depend on random numbers")
     compile_filter(query)  # Only to validate it.
     return query
 
 
-def _parse_ttl_s(request: Document) -> int:
-    """Return the `expireAfterSeconds` of a requested index. Raises MongoError if it is invalid."""
+def parse_ttl_s(request: Document, code: int) -> int:
+    """Return the `expireAfterSeconds` of a requested index. Raises MongoError with `code` if it is invalid."""
     seconds = arithmetic.truncated(request["expireAfterSeconds"])
     if seconds is None or not 0 <= seconds <= TTL_S_MAX or len(request["key"]) > 1:
         message = f"expireAfterSeconds must be from 0 to {TTL_S_MAX}, on an index of one field"
-        raise MongoError(ErrorCode.CANNOT_CREATE_INDEX, message)
+        raise MongoError(code, message)
     return seconds
 
 

@@ -4,40 +4,67 @@ The leading `$match` stages, and a `$sort` after them, become a scan of the coll
 index. If the pipeline then only counts the matches, they are not fetched. All other stages run here, on the stream of
 documents.
 
+A view is read by running its own pipeline first, followed by the filter and the sort order of the scan.
+
 A *step* is a stage as the client has written it. Compiling it gives a `Stage`, a function from one stream to another.
 """
 
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field, replace
-from functools import cached_property
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
-from bson import Regex
+from bson import DatetimeMS, Int64
 
-from tenfold.node.engines.mongodb import searches, stages
+from tenfold.node.engines.mongodb import grouping, joins, partitions, searches, stages, statistics
 from tenfold.node.engines.mongodb.indexes import GEO_KINDS
 from tenfold.node.engines.mongodb.language import arithmetic, paths, values
-from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value, refuse_other_fields
-from tenfold.node.engines.mongodb.language.expressions import Variables, bind_expression, check_variable_name
+from tenfold.node.engines.mongodb.language.arithmetic import INT64_RANGE
+from tenfold.node.engines.mongodb.language.collations import active_collation
+from tenfold.node.engines.mongodb.language.errors import (
+    ErrorCode,
+    MongoError,
+    bad_value,
+    refuse_other_fields,
+)
+from tenfold.node.engines.mongodb.language.expressions import bind_expression
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.projections import RESHAPING_STAGES, split_stage
 from tenfold.node.engines.mongodb.language.values import (
-    COMPUTED_BYTES_MAX,
     MISSING,
     Document,
     Value,
     check_size,
     measure,
 )
-from tenfold.node.engines.mongodb.router import Router, Source
+from tenfold.node.engines.mongodb.options import Options
+from tenfold.node.engines.mongodb.pipeline_context import Context
+from tenfold.node.engines.mongodb.router import IsView, Router, Source
+from tenfold.node.engines.mongodb.scans import NATURAL, Match
 from tenfold.node.engines.mongodb.sorting import MemoryBudget, Pacer
 from tenfold.node.engines.mongodb.stages import Stage, Stream
 from tenfold.proto.gen.mongodb_pb2 import MongoQuery
 
 STAGES_MAX = 100
+VIEW_DEPTH_MAX = 20
+"""MongoDB's limit for views that are defined on views."""
+JOINS: Mapping[str, Callable[[Context, Value, joins.Aggregate], Stage]] = {
+    "$lookup": joins.Lookup,
+    "$graphLookup": joins.GraphLookup,
+    "$unionWith": joins.UnionWith,
+}
+HOLDING_STAGES = {
+    "$group": grouping.group,
+    "$bucketAuto": grouping.bucket_automatically,
+    "$setWindowFields": partitions.set_window_fields,
+}
+"""The stages that evaluate expressions over input which they hold in memory."""
+FIRST_STAGES = ("$geoNear", "$documents", "$collStats")
+LAST_STAGES = ("$out", "$merge")
+"""outputs.py runs these, and only at the end of a command's own pipeline."""
 GEO_NEAR_FIELDS = (
     *("near", "key", "query", "spherical"),
     *("distanceField", "distanceMultiplier", "minDistance", "maxDistance"),
@@ -51,34 +78,27 @@ class Step(NamedTuple):
     operand: Value
 
 
-@dataclass(frozen=True)
-class Context:
-    """What the stages of one pipeline share."""
-
-    router: Router
-    resolve: Callable[[Value], str]
-    """Returns the full name of a collection of the same database. It raises an error if the client may not read it."""
-    system_variables: Variables
-    """The variables that every command has, such as `$$NOW`."""
-    let_variables: Variables
-    """The variables that the `let` of the command and of the enclosing `$lookup` stages define."""
-    pacer: Pacer = field(default_factory=Pacer)
-    """Is called before each document. It lets other tasks run, and restarts the limit on the CPU time per document."""
-
-    @cached_property
-    def variables(self) -> Variables:
-        return {**self.system_variables, **self.let_variables}
-
-
 def aggregate(context: Context, source: Source, pipeline: Value) -> Stream:
     """Return the results of a pipeline over the documents of `source`. It is validated at once, and runs lazily."""
-    steps = _parse(pipeline)
+    return _run(context, source, _parse(pipeline))
+
+
+def _run(context: Context, source: Source, steps: list[Step]) -> Stream:
     can_push_down = MISSING not in context.let_variables.values()  # BSON cannot encode a missing value.
     if can_push_down:
         source = source._replace(variables=context.variables)
     match steps:
         case [("$geoNear", operand), *rest]:
             return _chain(_geo_near(context, source, operand, _documents_needed(rest)), _compile(context, rest))
+        case [("$documents", operand), *rest]:
+            if source.name:
+                raise MongoError(ErrorCode.INVALID_NAMESPACE, "a pipeline with $documents cannot name a collection")
+            joined = [Step("$match", source.query), *rest]  # A `$lookup` may join on fields.
+            return _chain(
+                _literal_documents(context, bind_expression(operand, context.variables)), _compile(context, joined)
+            )
+        case [("$collStats", operand), *rest]:
+            return _chain(_collection_statistics(context, source.name, operand), _compile(context, rest))
         case [("$match", dict(query)), *_]:
             query, search = searches.split_search(query)
             if search is not None and search.name == searches.TEXT:
@@ -102,7 +122,7 @@ def compile_for_events(context: Context, pipeline: Value) -> Callable[[Document]
     """Compile the stages after `$changeStream`, which turn each event into at most one document."""
     steps = _parse(pipeline)
     for name, _ in steps:
-        if name != "$match" and name not in RESHAPING_STAGES:
+        if name not in ("$match", "$redact", *RESHAPING_STAGES):
             raise MongoError(ErrorCode.ILLEGAL_OPERATION, f"{name} is not permitted in a $changeStream pipeline")
     compiled = _compile(context, steps)
     return lambda event: _chain(_stream([event], context.pacer), compiled)
@@ -117,9 +137,77 @@ def _chain(documents: Stream, compiled: Iterable[Stage]) -> Stream:
 
 async def _scan(context: Context, source: Source, limit: int) -> Stream:
     """Yield the decoded documents of `source`. Only the first `limit` are needed, or all for 0."""
-    async for match in context.router.find(source, limit):
+    async for match in find(context, source, limit):
         await context.pacer.next_document()
         yield match.decode()
+
+
+async def find(context: Context, source: Source, limit: int = 0) -> AsyncIterator[Match]:
+    """Yield the first `limit` matches of a collection or a view in order, or all for 0."""
+    try:
+        async for match in context.router.find(source, limit):
+            yield match
+        return
+    except IsView as view:
+        documents = _read_view(
+            context, source, view.options, [Step("$limit", Int64(min(limit, INT64_RANGE[-1])))] if limit else []
+        )
+    async for document in documents:
+        yield Match(record=0, body=values.encode_in_order(values.without_score(document)))
+
+
+async def count(context: Context, source: Source, limit: int = 0) -> int:
+    """Return the number of matches of a collection or a view. With a `limit`, it may stop at that number."""
+    try:
+        return await context.router.count(source, limit)
+    except IsView as view:
+        results = _read_view(context, source, view.options, list(_expand("$count", "n")))
+    return sum([int(result["n"]) async for result in results])
+
+
+def views_too_deep() -> MongoError:
+    return MongoError(ErrorCode.VIEW_DEPTH_LIMIT_EXCEEDED, f"views are nested more than {VIEW_DEPTH_MAX} deep")
+
+
+def _read_view(context: Context, source: Source, view: Options, later: list[Step]) -> Stream:
+    """Return the documents of a view that `source` selects, after the steps `later`."""
+    if context.view_depth == VIEW_DEPTH_MAX:
+        raise views_too_deep()
+    if view.collation.specification != active_collation().specification:
+        raise MongoError(
+            ErrorCode.OPTION_NOT_SUPPORTED_ON_VIEW, f"cannot override the collation of the view {source.name}"
+        )
+    steps = [*_parse(view.listed["pipeline"]), Step("$match", source.query)]
+    hint = source.sort if NATURAL in source.sort else source.hint
+    if source.sort and NATURAL not in source.sort:
+        steps.append(Step("$sort", source.sort))
+    inner = replace(context, view_depth=context.view_depth + 1)
+    return _run(inner, inner.source(context.resolve(view.listed["viewOn"]), {})._replace(hint=hint), steps + later)
+
+
+async def _literal_documents(context: Context, evaluate: Callable[[Document], Value]) -> Stream:
+    """Yield the results of `$documents`."""
+    documents = evaluate({})
+    if type(documents) is not list or any(type(document) is not dict for document in documents):
+        raise MongoError(LocationCode.DOCUMENTS_NOT_ARRAY, "$documents needs an array of objects")
+    async for document in _stream(documents, context.pacer):
+        yield document
+
+
+async def _collection_statistics(context: Context, name: str, operand: Value) -> Stream:
+    """Yield the result of `$collStats`."""
+    if type(operand) is not dict or any(type(options) is not dict for options in operand.values()):
+        raise MongoError(ErrorCode.TYPE_MISMATCH, "$collStats needs an object of objects")
+    refuse_other_fields(operand, ("count", "storageStats"), "$collStats")
+    storage_options = operand.get("storageStats", {})
+    refuse_other_fields(storage_options, ("scale",), "storageStats")
+    scale = statistics.parse_scale(storage_options.get("scale"))
+    sizes = await statistics.measure_collection(context.router, name)
+    if operand and not sizes.index_bytes:  # Every collection has an index.
+        raise MongoError(ErrorCode.NAMESPACE_NOT_FOUND, f"ns does not exist: {name}")
+    sections = {"storageStats": sizes.describe(scale), "count": arithmetic.integer(sizes.count)}
+    await context.pacer.next_document()
+    yield {"ns": name, "localTime": DatetimeMS(int(time.time() * 1000))} | {part: sections[part] for part in operand}
 
 
 async def _geo_near(context: Context, source: Source, operand: Value, limit: int) -> Stream:
@@ -172,7 +260,7 @@ def _parse(pipeline: Value) -> list[Step]:
 
 
 def _expand(name: str, operand: Value) -> Iterator[Step]:
-    """Yield a stage. For `$count` and `$sortByCount`, yield the stages that they abbreviate."""
+    """Yield a stage, or the stages that it abbreviates."""
     if name == "$count":
         if type(operand) is not str or not operand or operand.startswith("$") or "." in operand or operand == "_id":
             code = LocationCode.COUNT_EMPTY_NAME if operand == "" else LocationCode.COUNT_INVALID_NAME
@@ -183,6 +271,11 @@ def _expand(name: str, operand: Value) -> Iterator[Step]:
     elif name == "$sortByCount":
         yield Step("$group", {"_id": operand, "count": {"$sum": 1}})
         yield Step("$sort", {"count": -1})
+    elif name == "$bucket":
+        yield Step("$group", grouping.expand_bucket(operand))
+        yield Step("$sort", {"_id": 1})
+    elif name == "$fill":
+        yield from map(Step._make, partitions.expand_fill(operand))
     else:
         yield Step(name, operand)
 
@@ -196,11 +289,22 @@ def _compile_stage(context: Context, name: str, operand: Value, later: list[Step
     """Compile one stage. `later` are the steps after it, from which a `$sort` learns how many documents to keep."""
     if name in RESHAPING_STAGES:
         return stages.reshape(RESHAPING_STAGES[name](operand, context.variables))
+    if name in JOINS:
+        return JOINS[name](context, operand, aggregate)
+    if name in HOLDING_STAGES:
+        return HOLDING_STAGES[name](operand, context.variables, context.pacer, context.router.memory_pool)
+    if name in (*FIRST_STAGES, *LAST_STAGES):
+        code, place = (
+            (LocationCode.STAGE_NOT_FIRST, "first") if name in FIRST_STAGES else (LocationCode.STAGE_NOT_LAST, "last")
+        )
+        raise MongoError(code, f"{name} is allowed only as the {place} stage of a command's pipeline")
     match name:
         case "$match":
             return stages.match(operand, context.variables)
-        case "$group":
-            return stages.group(operand, context.variables, context.pacer, context.router.memory_pool)
+        case "$redact":
+            return stages.redact(operand, context.variables)
+        case "$densify":
+            return partitions.Densify(operand, context.pacer, context.router.memory_pool)
         case "$sort":
             return stages.sort_by(operand, _documents_needed(later), context.pacer, context.router.memory_pool)
         case "$limit":
@@ -211,8 +315,6 @@ def _compile_stage(context: Context, name: str, operand: Value, later: list[Step
             return stages.unwind(operand, context.pacer)
         case "$sample":
             return stages.sample(operand, context.pacer, context.router.memory_pool)
-        case "$lookup":
-            return Lookup(context, operand)
         case "$facet":
             return _compile_facet(context, operand)
     raise MongoError(LocationCode.STAGE_UNKNOWN, f"the pipeline stage {name} is unknown or not supported")
@@ -251,28 +353,16 @@ def _is_plain_count(step: Step) -> bool:
 
 async def _count(context: Context, source: Source, group: Document) -> Stream:
     """Yield the result of a `$group` that `_is_plain_count`, from the number of matches. Yield nothing for none."""
-    if count := await context.router.count(source):
+    if match_count := await count(context, source):
         await context.pacer.next_document()
         result = {"_id": group["_id"]}
         for name, accumulator in group.items():
             if name != "_id":
-                result[name] = arithmetic.calculate(operator.mul, accumulator["$sum"], count)
+                result[name] = arithmetic.calculate(operator.mul, accumulator["$sum"], match_count)
         yield result
 
 
-# -- stages with pipelines of their own --------------------------------------------------------------------------------
-
-
-async def _collect(documents: Stream, stage_name: str) -> list[Document]:
-    """Read a stream into a list. Raises MongoError, which names the stage, if it exceeds `COMPUTED_BYTES_MAX`."""
-    results = []
-    size = 0
-    async for document in documents:
-        results.append(values.without_score(document))
-        size += measure([document])
-        if size > COMPUTED_BYTES_MAX:
-            raise values.too_large(f"the result of {stage_name} for one document", COMPUTED_BYTES_MAX)
-    return results
+# -- facets ------------------------------------------------------------------------------------------------------------
 
 
 def _compile_facet(context: Context, operand: Value) -> Stage:
@@ -290,88 +380,9 @@ def _compile_facet(context: Context, operand: Value) -> Stage:
             inputs.append(document)
         result = {}
         for name, compiled in facets.items():
-            result[name] = await _collect(_chain(_stream(inputs, context.pacer), compiled), "$facet")
+            result[name] = await stages.collect(_chain(_stream(inputs, context.pacer), compiled), "$facet")
             check_size(result)
         await context.pacer.next_document()
         yield result
 
     return run
-
-
-class Lookup:
-    """`$lookup`: a nested-loop join, with one query of the other collection for each document."""
-
-    def __init__(self, context: Context, operand: Value) -> None:
-        """Compile the stage. Raises MongoError if it is invalid, or the client may not read the other collection."""
-        _check_lookup_operand(operand)
-        joins_on_fields = "localField" in operand
-        self._context = context
-        self._foreign_collection = context.resolve(operand["from"])
-        self._output_path = paths.split_field_path(operand["as"])
-        self._local_path = paths.split_field_path(operand["localField"]) if joins_on_fields else None
-        self._foreign_field = ".".join(paths.split_field_path(operand["foreignField"])) if joins_on_fields else ""
-        self._bindings = {
-            check_variable_name(name): bind_expression(expression, context.variables)
-            for name, expression in operand.get("let", {}).items()
-        }
-        self._pipeline = operand.get("pipeline", [])
-        # The pipeline is compiled again for each document. This reports its errors before any document is read.
-        _compile(self._with_variables(dict.fromkeys(self._bindings)), _parse(self._pipeline))
-
-    def _with_variables(self, variables: Variables) -> Context:
-        """Return the context for the inner pipeline, in which `variables` are added to the `let` variables."""
-        return replace(self._context, let_variables={**self._context.let_variables, **variables})
-
-    async def __call__(self, documents: Stream) -> Stream:
-        """Yield each document with the array of its joined documents at the path `as`."""
-        async for document in documents:
-            context = self._with_variables({name: evaluate(document) for name, evaluate in self._bindings.items()})
-            source = Source(
-                self._foreign_collection,
-                self._join_filter(document),
-                sort={},
-                hint=None,
-                variables=context.system_variables,
-            )
-            joined = await _collect(aggregate(context, source, self._pipeline), "$lookup")
-            await context.pacer.next_document()
-            yield paths.with_nested(document, self._output_path, joined)
-
-    def _join_filter(self, document: Document) -> Document:
-        """Return the filter for a document's partners. A document without a local value joins with null.
-
-        Without `localField`, the filter is empty and so matches every document.
-        """
-        if self._local_path is None:
-            return {}
-        local_values = list(flattened_values(document, self._local_path)) or [None]
-        # `$in` would take a regular expression for a pattern, and might take a document for an operator.
-        if any(type(value) in (Regex, dict) for value in local_values):
-            return {"$or": [{self._foreign_field: {"$eq": value}} for value in local_values]}
-        return {self._foreign_field: {"$in": local_values}}
-
-
-def _check_lookup_operand(operand: Value) -> None:
-    """Raise MongoError unless the operand of `$lookup` has the required fields, with the right types, and no others.
-
-    `localField` and `foreignField` must be given together. They may be left out only if there is a `pipeline`.
-    """
-    if type(operand) is not dict:
-        raise MongoError(ErrorCode.FAILED_TO_PARSE, "$lookup needs an object")
-    refuse_other_fields(operand, ("from", "as", "localField", "foreignField", "let", "pipeline"), "$lookup")
-    joins_on_fields = "localField" in operand or "foreignField" in operand or "pipeline" not in operand
-    required = ("from", "as", "localField", "foreignField") if joins_on_fields else ("from", "as")
-    for name in required:
-        if type(operand.get(name)) is not str:
-            raise MongoError(ErrorCode.FAILED_TO_PARSE, f"$lookup needs a string for '{name}'")
-    if type(operand.get("let", {})) is not dict:
-        raise MongoError(ErrorCode.FAILED_TO_PARSE, "$lookup needs an object for 'let'")
-
-
-def flattened_values(document: Document, path: paths.Path) -> Iterator[Value]:
-    """Yield the values at a path. For an array, yield its elements instead. Missing values are skipped."""
-    for value in paths.values_at_path(document, path).ends:
-        if type(value) is list:
-            yield from value
-        elif value is not MISSING:
-            yield value

@@ -18,7 +18,7 @@ from typing import Literal, NamedTuple
 from bson import MaxKey, MinKey, Regex
 
 from tenfold.node.engines.mongodb import cells
-from tenfold.node.engines.mongodb.indexes import Index, KeyField, derived_path
+from tenfold.node.engines.mongodb.indexes import Index, KeyField, derived_path, has_newer_operator
 from tenfold.node.engines.mongodb.language import geometry, ordering, paths
 from tenfold.node.engines.mongodb.language.collations import active_collation, collated_key
 from tenfold.node.engines.mongodb.language.expressions import NO_VARIABLES, Variables
@@ -104,7 +104,7 @@ class _Restriction(NamedTuple):
 
 def choose_plan(indexes: Sequence[Index], conditions: Conditions, sort: Sequence[KeyField]) -> Plan | None:
     """Return the best plan for a filter's conditions, or None to read the whole collection."""
-    plans = [plan_index(index, conditions, sort) for index in indexes if not index.is_building]
+    plans = [plan_index(index, conditions, sort) for index in indexes if index.serves_queries]
     useful_plans = (plan for plan in plans if plan.is_complete and any(plan.rank))
     return max(useful_plans, key=lambda plan: plan.rank, default=None)
 
@@ -360,7 +360,9 @@ def _has_every_match(index: Index, conditions: Conditions, *, excludes_missing: 
             return False
     elif index.is_sparse and not excludes_missing:
         return False
-    return implies(conditions, index.specification.get("partialFilterExpression", {}))
+    partial_filter = index.specification.get("partialFilterExpression", {})
+    # An index that 0.5.0 has built lacks the texts in which `$` matches before a final line break.
+    return not has_newer_operator(partial_filter) and implies(conditions, partial_filter)
 
 
 def implies(conditions: Conditions, query: Document) -> bool:

@@ -6,37 +6,48 @@ database. Each request starts with `begin_work`, which restarts the limit on its
 
 from __future__ import annotations
 
+from contextlib import closing
+
+from bson import UUID_SUBTYPE, Binary
+
 from tenfold.node.engines.database.database import Execute
-from tenfold.node.engines.mongodb import catalog, changes, scans, sessions, staging, writes
-from tenfold.node.engines.mongodb.collection import Collection
+from tenfold.node.engines.mongodb import alterations, catalog, changes, drafts, scans, sessions, sizes, staging, writes
+from tenfold.node.engines.mongodb.collection import IS_NO_DRAFT, Collection, decode_definition
 from tenfold.node.engines.mongodb.failures import failure_of
 from tenfold.node.engines.mongodb.language import values
 from tenfold.node.engines.mongodb.language.errors import MongoError, unsupported
+from tenfold.node.engines.mongodb.language.values import Document
 from tenfold.node.engines.mongodb.language.work_limit import begin_work
 from tenfold.proto.gen.mongodb_pb2 import MongoAnswer, MongoOp, MongoQuery, MongoResult
 
 LISTED_NAMES_MAX = 1000
 """The number of collection names in a full page of a listing."""
+DESCRIBED_BYTES_MAX = 64 << 10
+"""A page ends after this much of definitions, which take a few milliseconds to decode."""
 
 
-def run_op(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes | MongoResult:
+def run_op(sql: Execute, name: str, op: MongoOp, now_ms: int, *, must_apply: bool) -> bytes | MongoResult:
     """Run an operation on the collection `name`, which is empty for MAINTAIN. `now_ms` is the shard's time.
 
     A write returns its result already serialised, because a retry gets the stored bytes of the first attempt. A
-    MongoError is returned as the result's `failure`.
+    MongoError is returned as the result's `failure`. `must_apply` says that a two-phase commit has prepared it.
     """
     begin_work()
     try:
         match op.kind:
             case MongoOp.WRITE if op.is_lost:
                 return writes.run_and_roll_back(sql, name, op, now_ms)
+            case MongoOp.WRITE if op.draft:
+                drafts.renew(sql, op.draft)
+                return writes.run_write(sql, op.draft, op, now_ms)
             case MongoOp.WRITE:
                 changes.trim(sql)
                 return writes.run_write(sql, name, op, now_ms)
             case MongoOp.CREATE:
-                if Collection.find(sql, name) is None:
-                    Collection.create(sql, name)
+                alterations.create(sql, name, values.decode(op.options) if op.options else {})
                 return MongoResult()
+            case MongoOp.MODIFY:
+                return MongoResult(reply=values.encode(alterations.modify(sql, name, values.decode(op.options))))
             case MongoOp.DROP:
                 catalog.drop_collection(sql, name)
                 return MongoResult()
@@ -58,9 +69,28 @@ def run_op(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes | MongoRe
                 return MongoResult()
             case MongoOp.BEGIN | MongoOp.CONTINUE | MongoOp.COMMIT | MongoOp.ABORT | MongoOp.ABORT_IF_IDLE:
                 return MongoResult(transaction=sessions.run_op(sql, op, now_ms))
-        raise unsupported(f"the operation {op.kind} on this node")
+        return _run_draft_op(sql, name, op, must_apply)
     except MongoError as error:
         return MongoResult(failure=failure_of(error))
+
+
+def _run_draft_op(sql: Execute, name: str, op: MongoOp, must_apply: bool) -> MongoResult:
+    match op.kind:
+        case MongoOp.FREEZE:
+            return MongoResult(version=drafts.freeze(sql, name))
+        case MongoOp.THAW:
+            drafts.thaw(sql, name)
+        case MongoOp.RETIRE:
+            drafts.retire(sql, op.source, op.target, must_apply=must_apply)
+        case MongoOp.BEGIN_DRAFT:
+            drafts.begin(sql, name, op)
+        case MongoOp.PUBLISH_DRAFT:
+            drafts.publish(sql, name, op, must_apply=must_apply)
+        case MongoOp.DROP_DRAFT:
+            catalog.drop_collection(sql, op.draft)
+        case _:
+            raise unsupported(f"the operation {op.kind} on this node")
+    return MongoResult()
 
 
 def run_query(sql: Execute, name: str, query: MongoQuery) -> MongoAnswer:
@@ -74,12 +104,17 @@ def run_query(sql: Execute, name: str, query: MongoQuery) -> MongoAnswer:
             case MongoQuery.SCAN:
                 return scans.read_page(staging.open_collection(sql, name, query.view), name, query)
             case MongoQuery.EXPLAIN:
-                return MongoAnswer(documents=[values.encode(scans.explain(Collection.find(sql, name), query))])
+                return scans.explain(Collection.find(sql, name), query)
             case MongoQuery.LIST_INDEXES:
                 ready = [index for index in catalog.require_collection(sql, name).indexes if not index.is_building]
                 return MongoAnswer(documents=[values.encode(index.specification) for index in ready])
             case MongoQuery.LIST_COLLECTIONS:
-                return _list_collections(sql, query.prefix, query.after.key.decode())
+                return _list_collections(sql, query)
+            case MongoQuery.OPTIONS:
+                found = Collection.find(sql, name)
+                return MongoAnswer(options=values.encode({} if found is None else found.definition.options.listed))
+            case MongoQuery.SIZES:
+                return sizes.measure_step(Collection.find(sql, name), query.after if query.HasField("after") else None)
             case MongoQuery.NEEDS_MAINTENANCE:
                 abandoned = staging.older_than(sql, sessions.LIFETIME_S_MAX)
                 return MongoAnswer(has_work=catalog.has_maintenance(sql), abandoned=abandoned)
@@ -94,12 +129,36 @@ def run_query(sql: Execute, name: str, query: MongoQuery) -> MongoAnswer:
         return MongoAnswer(failure=failure_of(error))
 
 
-def _list_collections(sql: Execute, prefix: str, after: str) -> MongoAnswer:
-    """Return a page of the names that start with `prefix` and sort after `after`. A full page has `last` set."""
+def _list_collections(sql: Execute, query: MongoQuery) -> MongoAnswer:
+    """Return a page of the names that start with the prefix and follow `query.after`. A full page has `last` set."""
     # The lower bound lets SQLite skip the names before both the prefix and the previous page.
-    select = "SELECT name FROM mongo_collection WHERE name>max(?1,?2) AND substr(name,1,length(?1))=?1 ORDER BY name"
-    rows = sql(f"{select} LIMIT {LISTED_NAMES_MAX}", (prefix, after))
-    answer = MongoAnswer(names=[name for (name,) in rows])
-    if len(answer.names) == LISTED_NAMES_MAX:
-        answer.last.key = answer.names[-1].encode()
+    select = f"""
+        SELECT id, name, definition FROM mongo_collection
+        WHERE name>max(?1,?2) AND substr(name,1,length(?1))=?1 AND {IS_NO_DRAFT} ORDER BY name"""
+    answer = MongoAnswer()
+    size = 0
+    with closing(sql(select, (query.prefix, query.after.key.decode()))) as rows:
+        for collection_id, name, definition in rows:
+            answer.names.append(name)
+            if query.wants_descriptions:
+                collection = Collection(sql, collection_id, name, decode_definition(definition))
+                answer.documents.append(values.encode(_describe(collection)))
+                size += len(definition)
+            if len(answer.names) == LISTED_NAMES_MAX or size > DESCRIBED_BYTES_MAX:
+                answer.last.key = name.encode()
+                break
     return answer
+
+
+def _describe(collection: Collection) -> Document:
+    """Return the fields of a collection's entry in `listCollections` that follow its name."""
+    options = collection.definition.options
+    if options.is_view:
+        return {"type": "view", "options": options.listed, "info": {"readOnly": True}}
+    info = {"readOnly": False, "uuid": Binary(collection.uuid, UUID_SUBTYPE)}
+    return {
+        "type": "collection",
+        "options": options.listed,
+        "info": info,
+        "idIndex": collection.indexes[0].specification,
+    }

@@ -11,20 +11,21 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.memory_pool import Reservation
 from tenfold.node.engines.mongodb import searches
 from tenfold.node.engines.mongodb.failures import error_of, failure_of
-from tenfold.node.engines.mongodb.indexes import parse_sort
+from tenfold.node.engines.mongodb.indexes import ID_INDEX, parse_sort
 from tenfold.node.engines.mongodb.language import values
 from tenfold.node.engines.mongodb.language.collations import Collating, active_collation, parse_collation
-from tenfold.node.engines.mongodb.language.errors import MongoError, bad_value, needs_upgrade
+from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value, needs_upgrade
 from tenfold.node.engines.mongodb.language.expressions import Variables
 from tenfold.node.engines.mongodb.language.values import DOCUMENT_BYTES_MAX, Document, Value
+from tenfold.node.engines.mongodb.options import Options
 from tenfold.node.engines.mongodb.scans import PAGE_BYTES, Match
 from tenfold.node.engines.mongodb.sorting import Pacer, Sorter, create_memory_pool
 from tenfold.node.engines.mongodb.staging import write_conflict
@@ -44,6 +45,8 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 if TYPE_CHECKING:
     from tenfold.client.txn import Transactions
 
+T = TypeVar("T")
+
 STORE = "mongodb"
 """The name under which a shard's database knows the MongoDB tables. A request carries it in the field `layer`."""
 FIRST_PAGE_DOCUMENTS = 102
@@ -56,7 +59,14 @@ RECORDS_PER_OP = 1000
 """How many scanned records one operation carries at most."""
 POSITION_REPLY_BYTES = 1 << 10
 BLOCKED_POLL_S = 0.025
-"""How often a write that waits for a transaction tries again."""
+"""How often a write that waits for a transaction or a rename tries again."""
+PLAIN_COLLECTION: Document = {
+    "type": "collection",
+    "options": {},
+    "info": {"readOnly": False},
+    "idIndex": ID_INDEX.specification,
+}
+"""The description of every collection whose leader runs a release that returns only names."""
 
 
 class Source(NamedTuple):
@@ -71,11 +81,39 @@ class Source(NamedTuple):
     """The variables that the filter may use."""
     ring: int | None = None
     """Limits `$near` to one of the rings of searches.py."""
+    inherits_collation: bool = False
+    """Whether the collection's default collation applies. Read such a source through `with_default_collation`."""
 
     def encode(self) -> bytes:
         """Return the field `request` of a `MongoQuery`: everything but the name, and the active collation."""
         request = {"filter": self.query, "sort": self.sort, "hint": self.hint, "variables": self.variables}
-        return values.encode(request | {"collation": active_collation().specification, "ring": self.ring})
+        request |= {"ring": self.ring, "inherits_collation": self.inherits_collation}
+        return values.encode(request | {"collation": active_collation().specification})
+
+
+class HasDefaultCollation(Exception):
+    """Nothing was read, because the source inherits a collation that is not active yet."""
+
+    def __init__(self, options: Options) -> None:
+        self.collation = options.collation
+
+
+class IsView(MongoError):
+    """Nothing was read, because the source is a view. pipeline.py reads it, and any other caller fails."""
+
+    def __init__(self, name: str, options: Options) -> None:
+        super().__init__(ErrorCode.COMMAND_NOT_SUPPORTED_ON_VIEW, f"{name} is a view, which this request cannot read")
+        self.options = options
+
+
+async def with_default_collation(source: Source, read: Callable[[Source], Awaitable[T]]) -> T:
+    """Return `read(source)`. If its first request finds a default collation, run it again under that."""
+    try:
+        return await read(source)
+    except HasDefaultCollation as found:
+        collation = found.collation
+    with Collating(collation):
+        return await read(source._replace(inherits_collation=False))
 
 
 class RetryKey(NamedTuple):
@@ -92,11 +130,17 @@ class CommitTimeout(Exception):
 class Router:
     """Reads and writes the collections of all shards through `transactions`, the node's own client.
 
-    `is_upgraded` returns False while a node runs a release without transactions. `memory_pool` limits what all queries
-    of the node hold together.
+    `is_upgraded` returns False while a node runs a release without transactions, and `has_collection_options` while
+    one lacks those. `memory_pool` limits what all queries of the node hold together.
     """
 
-    def __init__(self, transactions: Transactions, is_upgraded: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self,
+        transactions: Transactions,
+        is_upgraded: Callable[[], bool] = lambda: True,
+        has_collection_options: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self.has_collection_options = has_collection_options
         self.memory_pool = create_memory_pool()
         self.client = transactions
         self._is_upgraded = is_upgraded
@@ -129,6 +173,10 @@ class Router:
         if not self._is_upgraded():
             raise needs_upgrade(feature)
 
+    def require_collection_options(self, feature: str) -> None:
+        if not self.has_collection_options():
+            raise needs_upgrade(feature)
+
     async def run(self, name: str, op: MongoOp, shard: int = 0) -> MongoResult:
         """Commit one operation on the collection `name`. If `name` is empty, commit it in the shard number `shard`.
 
@@ -136,10 +184,14 @@ class Router:
         it takes longer than this router's commit timeout.
 
         A write that a transaction blocks waits for it to end. Within another transaction, it raises MongoError instead.
+        A write also waits for a rename of its collection.
         """
         op.is_upgraded = self._is_upgraded()
         while True:
             (result,) = await self.run_atomically([(name, op)], shard)
+            if result.is_frozen:
+                await asyncio.sleep(BLOCKED_POLL_S)
+                continue
             if not result.HasField("blocker"):
                 return result
             if not await self.release_if_ended(name, result.blocker):
@@ -182,22 +234,50 @@ class Router:
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
-    async def list_collections(self, prefix: str = "") -> list[str]:
-        """Return the sorted full names that start with `prefix`, from all shards."""
+    async def _list(self, prefix: str, *, wants_descriptions: bool) -> list[MongoAnswer]:
+        """Return all pages of all shards' collections whose full names start with `prefix`."""
 
-        async def list_shard(shard: int) -> list[str]:
-            """Return the matching collection names of one shard, fetching all pages."""
-            query = MongoQuery(kind=MongoQuery.LIST_COLLECTIONS, prefix=prefix)
-            names: list[str] = []
-            while True:
-                answer = await self.ask("", query, shard)
-                names += answer.names
-                if not answer.HasField("last"):
-                    return names
-                query.after.CopyFrom(answer.last)
+        async def list_shard(shard: int) -> list[MongoAnswer]:
+            query = MongoQuery(kind=MongoQuery.LIST_COLLECTIONS, prefix=prefix, wants_descriptions=wants_descriptions)
+            pages = [await self.ask("", query, shard)]
+            while pages[-1].HasField("last"):
+                query.after.CopyFrom(pages[-1].last)
+                pages.append(await self.ask("", query, shard))
+            return pages
 
         by_shard = await asyncio.gather(*map(list_shard, range(1, self.client.shards + 1)))
-        return sorted(name for names in by_shard for name in names)
+        return [page for pages in by_shard for page in pages]
+
+    async def list_collections(self, prefix: str = "") -> list[str]:
+        """Return the sorted full names that start with `prefix`, including those of views."""
+        return sorted(name for page in await self._list(prefix, wants_descriptions=False) for name in page.names)
+
+    async def describe_collections(self, prefix: str) -> dict[str, Document]:
+        """Return what `listCollections` reports after each name, by the sorted full names that start with `prefix`."""
+        descriptions: dict[str, Document] = {}
+        for page in await self._list(prefix, wants_descriptions=True):
+            descriptions |= zip(
+                page.names,
+                map(values.decode, page.documents) if page.documents else repeat(PLAIN_COLLECTION),
+                strict=False,
+            )
+        return dict(sorted(descriptions.items()))
+
+    async def options_of(self, name: str) -> Options:
+        """Return the options of a collection, which are empty if it does not exist."""
+        if not self.has_collection_options():
+            return Options()
+        return Options(values.decode((await self.ask(name, MongoQuery(kind=MongoQuery.OPTIONS))).options))
+
+    async def ask_about(self, source: Source, query: MongoQuery) -> MongoAnswer:
+        """Run a SCAN or an EXPLAIN. Raises HasDefaultCollation or IsView if the shard answers with options instead."""
+        answer = await self.ask(source.name, query)
+        if not answer.options:
+            return answer
+        options = Options(values.decode(answer.options))
+        if source.inherits_collation and "collation" in options.listed:
+            raise HasDefaultCollation(options)
+        raise IsView(source.name, options)
 
     def query_for(self, source: Source) -> MongoQuery:
         """Return the query for the first page of a scan."""
@@ -219,7 +299,7 @@ class Router:
             query.limit = min(limit or FIRST_PAGE_DOCUMENTS, FIRST_PAGE_DOCUMENTS)
         count = 0
         while True:
-            page = await self.ask(source.name, query)
+            page = await self.ask_about(source, query)
             yield page
             count += len(page.records)
             if not page.HasField("last") or (page.is_sorted and 0 < limit <= count):
@@ -281,14 +361,21 @@ class Router:
     # -- writing -------------------------------------------------------------------------------------------------------
 
     async def write(
-        self, name: str, statements: Sequence[MongoStatement], retry: RetryKey, *, ordered: bool
+        self,
+        name: str,
+        statements: Sequence[MongoStatement],
+        retry: RetryKey,
+        *,
+        ordered: bool,
+        bypasses_validation: bool = False,
+        draft: str = "",
     ) -> list[MongoOutcome]:
         """Run statements in order and return their outcomes. With `ordered`, the first failure is the last outcome.
 
         The statements are sent in as many operations as they need. If the shard cannot find a statement's documents
         within one operation, the router scans for them first. If an operation is too large for a Raft log entry, the
         remaining statements are sent one by one, and a statement that is too large by itself fails. `retry` identifies
-        a retryable write.
+        a retryable write. With `draft`, the statements go to that hidden collection in the shard of `name`.
         """
         outcomes: list[MongoOutcome] = []
         statements_per_op = STATEMENTS_PER_OP
@@ -296,6 +383,8 @@ class Router:
             op = MongoOp(ordered=ordered, session=retry.session, txn_number=retry.txn_number, view=self._view(name))
             op.first_statement = len(outcomes)
             op.is_lost = self.loses_writes
+            op.bypasses_validation = bypasses_validation
+            op.draft = draft
             _add_statements(op, statements[len(outcomes) : len(outcomes) + statements_per_op])
             try:
                 result = await self.run(name, op)
@@ -329,12 +418,13 @@ class Router:
         statement.was_scanned = True
         entry = values.decode(statement.body)
         source = Source(name, query=entry["q"], sort=entry["sort"], hint=entry["hint"], variables=entry["variables"])
+        source = source._replace(inherits_collation=entry.get("inherits_collation", False))
         total = MongoOutcome()
         try:
             with Collating(parse_collation(entry["collation"])):
                 if not entry["multi"]:
-                    return await self._write_first_match(source, op)
-                await self._write_all_matches(source, op, total)
+                    return await with_default_collation(source, lambda source: self._write_first_match(source, op))
+                await with_default_collation(source, lambda source: self._write_all_matches(source, op, total))
             if total.matched or total.HasField("failure"):
                 return [total]
             # Nothing has matched. Without records, the statement can upsert, and the shard asks for no further scan.

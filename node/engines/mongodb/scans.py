@@ -32,6 +32,7 @@ from tenfold.node.engines.mongodb.language.filters import compile_filter
 from tenfold.node.engines.mongodb.language.ordering import sort_key
 from tenfold.node.engines.mongodb.language.values import Document, Value
 from tenfold.node.engines.mongodb.language.work_limit import begin_work
+from tenfold.node.engines.mongodb.options import VIEW_OPTIONS
 from tenfold.node.engines.mongodb.planner import KeyRange, Plan
 from tenfold.proto.gen.mongodb_pb2 import MongoAnswer, MongoPosition, MongoQuery
 
@@ -90,6 +91,8 @@ class Selection:
         variables: Variables = NO_VARIABLES,
         collation: Value = None,
         ring: int | None = None,
+        *,
+        inherits_collation: bool = False,
     ) -> None:
         if NATURAL in sort:
             if len(sort) > 1 or hint:
@@ -101,6 +104,8 @@ class Selection:
             self._matches = compile_filter(self.query, variables)
         self._conditions = planner.collect_conditions(self.query, variables)
         self._ring = ring
+        self.inherits_collation = inherits_collation
+        """Whether the client has named no collation, so that the collection's default applies."""
         self.sort = parse_sort(sort)
         self.hint = hint
         self.last_plan: Plan | None = None
@@ -138,6 +143,7 @@ def _decode_selection(data: bytes) -> Selection:
         request["variables"],
         request.get("collation"),
         request.get("ring"),
+        inherits_collation=request.get("inherits_collation", False),
     )
 
 
@@ -245,11 +251,15 @@ class Scan:
         raise plan_killed_error(self._collection.name)
 
     def _hinted_index(self, hint: Value) -> Index | None:
-        """Return the ready index with this name or key pattern, or None for `$natural`. Raises MongoError otherwise."""
+        """Return the ready index with this name or key pattern, or None for `$natural`. Raises MongoError otherwise.
+
+        Maintenance gives the index's number instead, which also selects a hidden index.
+        """
         if hint in ({NATURAL: 1}, {NATURAL: -1}):
             return None
         for index in self._collection.indexes:
-            if not index.is_building and (hint == index.name or sort_key(hint) == sort_key(index.specification["key"])):
+            is_named = hint == index.name or sort_key(hint) == sort_key(index.specification["key"])
+            if (is_named and index.serves_queries) or hint == index.number:
                 return index
         raise bad_value("the hint does not correspond to an existing index")
 
@@ -410,12 +420,26 @@ def read_page(collection: Collection | None, name: str, query: MongoQuery) -> Mo
         if after is not None:
             raise plan_killed_error(name)
         return MongoAnswer(is_sorted=True)
+    if after is None and (referral := _refer_to_options(collection, selection)) is not None:
+        return referral
     is_whole_collection = not (selection.query or selection.search or selection.hint) and after is None
     if query.wants_count and is_whole_collection and (count := collection.count()) is not None:
         return MongoAnswer(is_sorted=True, count=count)
     with Collating(selection.collation):
         scan = Scan(collection, selection, after, is_upgraded=query.is_upgraded)
         return _fill_page(scan, query, has_scores=selection.search is not None)
+
+
+def _refer_to_options(collection: Collection, selection: Selection) -> MongoAnswer | None:
+    """Return the collection's options if the caller must read a view instead, or sort under a default collation.
+
+    Callers assume a plain collection, so only the others cost a further request.
+    """
+    options = collection.definition.options
+    if options.is_view or (selection.inherits_collation and "collation" in options.listed):
+        needed = {name: value for name, value in options.listed.items() if name in VIEW_OPTIONS}
+        return MongoAnswer(options=values.encode(needed))
+    return None
 
 
 def _fill_page(scan: Scan, query: MongoQuery, *, has_scores: bool) -> MongoAnswer:
@@ -443,13 +467,19 @@ def _fill_page(scan: Scan, query: MongoQuery, *, has_scores: bool) -> MongoAnswe
     return answer
 
 
-def explain(collection: Collection | None, query: MongoQuery) -> Document:
-    """Return the plan of a query as a tree of stages, under the names that MongoDB uses."""
+def explain(collection: Collection | None, query: MongoQuery) -> MongoAnswer:
+    """Answer with the plan of a query as a tree of stages, under the names that MongoDB uses."""
     selection = _decode_selection(query.request)
     if collection is None:
-        return {"stage": "EOF"}
+        return MongoAnswer(documents=[values.encode({"stage": "EOF"})])
+    if (referral := _refer_to_options(collection, selection)) is not None:
+        return referral
     with Collating(selection.collation):
         scan = Scan(collection, selection, is_upgraded=query.is_upgraded)
+    return MongoAnswer(documents=[values.encode(_explain_scan(scan))])
+
+
+def _explain_scan(scan: Scan) -> Document:
     stage: Document = {"stage": "COLLSCAN", "direction": "backward" if scan.is_backward else "forward"}
     if scan.plan is not None:
         stage = {"stage": "FETCH", "inputStage": _explain_plan(scan.plan)}

@@ -61,7 +61,7 @@ def split_search(query: Document) -> tuple[Document, Search | None]:
 
 def bind_search(search: Search, indexes: Sequence[Index], ring: int | None) -> IndexedSearch:
     """Compile a search. `ring` limits `$near` to that ring. Raises MongoError if the search has no index."""
-    ready = [index for index in indexes if not index.is_building]
+    ready = [index for index in indexes if index.serves_queries]
     if search.name != TEXT:
         return _bind_near(search, ready, ring)
     for index in ready:

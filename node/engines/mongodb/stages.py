@@ -1,4 +1,4 @@
-"""The stages of a MongoDB aggregation pipeline that read no collection.
+"""The stages of a MongoDB aggregation pipeline that work on single documents or sort them, and what all stages share.
 
 A stage turns one stream of documents into another, and changes no document in place. Its *operand* is the value after
 its name, such as 5 in `{"$limit": 5}`. The functions here raise MongoError for an invalid operand.
@@ -10,50 +10,91 @@ the limit on the CPU time for one document. A stage that holds documents charges
 from __future__ import annotations
 
 import random
-from collections.abc import AsyncIterator, Callable
+from bisect import bisect_right
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import NamedTuple
 
 from tenfold.node.engines.memory_pool import MemoryPool
 from tenfold.node.engines.mongodb.indexes import KeyField, parse_sort, sort_key_of
 from tenfold.node.engines.mongodb.language import arithmetic, paths
-from tenfold.node.engines.mongodb.language.accumulators import ACCUMULATORS, Accumulator
-from tenfold.node.engines.mongodb.language.collations import collated_key
 from tenfold.node.engines.mongodb.language.errors import MongoError, refuse_other_fields
-from tenfold.node.engines.mongodb.language.expressions import Variables, bind_expression
+from tenfold.node.engines.mongodb.language.expressions import Variables, bind_for_parts
 from tenfold.node.engines.mongodb.language.filters import compile_filter
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.projections import Reshape
 from tenfold.node.engines.mongodb.language.values import (
+    COMPUTED_BYTES_MAX,
     MISSING,
     TEXT_SCORE,
     Document,
     Value,
-    check_size,
     is_nullish,
     measure,
+    too_large,
+    without_score,
 )
 from tenfold.node.engines.mongodb.language.work_limit import check_work
-from tenfold.node.engines.mongodb.sorting import ITEM_BYTES, MemoryBudget, Pacer, Sorter
+from tenfold.node.engines.mongodb.sorting import Pacer, Sorter
 
 Stream = AsyncIterator[Document]
 Stage = Callable[[Stream], Stream]
 
 SAMPLE_KEY_BYTES = 8
 """The size of the random keys by which `$sample` sorts."""
+REDACTIONS = {"KEEP": "keep", "PRUNE": "prune", "DESCEND": "descend"}
+"""The variables from which the expression of `$redact` chooses."""
 
 
-class _Output(NamedTuple):
-    """One field of `$group` other than `_id`, such as `total: {"$sum": "$price"}`."""
+class SortedInput(NamedTuple):
+    """All documents of a stream in sorted order. Documents with the same key are *ties*."""
 
-    create_accumulator: Callable[[], Accumulator]
-    evaluate_argument: Callable[[Document], Value]
+    items: list[Document]
+    keys: list[bytes]
+    sorter: object
+    """Keeps their memory reserved."""
+
+    def end_of_ties(self, subscript: int) -> int:
+        """Return the subscript after the last tie of a document, or the number of documents if there is none."""
+        return bisect_right(self.keys, self.keys[subscript]) if subscript < len(self.keys) else len(self.keys)
+
+    def runs_of_ties(self) -> Iterator[list[Document]]:
+        start = 0
+        while start < len(self.items):
+            end = self.end_of_ties(start)
+            yield self.items[start:end]
+            start = end
 
 
-class _Group(NamedTuple):
-    """The state of one group: its `_id`, and an accumulator for each output."""
+async def read_sorted(
+    documents: Stream,
+    key_of: Callable[[Document], bytes],
+    pacer: Pacer,
+    pool: MemoryPool,
+    tie_breaker: Callable[[Document], bytes] = lambda document: b"",
+) -> SortedInput:
+    """Read a whole stream, and sort it by its keys and then by `tie_breaker`. Raises MongoError at the memory limit."""
+    sorter: Sorter[tuple[bytes, Document]] = Sorter(pool)
+    async for document in documents:
+        key = key_of(document)
+        sorter.add(key + tie_breaker(document), (key, document), measure(document))
+    ordered = SortedInput([], [], sorter)
+    for key, document in sorter.sorted_items():
+        await pacer.next_document()
+        ordered.items.append(document)
+        ordered.keys.append(key)
+    return ordered
 
-    identifier: Value
-    accumulators: list[Accumulator]
+
+async def collect(documents: Stream, stage_name: str) -> list[Document]:
+    """Read a stream into a list. Raises MongoError, which names the stage, if it exceeds `COMPUTED_BYTES_MAX`."""
+    results = []
+    size = 0
+    async for document in documents:
+        results.append(without_score(document))
+        size += measure([document])
+        if size > COMPUTED_BYTES_MAX:
+            raise too_large(f"the result of {stage_name} for one document", COMPUTED_BYTES_MAX)
+    return results
 
 
 def reshape(function: Reshape) -> Stage:
@@ -203,65 +244,25 @@ def unwind(operand: Value, pacer: Pacer) -> Stage:
     return run
 
 
-def group(operand: Value, variables: Variables, pacer: Pacer, pool: MemoryPool) -> Stage:
-    """Return `$group`, which yields one document for each distinct value of the expression `_id`.
+def redact(operand: Value, variables: Variables) -> Stage:
+    """Return `$redact`, whose expression keeps or removes a document, or decides again for each one inside it."""
+    decide = bind_for_parts(operand, {**variables, **REDACTIONS})
 
-    A missing value is grouped with null. The other fields of `operand` are accumulators. All groups are held in memory,
-    and the stage raises MongoError at the memory limit.
-    """
-    if type(operand) is not dict or "_id" not in operand:
-        code = LocationCode.GROUP_WITHOUT_ID if type(operand) is dict else LocationCode.GROUP_NOT_OBJECT
-        raise MongoError(code, "$group needs an object with an _id")
-    evaluate_id = bind_expression(operand["_id"], variables)
-    outputs = {name: _parse_output(name, source, variables) for name, source in operand.items() if name != "_id"}
+    def redacted(root: Document, value: Value) -> Value:
+        """Return what remains of a value, which may be MISSING."""
+        check_work()
+        if type(value) is list:
+            return [kept for item in value if (kept := redacted(root, item)) is not MISSING]
+        decision = decide(root, value) if type(value) is dict else "keep"
+        if decision == "descend":
+            return {name: kept for name, item in value.items() if (kept := redacted(root, item)) is not MISSING}
+        if decision not in ("keep", "prune"):
+            raise MongoError(LocationCode.REDACT_INVALID_RESULT, "$redact needs $$KEEP, $$PRUNE or $$DESCEND")
+        return value if decision == "keep" else MISSING
 
     async def run(documents: Stream) -> Stream:
-        """Accumulate the whole input by group within the memory budget, then yield each group's document."""
-        groups: dict[bytes, _Group] = {}
-        budget = MemoryBudget("$group", pool)
         async for document in documents:
-            identifier = evaluate_id(document)
-            if identifier is MISSING:
-                identifier = None
-            key = collated_key(identifier)  # Equal values, such as 1 and 1.0, have the same key.
-            if key not in groups:
-                groups[key] = _Group(identifier, [output.create_accumulator() for output in outputs.values()])
-                # The key's length counts twice, because the identifier is about as large.
-                budget.charge(2 * len(key) + ITEM_BYTES * (1 + len(outputs)))
-            for accumulator, output in zip(groups[key].accumulators, outputs.values(), strict=True):
-                check_work()
-                bytes_before = accumulator.held_bytes
-                accumulator.add(output.evaluate_argument(document))
-                budget.charge(accumulator.held_bytes - bytes_before)
-        for identifier, accumulators in groups.values():
-            await pacer.next_document()
-            results = [accumulator.result() for accumulator in accumulators]
-            check_size(results)
-            yield {"_id": identifier, **dict(zip(outputs, results, strict=True))}
+            if (kept := redacted(document, without_score(document))) is not MISSING:
+                yield kept
 
     return run
-
-
-def _parse_output(name: str, source: Value, variables: Variables) -> _Output:
-    """Compile the field `name` of `$group`. `source` is its value, such as `{"$sum": "$price"}`."""
-    if type(source) is not dict or not next(iter(source), "").startswith("$"):
-        raise MongoError(
-            LocationCode.GROUP_FIELD_NOT_ACCUMULATOR, f"the field '{name}' of $group must be an accumulator object"
-        )
-    if "." in name or name.startswith("$"):
-        code = LocationCode.GROUP_FIELD_HAS_DOT if "." in name else LocationCode.GROUP_FIELD_STARTS_WITH_DOLLAR
-        raise MongoError(code, f"'{name}' is not a valid name for a field of $group")
-    if len(source) > 1:
-        raise MongoError(
-            LocationCode.GROUP_SEVERAL_ACCUMULATORS, f"the field '{name}' of $group must have one accumulator"
-        )
-    ((operator, argument),) = source.items()
-    if (operator, argument) == ("$count", {}):
-        operator, argument = "$sum", 1
-    if operator not in ACCUMULATORS:
-        raise MongoError(
-            LocationCode.GROUP_UNKNOWN_ACCUMULATOR, f"the group operator {operator} is unknown or not supported"
-        )
-    if type(argument) is list:
-        raise MongoError(LocationCode.GROUP_SEVERAL_ARGUMENTS, f"the accumulator {operator} takes one argument")
-    return _Output(ACCUMULATORS[operator], bind_expression(argument, variables))

@@ -63,19 +63,19 @@ def open_collection(sql: Execute, name: str, view: MongoView) -> Collection | No
         raise _snapshot_too_old()
     stage, layout = _find_stage(sql, name, view.transaction)
     if (stage and layout != _layout(collection)) or _is_redefined(sql, name, view.position):
-        message = f"{name} was dropped or its indexes have changed since the transaction began; retry it"
+        message = f"{name} was dropped or renamed, or its indexes have changed, since the transaction began; retry it"
         raise MongoError(ErrorCode.SNAPSHOT_UNAVAILABLE, message)
     return None if collection is None else TransactionView(collection, view, stage)
 
 
 def _is_redefined(sql: Execute, name: str, snapshot: int) -> bool:
-    """Return whether a collection was dropped after a snapshot, or has a new index that may lack its documents."""
+    """Return whether a collection was dropped or renamed after a snapshot, or has a new index that may lack rows."""
     select = "SELECT position, revision FROM mongo_change WHERE record=? AND position>? AND collection=?"
     overwritten = (
         "SELECT 1 FROM mongo_change WHERE position>? AND position<? AND collection=? AND length(before) LIMIT 1"
     )
     return any(
-        MongoRevision.FromString(revision).kind == MongoRevision.DROP
+        MongoRevision.FromString(revision).kind in (MongoRevision.DROP, MongoRevision.RENAME)
         or sql(overwritten, (snapshot, position, name)).get
         for position, revision in sql(select, (changes.NO_RECORD, snapshot, name)).fetchall()
     )

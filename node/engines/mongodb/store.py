@@ -73,7 +73,7 @@ class Store(BaseStore[MongoOp, MongoQuery]):
         """Run the `MongoOp` in `op.body` on the collection named `op.key`, and return a serialised `MongoResult`."""
         from tenfold.node.engines.mongodb.requests import run_op
 
-        result = run_op(self._sql, op.key.decode(), MongoOp.FromString(op.body), now_ms)
+        result = run_op(self._sql, op.key.decode(), MongoOp.FromString(op.body), now_ms, must_apply=database.must_apply)
         return result if isinstance(result, bytes) else result.SerializeToString()
 
     def query(self, query: TxnOp, now_ms: int) -> bytes:

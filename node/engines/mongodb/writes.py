@@ -23,16 +23,17 @@ from typing import NamedTuple
 from bson import ObjectId
 
 from tenfold.node.engines.database.database import Execute
-from tenfold.node.engines.mongodb.collection import Blocked, Collection
+from tenfold.node.engines.mongodb.collection import Blocked, Collection, Definition
 from tenfold.node.engines.mongodb.failures import failure_of
 from tenfold.node.engines.mongodb.language import values
 from tenfold.node.engines.mongodb.language.collations import Collating
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError
 from tenfold.node.engines.mongodb.language.updates import Update
+from tenfold.node.engines.mongodb.language.values import Document
 from tenfold.node.engines.mongodb.language.work_limit import begin_work
 from tenfold.node.engines.mongodb.scans import Match, Scan, Selection, cached_if_large
 from tenfold.node.engines.mongodb.staging import open_collection
-from tenfold.proto.gen.mongodb_pb2 import MongoOp, MongoOutcome, MongoResult, MongoStatement, MongoView
+from tenfold.proto.gen.mongodb_pb2 import MongoOp, MongoOutcome, MongoResult, MongoStatement
 
 STEP_S = 0.02
 """An operation starts no further write after this time. It is longer than a scan's turn, because a commit follows."""
@@ -56,7 +57,7 @@ def run_write(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes:
     `op` may lose its last statements, if they already have a receipt of their own.
     """
     if not op.session:
-        return Writer(sql, name, op.view).run(op).SerializeToString()
+        return Writer(sql, name, op).run().SerializeToString()
     select = (
         "SELECT first_statement, txn_number, result FROM mongo_receipt WHERE session=? AND first_statement IN (0,?)"
     )
@@ -69,7 +70,7 @@ def run_write(sql: Execute, name: str, op: MongoOp, now_ms: int) -> bytes:
         if (first_statement, txn_number) == (op.first_statement, op.txn_number):
             return bytes(stored)
     _leave_out_receipted_statements(sql, op)
-    result = Writer(sql, name, op.view).run(op)
+    result = Writer(sql, name, op).run()
     serialised = result.SerializeToString()
     if result.outcomes:
         if not receipts:  # The session is new to this shard.
@@ -126,6 +127,8 @@ class Change(NamedTuple):
     is_multi: bool
     """Whether it applies to all matches, and not only to the first."""
     is_upsert: bool
+    upserted: Document | None
+    """What an upsert of `$merge` inserts. Any other builds its document from the filter and the update."""
 
 
 @cached_if_large
@@ -139,7 +142,18 @@ def _decode_change(body: bytes) -> Change:
         )
     if entry["multi"] and update is not None and update.is_replacement:
         raise MongoError(ErrorCode.FAILED_TO_PARSE, "a replacement cannot update several documents")
-    return Change(selection, update, entry["multi"], entry["upsert"])
+    upserted = entry["variables"]["new"] if entry.get("upserts_new") else None
+    return Change(selection, update, entry["multi"], entry["upsert"], upserted)
+
+
+def _with_default_collation(body: bytes, collection: Collection | None) -> bytes:
+    """Return an update or a delete with the collation of its collection, unless the client has named one."""
+    if collection is None or "collation" not in collection.definition.options.listed:
+        return body
+    entry = values.decode(body)
+    if not entry.get("inherits_collation"):
+        return body
+    return values.encode(entry | {"collation": collection.definition.options.listed["collation"]})
 
 
 class NeedsScan(Exception):
@@ -149,31 +163,34 @@ class NeedsScan(Exception):
 class Writer:
     """Runs the statements of one operation on the collection `name`. The operation's time starts at construction."""
 
-    def __init__(self, sql: Execute, name: str, view: MongoView) -> None:
-        self._view = view
+    def __init__(self, sql: Execute, name: str, op: MongoOp) -> None:
+        self._op = op
         self._sql = sql
         self._name = name
-        self._collection = open_collection(sql, name, view)
+        self._collection = self._open_collection()
         self._deadline = time.monotonic() + STEP_S
 
-    def run(self, op: MongoOp) -> MongoResult:
+    def _open_collection(self) -> Collection | None:
+        collection = open_collection(self._sql, self._name, self._op.view)
+        if collection is not None:
+            collection.bypasses_validation = self._op.bypasses_validation
+        return collection
+
+    def run(self) -> MongoResult:
         """Run statements in order, and return an outcome for each one that has run.
 
         The operation ends early when its time or its write limit is used up, or after a failure if it is `ordered`. The
         result has `unfinished` only if it has ended at a statement that needs a scan. It also ends where a transaction
         blocks it, and has `blocker` if it has done nothing before that.
         """
+        if self._collection is not None and self._collection.definition.is_frozen:
+            return MongoResult(is_frozen=True)
         result = MongoResult()
-        for statement in op.statements:
+        for statement in self._op.statements:
             begin_work()
             outcome = MongoOutcome()
             try:
-                if statement.kind == MongoStatement.INSERT:
-                    self._insert(statement.body, outcome)
-                else:
-                    change = _decode_change(statement.body)
-                    with Collating(change.selection.collation):
-                        self._change(statement, change, outcome)
+                self._run_statement(statement, outcome)
             except Blocked as blocked:
                 if outcome.records_done:
                     result.outcomes.append(outcome)
@@ -185,10 +202,22 @@ class Writer:
                 break
             except MongoError as error:
                 outcome.failure.CopyFrom(failure_of(error))
+                if self._collection is not None:  # The receipt stores it, and a validator's explanation can be long.
+                    self._collection.written_bytes += outcome.failure.ByteSize()
             result.outcomes.append(outcome)
-            if (op.ordered and outcome.HasField("failure")) or self._must_stop():
+            if (self._op.ordered and outcome.HasField("failure")) or self._must_stop():
                 break
         return result
+
+    def _run_statement(self, statement: MongoStatement, outcome: MongoOutcome) -> None:
+        if self._collection is not None:
+            self._collection.refuse_view()
+        if statement.kind == MongoStatement.INSERT:
+            self._insert(statement.body, outcome)
+            return
+        change = _decode_change(_with_default_collation(statement.body, self._collection))
+        with Collating(change.selection.collation):
+            self._change(statement, change, outcome)
 
     def _must_stop(self) -> bool:
         """Return whether this operation has used up its time or its limit of written bytes."""
@@ -198,8 +227,8 @@ class Writer:
     def _ensure_collection(self) -> Collection:
         """Return the collection, after creating it if it does not exist."""
         if self._collection is None:
-            Collection.create(self._sql, self._name)
-            self._collection = open_collection(self._sql, self._name, self._view)
+            Collection.create(self._sql, self._name, Definition())
+            self._collection = self._open_collection()
             assert self._collection is not None
         return self._collection
 
@@ -218,7 +247,7 @@ class Writer:
         A statement with `records` applies only to those candidates. Otherwise its documents are searched for here, and
         an upsert inserts one if nothing matches.
         """
-        selection, update, is_multi, is_upsert = change
+        selection, update, is_multi, is_upsert, upserted = change
         if statement.records:
             self._change_candidates(statement, selection, update, outcome)
             if not outcome.matched and not is_multi:
@@ -229,11 +258,11 @@ class Writer:
         for match in matches:
             self._change_one(match, update, statement, outcome)
         if not matches and update is not None and is_upsert:
-            self._upsert(update, statement, outcome)
+            document = update.build_upsert() if upserted is None else {"_id": ObjectId()} | upserted
+            self._upsert(document, statement, outcome)
 
-    def _upsert(self, update: Update, statement: MongoStatement, outcome: MongoOutcome) -> None:
+    def _upsert(self, document: Document, statement: MongoStatement, outcome: MongoOutcome) -> None:
         """Insert the document for an update that has no match. Record its `_id`, and its image if one was requested."""
-        document = update.build_upsert()
         body = values.encode(document)
         self._ensure_collection().insert(values.decode(body), body)  # Index the values as they are stored.
         outcome.upserted = values.encode({"_id": document["_id"]})

@@ -10,5 +10,8 @@ handshake.py   the commands that describe the server
 reads.py       `find`, `aggregate`, `count`, `distinct`, `explain` and cursors
 writes.py      `insert`, `update`, `delete` and `findAndModify`
 transactions.py  commands inside transactions, `commitTransaction` and `abortTransaction`
-schema.py      databases, collections and indexes
+schema.py      listing, renaming and dropping, and indexes
+collection_options.py  `create` and `collMod`
+status.py      `serverStatus`, `dbStats` and `collStats`
+defaults.py    the options that are accepted only at their defaults
 """

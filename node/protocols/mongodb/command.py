@@ -8,7 +8,11 @@ from __future__ import annotations
 
 import hashlib
 import math
+import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, field
+from functools import cached_property
 from typing import NamedTuple, TypeVar
 
 from tenfold.cluster.access.credential import Credential
@@ -20,15 +24,29 @@ from tenfold.node.engines.mongodb.language.errors import (
     ErrorCode,
     MongoError,
     bad_value,
+    non_default_fields,
     refuse_other_fields,
     unsupported,
 )
 from tenfold.node.engines.mongodb.language.expressions import (
+    Variables,
+    bind_expression,
+    check_variable_name,
     system_variables,
 )
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
-from tenfold.node.engines.mongodb.language.values import Document, Value, is_number, is_truthy, type_name
+from tenfold.node.engines.mongodb.language.values import (
+    Document,
+    Value,
+    is_number,
+    is_truthy,
+    type_name,
+    with_missing_as_null,
+)
+from tenfold.node.engines.mongodb.pipeline import LAST_STAGES
+from tenfold.node.engines.mongodb.pipeline_context import Context
 from tenfold.node.engines.mongodb.router import Router, Source
+from tenfold.node.protocols.mongodb import defaults
 from tenfold.node.protocols.mongodb.wire import Request
 
 T = TypeVar("T")
@@ -52,6 +70,8 @@ TRANSACTION_FIELDS = ("txnNumber", "autocommit", "startTransaction")
 SESSION_KEY_BYTES = 16
 SEQUENCE_FIELDS = frozenset(("documents", "updates", "deletes"))
 """The fields that may be sent as document sequences."""
+WRITING_AGGREGATE = "aggregateWrite"
+"""The operation of an `aggregate` with `$out` or `$merge`, which rights, faults and the trace must take for a write."""
 READ_CONCERN_LEVELS = ("local", "available", "majority", "linearizable", "snapshot")
 
 
@@ -136,21 +156,62 @@ class Fields:
         return self.one_of("hint", (str, dict), "the name or the key pattern of an index")
 
 
+@dataclass
+class Activity:
+    """What a node's endpoint has done since it started, for `serverStatus`."""
+
+    started_at: float = field(default_factory=time.monotonic)
+    open_connections: int = 0
+    accepted_connections: int = 0
+    commands: Counter[str] = field(default_factory=Counter)
+
+
 class Command(Fields):
     """One command of a client, with what its handler needs to run it.
 
     `credential` is None for the cluster's owner, who has all rights. `router` sends operations to the shard that stores
-    a collection, and `cursors` has the open cursors. `variables` are the system variables, such as `$$NOW`.
+    a collection, and `cursors` has the open cursors. `activity` is that of the whole endpoint.
     """
 
-    def __init__(self, request: Request, credential: Credential | None, router: Router, cursors: Cursors) -> None:
+    def __init__(
+        self, request: Request, credential: Credential | None, router: Router, cursors: Cursors, activity: Activity
+    ) -> None:
         self.name = next(iter(request.body))  # The first field names the command.
         super().__init__(self.name, request.body)
         self.sequences = request.sequences
         self.credential = credential
         self.router = router
         self.cursors = cursors
-        self.variables = system_variables()
+        self.activity = activity
+        self._system_variables = system_variables()
+
+    @property
+    def output_stage(self) -> tuple[str, Value] | None:
+        """The name and the operand of the `$out` or `$merge` that ends the pipeline of an `aggregate`, if any."""
+        match self.document.get("pipeline"):
+            case [*_, dict(stage)] if self.name == "aggregate" and len(stage) == 1 and stage.keys() & LAST_STAGES:
+                return next(iter(stage.items()))
+        return None
+
+    @property
+    def operation(self) -> str:
+        """Its name in the protocol's catalogue of operations."""
+        return self.name if self.output_stage is None else WRITING_AGGREGATE
+
+    def _evaluate_let(self) -> Variables:
+        """Return the variables of the option `let`, which are evaluated for an empty document."""
+        return {
+            check_variable_name(name): bind_expression(value, self._system_variables)({})
+            for name, value in self.mapping("let").items()
+        }
+
+    @cached_property
+    def variables(self) -> Variables:
+        """The system variables, such as `$$NOW`, and those of `let`."""
+        return {**self._system_variables, **with_missing_as_null(self._evaluate_let())}
+
+    def pipeline_context(self) -> Context:
+        return Context(self.router, self.readable_name, self._system_variables, self._evaluate_let())
 
     @property
     def user(self) -> str:
@@ -160,10 +221,7 @@ class Command(Fields):
     @property
     def database(self) -> str:
         """The name of the command's database, from `$db`. Raises MongoError if it is invalid."""
-        name = self.text("$db")
-        if not 0 < len(name.encode()) <= DATABASE_BYTES_MAX or not FORBIDDEN_IN_DATABASE.isdisjoint(name):
-            raise MongoError(ErrorCode.INVALID_NAMESPACE, f"invalid database name: '{name}'")
-        return name
+        return _checked_database(self.text("$db"))
 
     @property
     def namespace(self) -> str:
@@ -172,14 +230,14 @@ class Command(Fields):
         collection_field = "collection" if self.name == "getMore" else self.name
         return self.full_name(self.document.get(collection_field))
 
-    def full_name(self, collection: Value) -> str:
-        """Return `DATABASE.COLLECTION` for a collection in the command's database.
+    def full_name(self, collection: Value, database: Value = None) -> str:
+        """Return `DATABASE.COLLECTION` for a collection, by default in the command's database.
 
         Raises MongoError if either name is invalid, or the result is too long.
         """
         if not _is_collection_name(collection):
             raise MongoError(ErrorCode.INVALID_NAMESPACE, f"{self.name} needs the valid name of a collection")
-        name = f"{self.database}.{collection}"
+        name = f"{self.database if database is None else _checked_database(database)}.{collection}"
         if len(name.encode()) > NAMESPACE_BYTES_MAX:
             raise MongoError(ErrorCode.INVALID_NAMESPACE, f"a namespace has at most {NAMESPACE_BYTES_MAX} bytes")
         return name
@@ -190,9 +248,27 @@ class Command(Fields):
         Raises PermissionDenied unless the client may read it.
         """
         name = self.full_name(collection)
-        if self.credential is not None:
-            self.credential.require(Right.READ, SERVICE, name)
+        self.require_right(Right.READ, name)
         return name
+
+    def require_right(self, right: Right, name: str) -> None:
+        """Raise PermissionDenied unless the client has a right on the collection with this full name."""
+        if self.credential is not None:
+            self.credential.require(right, SERVICE, name)
+
+    async def bypasses_validation(self, name: str) -> bool:
+        """Return the option `bypassDocumentValidation` of a write to the collection `name`.
+
+        Bypassing a validator needs the right to remove it. Without that right, the option is accepted only for a
+        collection that has none, and has no effect.
+        """
+        if not self.flag("bypassDocumentValidation"):
+            return False
+        if self.credential is None or self.credential.allows(Right.ADMIN, SERVICE, name):
+            return True
+        if "validator" in (await self.router.options_of(name)).listed:
+            self.require_right(Right.ADMIN, name)
+        return False
 
     def may_read(self, name: str) -> bool:
         """Return whether the client may read the collection with this full name."""
@@ -228,13 +304,19 @@ class Command(Fields):
             self.router.require_upgraded("collations")
         return collation
 
-    def source(self, filter_field: str | None) -> Source:
+    def source(self, filter_field: str) -> Source:
         """Return the collection, the filter, the sort order and the hint with which a command selects documents.
 
-        `filter_field` is the name of the command's field that holds the filter, or None if it has no such field.
+        `filter_field` is the name of the command's field that holds the filter.
         """
-        query = {} if filter_field is None else self.mapping(filter_field)
-        return Source(self.namespace, query, self.mapping("sort"), self.hint(), self.variables)
+        return self.source_in(self, self.namespace, self.mapping(filter_field))
+
+    def source_in(self, fields: Fields, name: str, query: Document) -> Source:
+        """Return the source with the options of the command, or of a command inside it."""
+        inherits_collation = not fields.mapping("collation")
+        return Source(
+            name, query, fields.mapping("sort"), fields.hint(), self.variables, inherits_collation=inherits_collation
+        )
 
     def check_fields(self, known: Collection[str]) -> None:
         """Raise MongoError for a field or an option that the command does not support.
@@ -244,8 +326,8 @@ class Command(Fields):
         """
         if self.is_in_transaction:
             known = (*known, *TRANSACTION_FIELDS)
-        own_fields = (name for name in (*self.document, *self.sequences) if name not in GENERIC_FIELDS)
-        refuse_other_fields(own_fields, (self.name, *known), self.name)
+        refuse_unknown_options(self.name, self.document, known)
+        refuse_other_fields(self.sequences, known, self.name)
         if other_sequences := self.sequences.keys() - SEQUENCE_FIELDS:
             raise unsupported(f"'{min(other_sequences)}' as a document sequence")
         self._check_concerns()
@@ -265,6 +347,22 @@ class Command(Fields):
                 raise MongoError(ErrorCode.UNKNOWN_REPL_WRITE_CONCERN, f"there is no write concern mode '{mode}'")
 
 
+def refuse_unknown_options(command: str, document: Document, known: Collection[str]) -> None:
+    """Raise MongoError for a field of a command that is neither generic, nor `known`, nor at its default."""
+    if others := [name for name in document if name != command and name not in GENERIC_FIELDS and name not in known]:
+        only_defaults = defaults.EVERY_COMMAND | defaults.BY_COMMAND.get(command, {})
+        refuse_other_fields(non_default_fields({name: document[name] for name in others}, only_defaults), (), command)
+
+
+def _checked_database(name: Value) -> str:
+    is_valid = (
+        type(name) is str and 0 < len(name.encode()) <= DATABASE_BYTES_MAX and FORBIDDEN_IN_DATABASE.isdisjoint(name)
+    )
+    if not is_valid:
+        raise MongoError(ErrorCode.INVALID_NAMESPACE, f"invalid database name: '{name}'")
+    return str(name)
+
+
 def _is_collection_name(name: Value) -> bool:
     """Return whether a value is a non-empty string that neither starts with a dot nor contains `$` or a null byte."""
     return type(name) is str and name != "" and not name.startswith(".") and "$" not in name and "\0" not in name
@@ -275,8 +373,8 @@ class Handler(NamedTuple):
 
     run: Callable[[Command], Awaitable[Document]]
     """Returns the reply without `ok`."""
-    fields: tuple[str, ...] = ()
-    """The fields that it honours, besides its name and GENERIC_FIELDS. Any other is refused."""
+    fields: tuple[str, ...] | None = ()
+    """The fields that it honours, besides its name and GENERIC_FIELDS. Any other is refused. None allows all."""
     resource: Callable[[Command], str] | None = lambda command: command.namespace
     """Returns the name on which a credential needs the command's right.
 

@@ -14,11 +14,12 @@ from tenfold.node.engines.dump_source import (
     key_text,
     plain,
 )
-from tenfold.node.engines.mongodb.collection import COUNTER_BITS
+from tenfold.node.engines.mongodb.collection import COUNTER_BITS, IS_NO_DRAFT
 from tenfold.node.engines.mongodb.language.values import decode
 
 SELECT_DOCUMENTS = f"""
-    SELECT name, body FROM mongo_document d JOIN mongo_collection c ON c.id=d.id>>{COUNTER_BITS} ORDER BY d.id"""
+    SELECT name, body FROM mongo_document d JOIN mongo_collection c ON c.id=d.id>>{COUNTER_BITS}
+    WHERE {IS_NO_DRAFT} ORDER BY d.id"""
 
 
 async def dump(source: DumpSource) -> AsyncIterator[Record]:

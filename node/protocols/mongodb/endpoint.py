@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 
-from tenfold.node.engines.features import FEATURE_MONGODB, FEATURE_MONGODB_TRANSACTIONS
+from tenfold.node.engines.features import FEATURE_MONGODB, FEATURE_MONGODB_OPTIONS, FEATURE_MONGODB_TRANSACTIONS
 from tenfold.node.engines.mongodb.background import MongoTasks
 from tenfold.node.engines.mongodb.cursors import Cursors
 from tenfold.node.engines.mongodb.router import Router
@@ -25,7 +25,11 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     # Any node may lead a collection's shard, so the endpoint is started on the other nodes too. That makes each of
     # them load the engine on its import thread, instead of in the first request.
     _, client = await asyncio.gather(endpoints.start_on_peers(NAME, node.peers.up()), endpoints.client())
-    router = Router(client.txn, lambda: FEATURE_MONGODB_TRANSACTIONS not in node.peers.outdated_peer_by_feature)
+    router = Router(
+        client.txn,
+        lambda: FEATURE_MONGODB_TRANSACTIONS not in node.peers.outdated_peer_by_feature,
+        lambda: FEATURE_MONGODB_OPTIONS not in node.peers.outdated_peer_by_feature,
+    )
 
     async def forward(owner: str, request: MongoCursorRequest) -> MongoCursorBatch:
         """Send a request for a cursor to `owner`, the node that holds the cursor."""

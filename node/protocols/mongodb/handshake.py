@@ -17,11 +17,13 @@ from tenfold.node.protocols.mongodb.login import MECHANISM
 from tenfold.node.protocols.mongodb.wire import MESSAGE_BYTES_MAX, WRITE_BATCH_MAX
 
 VERSION = (7, 0, 0)
+VERSION_TEXT = ".".join(map(str, VERSION))
+HELLO_COMMANDS = ("hello", "isMaster", "ismaster")
 WIRE_VERSION = 21
 """The wire version of MongoDB 7.0. With a later one, drivers would send the command `bulkWrite`."""
 
 
-def hello(command: Command) -> Document:
+def hello(command: Command, connection_number: int) -> Document:
     """Describe the server and its limits.
 
     The request's fields offer features, such as compression. The reply declines them by not mentioning them.
@@ -36,6 +38,7 @@ def hello(command: Command) -> Document:
         "maxWriteBatchSize": WRITE_BATCH_MAX,
         "localTime": DatetimeMS(int(time.time() * 1000)),
         "logicalSessionTimeoutMinutes": SESSION_TIMEOUT_MINUTES,
+        "connectionId": connection_number,
         "minWireVersion": 0,
         "maxWireVersion": WIRE_VERSION,
     }
@@ -46,8 +49,7 @@ def hello(command: Command) -> Document:
 
 def build_info(command: Command) -> Document:
     """Answer `buildInfo` with the version of MongoDB that this server presents itself as."""
-    version = ".".join(map(str, VERSION))
-    return {"version": version, "versionArray": [*VERSION, 0], "bits": 64, "maxBsonObjectSize": DOCUMENT_BYTES_MAX}
+    return {"version": VERSION_TEXT, "versionArray": [*VERSION, 0], "bits": 64, "maxBsonObjectSize": DOCUMENT_BYTES_MAX}
 
 
 def acknowledge(command: Command) -> Document:
@@ -56,8 +58,7 @@ def acknowledge(command: Command) -> Document:
 
 
 HANDSHAKE_COMMANDS: Mapping[str, Callable[[Command], Document]] = {
-    **dict.fromkeys(("hello", "isMaster", "ismaster"), hello),
     **dict.fromkeys(("buildInfo", "buildinfo"), build_info),
     **dict.fromkeys(("ping", "endSessions"), acknowledge),
 }
-"""The commands that a client may send without logging in."""
+"""The commands besides HELLO_COMMANDS that a client may send without logging in."""

@@ -7,14 +7,15 @@ restarts the limit on the work for one document.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
 
 from bson import Int64
 from bson.raw_bson import RawBSONDocument
 
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.engines.memory_pool import Reservation
-from tenfold.node.engines.mongodb import pipeline
+from tenfold.node.engines.mongodb import joins, outputs, pipeline
 from tenfold.node.engines.mongodb.change_streams import ChangeCursor, ChangeStream
 from tenfold.node.engines.mongodb.cursors import BATCH_DOCUMENTS_MAX, Cursor
 from tenfold.node.engines.mongodb.language import arithmetic, paths, values
@@ -26,13 +27,13 @@ from tenfold.node.engines.mongodb.language.errors import (
     refuse_other_fields,
     unsupported,
 )
-from tenfold.node.engines.mongodb.language.expressions import bind_expression, check_variable_name
 from tenfold.node.engines.mongodb.language.projections import Projection
-from tenfold.node.engines.mongodb.language.values import COMPUTED_BYTES_MAX, Document
-from tenfold.node.engines.mongodb.router import Source
+from tenfold.node.engines.mongodb.language.values import COMPUTED_BYTES_MAX, Document, Value
+from tenfold.node.engines.mongodb.pipeline_context import Context
+from tenfold.node.engines.mongodb.router import Source, with_default_collation
 from tenfold.node.engines.mongodb.sorting import Pacer
 from tenfold.node.faults.ticket import choose_fault
-from tenfold.node.protocols.mongodb.command import Command, Fields, Handler
+from tenfold.node.protocols.mongodb.command import Command, Fields, Handler, refuse_unknown_options
 from tenfold.proto.gen.mongodb_pb2 import MongoAnswer, MongoCursorBatch, MongoCursorRequest, MongoQuery
 
 FIRST_BATCH_DOCUMENTS = 101  # MongoDB's default.
@@ -43,8 +44,8 @@ CHANGE_WAIT_MS_MAX = 30_000
 VERBOSITIES = ("queryPlanner", "executionStats", "allPlansExecution")
 FIND_FIELDS = (
     *("filter", "projection", "sort", "hint", "skip", "limit", "batchSize", "singleBatch", "noCursorTimeout"),
-    "collation",
-    "allowDiskUse",  # It is a permission, and nothing is written to disk.
+    *("collation", "let"),
+    *("allowDiskUse", "allowPartialResults"),  # These are permissions, of which Tenfold makes no use.
 )
 
 
@@ -97,19 +98,25 @@ def _documents_needed(skip: int, limit: int) -> int:
     return skip + limit if limit else 0
 
 
-async def find(command: Command) -> Document:
+def _on_source(
+    filter_field: str, read: Callable[[Command, Source], Awaitable[Document]]
+) -> Callable[[Command], Awaitable[Document]]:
+    """Return the handler that calls `read` for the command's source, under the collation that applies to that."""
+    return lambda command: with_default_collation(command.source(filter_field), partial(read, command))
+
+
+async def find(command: Command, source: Source) -> Document:
     """Open a cursor over the matching documents, after `sort`, `skip`, `limit` and `projection`."""
-    source = command.source("filter")
     specification = command.mapping("projection")
     project = Projection(specification, command.variables, query=source.query) if specification else None
     skip, limit = command.count("skip"), command.count("limit")
 
     async def documents() -> AsyncIterator[bytes]:
         """Yield the encoded matches after the first `skip`, projected if there is a projection."""
-        pacer = Pacer()
+        context = command.pipeline_context()
         position = 0
-        async for match in command.router.find(source, _documents_needed(skip, limit)):
-            await pacer.next_document()
+        async for match in pipeline.find(context, source, _documents_needed(skip, limit)):
+            await context.pacer.next_document()
             position += 1
             if position > skip:
                 yield match.body if project is None else encode_result(project(match.decode()))
@@ -118,21 +125,50 @@ async def find(command: Command) -> Document:
 
 
 async def aggregate(command: Command) -> Document:
-    """Open a cursor over the results of a pipeline. The variables of `let` are evaluated once, beforehand."""
+    """Open a cursor over the results of a pipeline. With `$out` or `$merge`, write them instead."""
     command.require("pipeline")
     if "cursor" not in command.document:
         raise MongoError(ErrorCode.FAILED_TO_PARSE, "the option 'cursor' of aggregate is required")
-    variables = {
-        check_variable_name(name): bind_expression(value, command.variables)({})  # Evaluated for an empty document.
-        for name, value in command.mapping("let").items()
-    }
-    context = pipeline.Context(command.router, command.readable_name, command.variables, variables)
     if (options := change_stream_options(command)) is not None:
-        return await _watch(command, context, options)
-    source = command.source(filter_field=None)
-    results = pipeline.aggregate(context, source, command.document["pipeline"])
-    encoded = (encode_result(document) async for document in results)
-    return await open_cursor(command, source.name, encoded, cursor_options(command))
+        return await _watch(command, command.pipeline_context(), options)
+    name = command.readable_name(command.document["aggregate"]) if _names_collection(command) else ""
+    if not name and not _starts_with_documents(command):
+        raise unsupported("aggregate on a database with any stage but $changeStream or $documents, such as $currentOp")
+    return await with_default_collation(command.source_in(command, name, {}), partial(_run_pipeline, command))
+
+
+def _names_collection(command: Command) -> bool:
+    return type(command.document["aggregate"]) is str
+
+
+def _starts_with_documents(command: Command) -> bool:
+    match command.document.get("pipeline"):
+        case [{"$documents": _}, *_]:
+            return True
+    return False
+
+
+async def _run_pipeline(command: Command, source: Source) -> Document:
+    context, stages = command.pipeline_context(), command.document["pipeline"]
+    namespace = source.name or f"{command.database}.$cmd.aggregate"
+    options = cursor_options(command)
+    if (output_stage := command.output_stage) is not None:
+        await _write_results(command, context, pipeline.aggregate(context, source, stages[:-1]), *output_stage)
+        return _cursor_reply("firstBatch", MongoCursorBatch(), NO_CURSOR, namespace)
+    encoded = (encode_result(document) async for document in pipeline.aggregate(context, source, stages))
+    return await open_cursor(command, namespace, encoded, options)
+
+
+async def _write_results(
+    command: Command, context: Context, results: AsyncIterator[Document], stage: str, operand: Value
+) -> None:
+    command.router.require_collection_options(stage)
+    target = _aggregated_collection(command)
+    bypasses_validation = await command.bypasses_validation(target)
+    if stage == "$out":
+        await outputs.replace_collection(context, target, results, bypasses_validation=bypasses_validation)
+    else:
+        await outputs.Merge(context, target, operand).run(results, bypasses_validation=bypasses_validation)
 
 
 def change_stream_options(command: Command) -> Fields | None:
@@ -142,11 +178,11 @@ def change_stream_options(command: Command) -> Fields | None:
     return None
 
 
-async def _watch(command: Command, context: pipeline.Context, options: Fields) -> Document:
+async def _watch(command: Command, context: Context, options: Fields) -> Document:
     """Open a change stream on a collection, a database or all databases."""
     if command.is_in_transaction:
         raise MongoError(ErrorCode.OPERATION_NOT_SUPPORTED_IN_TRANSACTION, "a transaction cannot open a change stream")
-    name = command.namespace if type(command.document["aggregate"]) is str else ""
+    name = command.namespace if _names_collection(command) else ""
     stream = ChangeStream(
         context, name, _aggregated_collection(command), options.document, command.array("pipeline")[1:]
     )
@@ -158,29 +194,28 @@ async def _watch(command: Command, context: pipeline.Context, options: Fields) -
 
 
 def _aggregated_collection(command: Command) -> str:
-    """Return the full name of the collection of an `aggregate`, or the prefix of those that it watches."""
+    """Return the full name of the collection that an `aggregate` writes or else reads, or the prefix of several."""
+    if (output_stage := command.output_stage) is not None:
+        if change_stream_options(command) is not None:
+            raise MongoError(ErrorCode.ILLEGAL_OPERATION, f"{output_stage[0]} is not permitted after $changeStream")
+        database, collection = outputs.target_of(*output_stage)
+        return command.full_name(collection, database)
     options = change_stream_options(command)
-    names_collection = type(command.document["aggregate"]) is str
     if options is not None and options.flag("allChangesForCluster"):
-        if names_collection or command.database != "admin":
+        if _names_collection(command) or command.database != "admin":
             raise MongoError(ErrorCode.INVALID_OPTIONS, "allChangesForCluster needs the database admin")
         return ""
-    if names_collection:
-        return command.namespace
-    if options is None:
-        raise unsupported("aggregate on a database with any stage but $changeStream, such as $currentOp")
-    return f"{command.database}."
+    return command.namespace if _names_collection(command) else f"{command.database}."
 
 
-async def count(command: Command) -> Document:
+async def count(command: Command, source: Source) -> Document:
     """Return the number of matching documents as `n`, after `skip` and `limit`. A limit of 0 means none."""
-    source = command.source("query")
     skip, limit = command.count("skip"), command.count("limit")
-    total = max(0, await command.router.count(source, _documents_needed(skip, limit)) - skip)
+    total = max(0, await pipeline.count(command.pipeline_context(), source, _documents_needed(skip, limit)) - skip)
     return {"n": arithmetic.integer(min(total, limit) if limit else total)}
 
 
-async def distinct(command: Command) -> Document:
+async def distinct(command: Command, source: Source) -> Document:
     """Return the distinct values at the path `key` in the matching documents, in sort order.
 
     The elements of an array count one by one. Raises MongoError if the result's estimated size exceeds
@@ -190,10 +225,10 @@ async def distinct(command: Command) -> Document:
     path = paths.split(command.text("key"))
     values_by_key = {}
     estimated_bytes = 0
-    pacer = Pacer()
-    async for match in command.router.find(command.source("query")):
-        await pacer.next_document()
-        for value in pipeline.flattened_values(values.decode(match.body), path):
+    context = command.pipeline_context()
+    async for match in pipeline.find(context, source):
+        await context.pacer.next_document()
+        for value in joins.flattened_values(values.decode(match.body), path):
             if (key := collated_key(value)) not in values_by_key:
                 values_by_key[key] = value
                 estimated_bytes += len(key) + values.ELEMENT_BYTES
@@ -205,20 +240,23 @@ async def distinct(command: Command) -> Document:
 async def explain(command: Command) -> Document:
     """Return the plan of a `find`. Unless the verbosity is "queryPlanner", also run it and report its work."""
     explained = Fields("find", command.mapping("explain"))
-    refuse_other_fields(explained.document, ("find", *FIND_FIELDS), "an explained find")
+    refuse_unknown_options("find", explained.document, FIND_FIELDS)
+    if explained.mapping("let"):
+        raise unsupported("the option 'let' of an explained find")
     if command.text("verbosity") not in ("", *VERBOSITIES):
         raise bad_value(f"the verbosity must be one of {', '.join(VERBOSITIES)}")
-    name = _explained_collection(command)
-    source = Source(name, explained.mapping("filter"), explained.mapping("sort"), explained.hint(), command.variables)
+    source = command.source_in(explained, _explained_collection(command), explained.mapping("filter"))
     with Collating(command.collation_in(explained)):
-        query = command.router.query_for(source)
-        query.kind = MongoQuery.EXPLAIN
-        plan = values.decode((await command.router.ask(name, query)).documents[0])
-        reply: Document = {"queryPlanner": {"namespace": name, "winningPlan": plan, "rejectedPlans": []}}
-        if command.text("verbosity") != "queryPlanner":
-            reply["executionStats"] = await _execution_statistics(command, source, explained) | {
-                "executionStages": plan
-            }
+        return await with_default_collation(source, partial(_explain_find, command, explained))
+
+
+async def _explain_find(command: Command, explained: Fields, source: Source) -> Document:
+    query = command.router.query_for(source)
+    query.kind = MongoQuery.EXPLAIN
+    plan = values.decode((await command.router.ask_about(source, query)).documents[0])
+    reply: Document = {"queryPlanner": {"namespace": source.name, "winningPlan": plan, "rejectedPlans": []}}
+    if command.text("verbosity") != "queryPlanner":
+        reply["executionStats"] = await _execution_statistics(command, source, explained) | {"executionStages": plan}
     return reply
 
 
@@ -291,12 +329,14 @@ async def kill_cursors(command: Command) -> Document:
 
 
 READ_COMMANDS: Mapping[str, Handler] = {
-    "find": Handler(find, FIND_FIELDS),
+    "find": Handler(_on_source("filter", find), FIND_FIELDS),
     "aggregate": Handler(
-        aggregate, ("pipeline", "cursor", "hint", "let", "allowDiskUse", "collation"), _aggregated_collection
+        aggregate,
+        ("pipeline", "cursor", "hint", "let", "allowDiskUse", "collation", "bypassDocumentValidation"),
+        _aggregated_collection,
     ),
-    "count": Handler(count, ("query", "hint", "skip", "limit", "collation")),
-    "distinct": Handler(distinct, ("key", "query", "hint", "collation")),
+    "count": Handler(_on_source("query", count), ("query", "hint", "skip", "limit", "collation")),
+    "distinct": Handler(_on_source("query", distinct), ("key", "query", "hint", "collation")),
     "explain": Handler(explain, ("verbosity",), _explained_collection),
     "getMore": Handler(get_more, ("collection", "batchSize"), _cursor_namespace),
     "killCursors": Handler(kill_cursors, ("cursors",), _cursor_namespace),

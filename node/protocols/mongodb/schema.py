@@ -1,4 +1,4 @@
-"""The MongoDB commands that create, list and drop databases, collections and indexes.
+"""The MongoDB commands that list, rename and drop databases and collections, and those on indexes.
 
 A database is not stored. It is only the first part of its collections' names. A listing of databases or collections has
 only the entries that the client may read.
@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping
 
-from tenfold.node.engines.mongodb.indexes import ID_INDEX
+from tenfold.cluster.access.grants import Right
+from tenfold.node.engines.mongodb import replacing
+from tenfold.node.engines.mongodb.indexes import needs_collection_options
 from tenfold.node.engines.mongodb.language import values
-from tenfold.node.engines.mongodb.language.errors import bad_value, unsupported
+from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value, needs_upgrade
 from tenfold.node.engines.mongodb.language.filters import compile_filter
 from tenfold.node.engines.mongodb.language.values import Document
 from tenfold.node.engines.mongodb.sorting import Pacer
@@ -29,9 +31,13 @@ async def _matching(command: Command, entries: Iterable[Document]) -> AsyncItera
             yield entry
 
 
-async def _cursor_over(command: Command, namespace: str, entries: Iterable[Document]) -> Document:
-    """Return the reply that opens a cursor over those of `entries` that pass the command's filter."""
-    encoded = (values.encode(entry) async for entry in _matching(command, entries))
+async def _cursor_over(
+    command: Command, namespace: str, entries: Iterable[Document], shown: tuple[str, ...] | None = None
+) -> Document:
+    """Return the reply that opens a cursor over the entries that pass the command's filter, with the fields `shown`."""
+    encoded = (
+        values.encode({name: entry[name] for name in shown or entry}) async for entry in _matching(command, entries)
+    )
     return await open_cursor(command, namespace, encoded, cursor_options(command))
 
 
@@ -58,18 +64,28 @@ def _database_prefix(command: Command) -> str:
 async def list_collections(command: Command) -> Document:
     """Open a cursor over the database's collections that the client may read, and that pass the filter."""
     prefix = _database_prefix(command)
-    names = [name for name in await command.router.list_collections(prefix) if command.may_read(name)]
-    details = {"options": {}, "info": {"readOnly": False}, "idIndex": ID_INDEX.specification}
-    shown = {} if command.flag("nameOnly") else details
-    entries = ({"name": name.removeprefix(prefix), "type": "collection", **shown} for name in names)
-    return await _cursor_over(command, f"{prefix}$cmd.listCollections", entries)
+    descriptions = await command.router.describe_collections(prefix)
+    entries = (
+        {"name": name.removeprefix(prefix), **fields} for name, fields in descriptions.items() if command.may_read(name)
+    )
+    shown = ("name", "type") if command.flag("nameOnly") else None
+    return await _cursor_over(command, f"{prefix}$cmd.listCollections", entries, shown)
 
 
-async def create(command: Command) -> Document:
-    """Create the collection that the command names. The Java driver always sends `capped: false`."""
-    if command.flag("capped"):
-        raise unsupported("the option 'capped' of create")
-    await command.router.run(command.namespace, MongoOp(kind=MongoOp.CREATE))
+def _full_name_in(command: Command, field: str) -> str:
+    command.require(field)
+    database, _, collection = command.text(field).partition(".")
+    return command.full_name(collection, database)
+
+
+async def rename_collection(command: Command) -> Document:
+    """Give a collection another full name, which may be in another database."""
+    if command.database != "admin":
+        raise MongoError(ErrorCode.UNAUTHORIZED, "renameCollection may only be run against the admin database")
+    source, target = _full_name_in(command, command.name), _full_name_in(command, "to")
+    command.require_right(Right.READ, source)
+    command.require_right(Right.ADMIN, target)
+    await replacing.rename(command.router, source, target, drops_target=command.flag("dropTarget"))
     return {}
 
 
@@ -90,6 +106,8 @@ async def create_indexes(command: Command) -> Document:
     command.require("indexes")
     if not command.array("indexes"):
         raise bad_value("createIndexes needs at least one index")
+    if not command.router.has_collection_options() and any(map(needs_collection_options, command.array("indexes"))):
+        raise needs_upgrade("hidden indexes, variants of collations, and some operators of partial indexes")
     op = MongoOp(kind=MongoOp.CREATE_INDEXES, indexes=values.encode({"indexes": command.array("indexes")}))
     first = last = await command.router.run(command.namespace, op)
     while last.unfinished:
@@ -115,9 +133,11 @@ SCHEMA_COMMANDS: Mapping[str, Handler] = {
     "listCollections": Handler(
         list_collections, ("filter", "nameOnly", "authorizedCollections", "cursor"), resource=None
     ),
-    "create": Handler(create, ("capped",)),
+    "renameCollection": Handler(
+        rename_collection, ("to", "dropTarget"), lambda command: _full_name_in(command, command.name)
+    ),
     "drop": Handler(drop),
     "listIndexes": Handler(list_indexes, ("cursor",)),
-    "createIndexes": Handler(create_indexes, ("indexes",)),
+    "createIndexes": Handler(create_indexes, ("indexes", "commitQuorum")),  # A majority has every step.
     "dropIndexes": Handler(drop_indexes, ("index",)),
 }

@@ -31,15 +31,24 @@ from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.faults.ticket import Dropped, Ticket
 from tenfold.node.protocols.endpoints.stream_server import StreamConnection, StreamServer
 from tenfold.node.protocols.mongodb import errors, faults, trace, transactions, wire
-from tenfold.node.protocols.mongodb.command import SERVICE, Command, Handler
-from tenfold.node.protocols.mongodb.handshake import HANDSHAKE_COMMANDS
+from tenfold.node.protocols.mongodb.collection_options import OPTION_COMMANDS
+from tenfold.node.protocols.mongodb.command import SERVICE, Activity, Command, Handler
+from tenfold.node.protocols.mongodb.handshake import HANDSHAKE_COMMANDS, HELLO_COMMANDS, hello
 from tenfold.node.protocols.mongodb.login import LOGIN_COMMANDS, Login
 from tenfold.node.protocols.mongodb.reads import READ_COMMANDS
 from tenfold.node.protocols.mongodb.schema import SCHEMA_COMMANDS
+from tenfold.node.protocols.mongodb.status import STATUS_COMMANDS
 from tenfold.node.protocols.mongodb.transactions import TRANSACTION_COMMANDS
 from tenfold.node.protocols.mongodb.writes import WRITE_COMMANDS
 
-HANDLERS: Mapping[str, Handler] = {**READ_COMMANDS, **WRITE_COMMANDS, **SCHEMA_COMMANDS, **TRANSACTION_COMMANDS}
+HANDLERS: Mapping[str, Handler] = {
+    **READ_COMMANDS,
+    **WRITE_COMMANDS,
+    **SCHEMA_COMMANDS,
+    **OPTION_COMMANDS,
+    **STATUS_COMMANDS,
+    **TRANSACTION_COMMANDS,
+}
 CONTINUING_COMMANDS = ("getMore", "killCursors", *TRANSACTION_COMMANDS)
 """These commands need no right, because a cursor or a transaction serves only the user who opened it."""
 
@@ -64,10 +73,11 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
         self.cursors = cursors
         self.hook = hook
         self.settings = settings
+        self.activity = Activity()
         super().__init__(partial(Connection, self))
 
     def operation_of(self, call: Command) -> str:
-        return call.name
+        return call.operation
 
     async def admit(self, call: Command) -> None:
         """Check a command's name, fields and rights. All are refused while a node runs a release without MongoDB."""
@@ -76,7 +86,9 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
             raise MongoError(ErrorCode.COMMAND_NOT_FOUND, message)
         if node := self._outdated_peer():
             raise errors.upgrade_unfinished_error(node)
-        call.check_fields(HANDLERS[call.name].fields)
+        self.activity.commands[call.name] += 1
+        known = HANDLERS[call.name].fields
+        call.check_fields(call.document if known is None else known)
         self._authorize(call, _resources_of(call))
 
     async def run(self, call: Command) -> Document:
@@ -109,7 +121,7 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
 
     def failure_for(self, call: Command, error: Exception) -> Failure:
         if isinstance(error, TenfoldError):
-            is_write = self.hook.operations[call.name].is_write
+            is_write = self.hook.operations[call.operation].is_write
             error = errors.from_cluster_error(error, is_write=is_write, is_retryable="txnNumber" in call.document)
         elif isinstance(error, TimeoutError):
             error = time_limit_exceeded()
@@ -119,7 +131,7 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
         return Failure(error, "InternalError", type(error).__name__, is_server_failure=True)
 
     def describe(self, call: Command) -> HookRequest:
-        return self.hook.describe(call.name, _resources_of(call))
+        return self.hook.describe(call.operation, _resources_of(call))
 
     async def traits(self, call: Command) -> Mapping[str, bool]:
         return faults.traits_of(call)
@@ -134,6 +146,8 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
         return trace.detail(call, "".join(_resources_of(call)))
 
     def summarize(self, call: Command, reply: Document) -> Outcome:
+        if call.output_stage is not None:  # Its cursor is always empty, which does not mean that it wrote nothing.
+            return Outcome("results written")
         return trace.summarize(reply)
 
     def _authorize(self, command: Command, resources: list[str]) -> None:
@@ -145,7 +159,7 @@ class MongoServer(StreamServer["Connection"], Pipeline[Command, Document]):
         if command.credential is None or command.name in CONTINUING_COMMANDS:
             return
         if resources:
-            self.hook.authorize(command.credential, command.name, resources)
+            self.hook.authorize(command.credential, command.operation, resources)
         else:
             command.credential.require_some(Right.READ, SERVICE)
 
@@ -167,10 +181,16 @@ class Connection(StreamConnection):
         super().__init__(reader, writer)
         self._server = server
         self._login = Login(server.settings, server.hook.credentials)
+        server.activity.accepted_connections += 1
+        self._number = server.activity.accepted_connections
 
     async def serve(self) -> None:
-        while await self._serve_message():
-            await self.writer.drain()
+        self._server.activity.open_connections += 1
+        try:
+            while await self._serve_message():
+                await self.writer.drain()
+        finally:
+            self._server.activity.open_connections -= 1
 
     async def _serve_message(self) -> bool:
         """Read and answer one message. Return False if the connection must be closed."""
@@ -200,7 +220,11 @@ class Connection(StreamConnection):
 
     async def _respond(self, request: wire.Request) -> Document:
         """Return the reply without `ok`. Until the login is complete, only handshake and login commands are allowed."""
-        command = Command(request, self._login.credential, self._server.router, self._server.cursors)
+        command = Command(
+            request, self._login.credential, self._server.router, self._server.cursors, self._server.activity
+        )
+        if command.name in HELLO_COMMANDS:
+            return hello(command, self._number)
         if command.name in HANDSHAKE_COMMANDS:
             return HANDSHAKE_COMMANDS[command.name](command)
         if command.name in LOGIN_COMMANDS:

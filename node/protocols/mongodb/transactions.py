@@ -48,8 +48,9 @@ async def run_command(command: Command, handler: Handler) -> Document:
     """Run a command with its collation, and within its transaction if it has one. Any failure aborts that."""
     if not command.is_in_transaction or command.name in (*TRANSACTION_COMMANDS, "killCursors"):
         return await _run_handler(command, handler)
-    if command.name not in (*READING_COMMANDS, *WRITE_COMMANDS):
-        message = f"cannot run '{command.name}' in a multi-document transaction"
+    if command.operation not in (*READING_COMMANDS, *WRITE_COMMANDS):
+        name, _ = command.output_stage or (command.name, None)
+        message = f"cannot run '{name}' in a multi-document transaction"
         raise MongoError(ErrorCode.OPERATION_NOT_SUPPORTED_IN_TRANSACTION, message)
     written = [command.namespace] if command.name in WRITE_COMMANDS else []
     command.router = await transaction_of(command).enter(written, is_first=command.flag("startTransaction"))

@@ -17,14 +17,14 @@ from bson.raw_bson import RawBSONDocument
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.node.engines.mongodb.failures import error_of
 from tenfold.node.engines.mongodb.language import values
-from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, refuse_other_fields
+from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, non_default_fields, refuse_other_fields
 from tenfold.node.engines.mongodb.language.projections import Projection
 from tenfold.node.engines.mongodb.language.values import Document, Value
 from tenfold.node.engines.mongodb.language.work_limit import begin_work
 from tenfold.node.engines.mongodb.router import RetryKey
 from tenfold.node.engines.mongodb.sorting import Pacer
 from tenfold.node.faults.ticket import choose_fault
-from tenfold.node.protocols.mongodb import wire
+from tenfold.node.protocols.mongodb import defaults, wire
 from tenfold.node.protocols.mongodb.command import Command, Fields, Handler
 from tenfold.node.protocols.mongodb.reads import encode_result
 from tenfold.proto.gen.mongodb_pb2 import MongoOutcome, MongoStatement
@@ -34,7 +34,6 @@ DETAILED_ERRORS_BYTES = 1 << 20
 UPDATE_FIELDS = ("q", "u", "multi", "upsert", "arrayFilters", "sort", "hint", "collation")
 MODIFY_FIELDS = ("query", "sort", "hint", "update", "remove", "new", "upsert", "fields", "arrayFilters", "collation")
 COMMON_FIELDS = ("txnNumber", "bypassDocumentValidation")
-"""The fields of every write command. The second is ignored, because no collection has a validator."""
 
 
 def _retry_key(command: Command) -> RetryKey:
@@ -91,6 +90,7 @@ def _build_statement(
         "hint": entry.hint(),
         "variables": command.variables,
         "collation": command.collation_in(entry).specification,
+        "inherits_collation": not entry.mapping("collation"),
     }
     kind = MongoStatement.DELETE if update is None else MongoStatement.UPDATE
     return MongoStatement(kind=kind, body=values.encode(body))
@@ -106,7 +106,10 @@ async def _run_statements(command: Command, statements: list[MongoStatement]) ->
     if await choose_fault(Kind.LOSE_WRITE):
         router = copy(router)
         router.loses_writes = True
-    return await router.write(command.namespace, statements, _retry_key(command), ordered=is_ordered)
+    bypasses = command.name != "delete" and await command.bypasses_validation(command.namespace)
+    return await router.write(
+        command.namespace, statements, _retry_key(command), ordered=is_ordered, bypasses_validation=bypasses
+    )
 
 
 def _affected_count(outcome: MongoOutcome) -> int:
@@ -143,7 +146,7 @@ async def update(command: Command) -> Document:
     for body in _batch_documents(command, "updates"):
         await pacer.next_document()
         entry = Fields("update.updates", values.decode_checked(body))
-        refuse_other_fields(entry.document, UPDATE_FIELDS, "update")
+        refuse_other_fields(non_default_fields(entry.document, defaults.UPDATE_STATEMENT), UPDATE_FIELDS, "update")
         entry.require("q", "u")
         change = entry.one_of("u", (dict, list), "an object or a pipeline")
         statements.append(_build_statement(command, entry, entry.mapping("q"), change, is_multi=entry.flag("multi")))
@@ -209,7 +212,7 @@ async def find_and_modify(command: Command) -> Document:
 
 WRITE_COMMANDS: Mapping[str, Handler] = {
     "insert": Handler(insert, ("documents", "ordered", *COMMON_FIELDS)),
-    "update": Handler(update, ("updates", "ordered", *COMMON_FIELDS)),
-    "delete": Handler(delete, ("deletes", "ordered", *COMMON_FIELDS)),
-    "findAndModify": Handler(find_and_modify, (*MODIFY_FIELDS, *COMMON_FIELDS)),
+    "update": Handler(update, ("updates", "ordered", "let", *COMMON_FIELDS)),
+    "delete": Handler(delete, ("deletes", "ordered", "let", *COMMON_FIELDS)),
+    "findAndModify": Handler(find_and_modify, (*MODIFY_FIELDS, "let", *COMMON_FIELDS)),
 }

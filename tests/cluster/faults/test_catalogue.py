@@ -23,6 +23,7 @@ from tenfold.node.protocols.kafka.endpoint import build_apis
 from tenfold.node.protocols.kafka.faults import OPERATION_NAMES as KAFKA_NAMES
 from tenfold.node.protocols.kinesis.shapes import SHAPES as KINESIS_SHAPES
 from tenfold.node.protocols.memcached.parser import LINE_PARSERS, STORAGE_COMMANDS
+from tenfold.node.protocols.mongodb.command import WRITING_AGGREGATE
 from tenfold.node.protocols.mongodb.server import HANDLERS as MONGODB_HANDLERS
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
 from tenfold.node.protocols.s3.operations import OPERATIONS as S3_OPERATIONS
@@ -69,7 +70,7 @@ def test_kafka_has_its_apis_under_the_names_of_their_schemas():
 
 
 def test_mongodb_has_every_command_that_touches_data():
-    assert CATALOGUES["mongodb"].operations.keys() == MONGODB_HANDLERS.keys()
+    assert CATALOGUES["mongodb"].operations.keys() == {*MONGODB_HANDLERS, WRITING_AGGREGATE}
 
 
 def test_redis_has_every_command_that_does_not_manage_a_connection():

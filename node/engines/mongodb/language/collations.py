@@ -6,6 +6,7 @@ compares users' values calls `collated_key`. A compiled filter must run under th
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import lru_cache
@@ -18,6 +19,7 @@ from tenfold.node.engines.mongodb.language.ordering import ENCODERS, sort_key
 from tenfold.node.engines.mongodb.language.values import Document, Value
 
 CACHED_COLLATIONS_MAX = 32
+VARIANT = re.compile("[a-z0-9]{1,20}")
 SWITCH: Mapping[Value, str] = {False: "OFF", True: "ON"}
 ATTRIBUTES: Mapping[str, tuple[str, Mapping[Value, str]]] = {
     "caseLevel": ("CASE_LEVEL", SWITCH),
@@ -29,6 +31,8 @@ ATTRIBUTES: Mapping[str, tuple[str, Mapping[Value, str]]] = {
     "backwards": ("FRENCH_COLLATION", SWITCH),
 }
 """For each option, ICU's names of the attribute and of its values."""
+MONGODB_ICU_VERSION = "57.1"
+"""MongoDB lists this with every collation, and tools that copy an index send it back."""
 
 
 class Collation(NamedTuple):
@@ -70,10 +74,18 @@ def _create_collation(encoded_options: bytes) -> Collation:
     import icu  # Imported late, because it is large and most programs use no collation.
 
     options = values.decode(encoded_options)
-    locale = options["locale"]
-    if locale not in icu.Collator.getAvailableLocales():
-        raise bad_value(f"the locale {values.quote(locale)} of the collation is unknown or not supported")
-    collator = icu.Collator.createInstance(icu.Locale(locale))
+    locale, variable_group = options["locale"], options.get("maxVariable", "punct")
+    unknown_locale = bad_value(f"the locale {values.quote(locale)} of the collation is unknown or not supported")
+    language, has_variant, variant = locale.partition("@collation=")  # Such as "de@collation=phonebook".
+    if language not in icu.Collator.getAvailableLocales() or (has_variant and not VARIANT.fullmatch(variant)):
+        raise unknown_locale
+    if variable_group not in ("punct", "space"):
+        raise bad_value("'maxVariable' of a collation must be 'punct' or 'space'")
+    if options.get("version", icu.ICU_VERSION) not in (icu.ICU_VERSION, MONGODB_ICU_VERSION):
+        raise bad_value(f"'version' of a collation must be '{icu.ICU_VERSION}' or '{MONGODB_ICU_VERSION}'")
+    collator = icu.Collator.createInstance(icu.Locale(f"{locale}{';' if has_variant else '@'}kv={variable_group}"))
+    if has_variant and not str(collator.getLocale(icu.ULocDataLocaleType.VALID_LOCALE)).endswith(f"={variant}"):
+        raise unknown_locale  # ICU has fallen back to the language's default.
     specification = {"locale": locale}
     for option, (attribute_name, value_names) in ATTRIBUTES.items():
         attribute = getattr(icu.UCollAttribute, attribute_name)
@@ -84,10 +96,7 @@ def _create_collation(encoded_options: bytes) -> Collation:
             collator.setAttribute(attribute, settings[options[option]])
         current = collator.getAttribute(attribute)
         specification[option] = next(choice for choice, setting in settings.items() if setting == current)
-    for option, only_value in (("maxVariable", "punct"), ("version", icu.ICU_VERSION)):
-        if options.get(option, only_value) != only_value:
-            raise bad_value(f"Tenfold supports only '{only_value}' for '{option}' of a collation")
-        specification[option] = only_value
+    specification |= {"maxVariable": variable_group, "version": icu.ICU_VERSION}
     return Collation(specification, collator.getSortKey)
 
 

@@ -232,6 +232,12 @@ def _from_string(arguments: Document) -> DatetimeMS:
     raise cannot_convert(text, "date")
 
 
+def add_units(date: DatetimeMS, unit: Value, amount: Value) -> DatetimeMS:
+    """Return a date after adding units of time to it, in UTC. Raises MongoError."""
+    result: DatetimeMS = DATE_FUNCTIONS["$dateAdd"].call({"startDate": date, "unit": unit, "amount": amount})
+    return result
+
+
 def format_date(date: DatetimeMS) -> str:
     """Return a date in ISO 8601 format, in UTC."""
     return str(DATE_FUNCTIONS["$dateToString"].call({"date": date}))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 
 MESSAGE_CHARS_MAX = 1000
@@ -13,6 +13,7 @@ class ErrorCode(IntEnum):
 
     INTERNAL_ERROR = 1
     BAD_VALUE = 2
+    GRAPH_CONTAINS_CYCLE = 5
     HOST_UNREACHABLE = 6
     FAILED_TO_PARSE = 9
     UNAUTHORIZED = 13
@@ -27,6 +28,7 @@ class ErrorCode(IntEnum):
     PATH_NOT_VIABLE = 28
     CONFLICTING_UPDATE_OPERATORS = 40
     CURSOR_NOT_FOUND = 43
+    NAMESPACE_EXISTS = 48
     MAX_TIME_MS_EXPIRED = 50
     DOLLAR_PREFIXED_FIELD_NAME = 52
     INVALID_ID_FIELD = 53
@@ -45,7 +47,11 @@ class ErrorCode(IntEnum):
     SHUTDOWN_IN_PROGRESS = 91
     WRITE_CONFLICT = 112
     CONFLICTING_OPERATION_IN_PROGRESS = 117
+    DOCUMENT_VALIDATION_FAILURE = 121
     EXCEEDED_MEMORY_LIMIT = 146
+    VIEW_DEPTH_LIMIT_EXCEEDED = 165
+    COMMAND_NOT_SUPPORTED_ON_VIEW = 166
+    OPTION_NOT_SUPPORTED_ON_VIEW = 167
     INVALID_PIPELINE_OPERATOR = 168
     CANNOT_INDEX_PARALLEL_ARRAYS = 171
     QUERY_PLAN_KILLED = 175
@@ -72,6 +78,8 @@ class ErrorCode(IntEnum):
     BSON_OBJECT_TOO_LARGE = 10334
     DUPLICATE_KEY = 11000
     INTERRUPTED_DUE_TO_REPL_STATE_CHANGE = 11602
+    BACKGROUND_OPERATION_IN_PROGRESS_FOR_NAMESPACE = 12587
+    MERGE_STAGE_NO_MATCHING_DOCUMENT = 13113
 
 
 class MongoError(Exception):
@@ -116,3 +124,11 @@ def refuse_other_fields(fields: Iterable[str], known: Collection[str], owner: st
     for name in fields:
         if name not in known:
             raise unsupported(f"the option '{name}' of {owner}")
+
+
+def non_default_fields(fields: Mapping[str, object], defaults: Mapping[str, object]) -> list[str]:
+    """Return the names of the fields, except for the options of `defaults` that are null or have their default value.
+
+    Frameworks send such options, which ask for nothing. They are therefore accepted even if no other value is.
+    """
+    return [name for name, value in fields.items() if name not in defaults or value not in (None, defaults[name])]

@@ -9,6 +9,7 @@ Each `_compile_*` function for an operator takes its `operand`, which is the val
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -16,13 +17,12 @@ from types import MappingProxyType
 
 from bson import DatetimeMS
 
-from tenfold.node.engines.mongodb.language import paths
+from tenfold.node.engines.mongodb.language import arithmetic, containers, paths, text_functions
 from tenfold.node.engines.mongodb.language.dates import DATE_PARTS
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, refuse_other_fields, unsupported
 from tenfold.node.engines.mongodb.language.functions import FUNCTIONS, NAMED_FUNCTIONS
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.paths import Path
-from tenfold.node.engines.mongodb.language.patterns import compile_regex, make_regex
 from tenfold.node.engines.mongodb.language.values import (
     MISSING,
     TEXT_SCORE,
@@ -55,6 +55,13 @@ def bind_expression(source: Value, variables: Variables) -> Callable[[Document],
     constants = {"REMOVE": MISSING, **variables}  # Setting a field to `$$REMOVE` removes it.
     expression = _compile(source, frozenset((*constants, "ROOT")))
     return lambda document: expression({**constants, "ROOT": document})
+
+
+def bind_for_parts(source: Value, variables: Variables) -> Callable[[Document, Document], Value]:
+    """Return the function that evaluates an expression for a document and a part of it, at which its paths start."""
+    constants = {"REMOVE": MISSING, **variables}
+    expression = _compile(source, frozenset((*constants, "ROOT", "CURRENT")))
+    return lambda document, part: expression({**constants, "ROOT": document, "CURRENT": part})
 
 
 def _compile(source: Value, scope: Scope) -> Expression:
@@ -98,11 +105,11 @@ def _compile_path(source: str, scope: Scope) -> Expression:
         raise MongoError(LocationCode.PATH_IS_ONLY_DOLLAR, "'$' by itself is not a valid field path")
     if source.startswith("$$"):
         name, dot, rest = source[2:].partition(".")
-        if name == "CURRENT":  # It cannot be rebound, so it is always the same as ROOT.
-            name = "ROOT"
         path = paths.split_field_path(rest) if dot else ()
     else:
-        name, path = "ROOT", paths.split_field_path(source[1:])
+        name, path = "CURRENT", paths.split_field_path(source[1:])
+    if name == "CURRENT" and name not in scope:  # Only `bind_for_parts` makes it differ from ROOT.
+        name = "ROOT"
     if name not in scope:
         raise MongoError(LocationCode.UNDEFINED_VARIABLE, f"use of an undefined variable: {name}")
     if name == "ROOT" and not path:
@@ -170,7 +177,7 @@ def _compile_call(name: str, operand: Value, scope: Scope) -> Expression:
     return evaluate
 
 
-def _parse_named_arguments(
+def parse_named_arguments(
     name: str, operand: Value, required: tuple[str, ...], optional: tuple[str, ...] = ()
 ) -> Document:
     """Return the operand of the operator `name`, which must be an object of named arguments.
@@ -207,7 +214,7 @@ def _compile_logical(combine: Callable[..., bool], operand: Value, scope: Scope)
 def _compile_conditional(operand: Value, scope: Scope) -> Expression:
     """Compile `$cond`, whose operand is `{if, then, else}` or an array of those three."""
     if type(operand) is dict:
-        named = _parse_named_arguments("$cond", operand, ("if", "then", "else"))
+        named = parse_named_arguments("$cond", operand, ("if", "then", "else"))
         operand = [named["if"], named["then"], named["else"]]
     arguments = _compile_arguments(operand, scope)
     if len(arguments) != 3:
@@ -235,9 +242,9 @@ def _compile_if_null(operand: Value, scope: Scope) -> Expression:
 
 def _compile_switch(operand: Value, scope: Scope) -> Expression:
     """Compile `$switch`: the result of the first branch whose case is true, else the default, else an error."""
-    named = _parse_named_arguments("$switch", operand, ("branches",), ("default",))
+    named = parse_named_arguments("$switch", operand, ("branches",), ("default",))
     cases = [
-        _parse_named_arguments("a branch of $switch", branch, ("case", "then"))
+        parse_named_arguments("a branch of $switch", branch, ("case", "then"))
         for branch in require_array(named["branches"], "$switch", LocationCode.SWITCH_BRANCHES_NOT_ARRAY)
     ]
     branches = [(_compile(case["case"], scope), _compile(case["then"], scope)) for case in cases]
@@ -260,7 +267,7 @@ def _compile_switch(operand: Value, scope: Scope) -> Expression:
 
 def _compile_let(operand: Value, scope: Scope) -> Expression:
     """Compile `$let`, which evaluates `in` with the further variables of `vars`. They cannot see each other."""
-    named = _parse_named_arguments("$let", operand, ("vars", "in"))
+    named = parse_named_arguments("$let", operand, ("vars", "in"))
     if type(named["vars"]) is not dict:
         raise MongoError(LocationCode.LET_VARIABLES_NOT_OBJECT, "the variables of $let must be an object")
     bindings = {check_variable_name(name): _compile(source, scope) for name, source in named["vars"].items()}
@@ -278,7 +285,7 @@ def _compile_map(operand: Value, scope: Scope) -> Expression:
 
     The element is the variable that `as` names, by default `this`. A missing result becomes null.
     """
-    named = _parse_named_arguments("$map", operand, ("input", "in"), ("as",))
+    named = parse_named_arguments("$map", operand, ("input", "in"), ("as",))
     variable = check_variable_name(named.get("as", "this"))
     input_array = _compile(named["input"], scope)
     body = _compile(named["in"], scope | {variable})
@@ -302,24 +309,38 @@ def _compile_filter(operand: Value, scope: Scope) -> Expression:
 
     The element is the variable that `as` names, by default `this`. A null or missing input gives null.
     """
-    named = _parse_named_arguments("$filter", operand, ("input", "cond"), ("as",))
+    named = parse_named_arguments("$filter", operand, ("input", "cond"), ("as", "limit"))
     variable = check_variable_name(named.get("as", "this"))
     input_array = _compile(named["input"], scope)
     condition = _compile(named["cond"], scope | {variable})
+    limit = _compile(named.get("limit"), scope)
 
     def evaluate(variables: Variables) -> Value:
         """Return the elements for which the condition is true."""
         items = input_array(variables)
         if is_nullish(items):
             return None
-        kept = []
+        count_max = _parse_filter_limit(limit(variables))
+        kept: list[Value] = []
         for item in require_array(items, "$filter", LocationCode.FILTER_NOT_ARRAY):
             check_work()
             if is_truthy(condition({**variables, variable: item})):
                 kept.append(item)
+            if len(kept) == count_max:
+                break
         return kept
 
     return evaluate
+
+
+def _parse_filter_limit(limit: Value) -> int | None:
+    if is_nullish(limit):
+        return None
+    count = arithmetic.whole_number(limit)
+    if count is None or count <= 0:
+        code = LocationCode.FILTER_LIMIT_NOT_INT if count is None else LocationCode.FILTER_LIMIT_NOT_POSITIVE
+        raise MongoError(code, "'limit' of $filter must be a positive whole number")
+    return count
 
 
 def _compile_reduce(operand: Value, scope: Scope) -> Expression:
@@ -327,7 +348,7 @@ def _compile_reduce(operand: Value, scope: Scope) -> Expression:
 
     The variable `this` is the element, and `value` is the result so far, which starts as `initialValue`.
     """
-    named = _parse_named_arguments("$reduce", operand, ("input", "initialValue", "in"))
+    named = parse_named_arguments("$reduce", operand, ("input", "initialValue", "in"))
     input_array = _compile(named["input"], scope)
     initial = _compile(named["initialValue"], scope)
     body = _compile(named["in"], scope | {"this", "value"})
@@ -346,24 +367,43 @@ def _compile_reduce(operand: Value, scope: Scope) -> Expression:
     return evaluate
 
 
-# -- strings and dates -------------------------------------------------------------------------------------------------
+# -- named arguments ---------------------------------------------------------------------------------------------------
 
 
-def _compile_regex_match(operand: Value, scope: Scope) -> Expression:
-    """Compile `$regexMatch`. Its result is false if the input or the pattern is null or missing."""
-    named = _parse_named_arguments("$regexMatch", operand, ("input", "regex"), ("options",))
-    arguments = _compile_arguments([named["input"], named["regex"], named.get("options", "")], scope)
+def _compile_by_position(
+    name: str, call: Callable[..., Value], required: tuple[str, ...], defaults: Document, operand: Value, scope: Scope
+) -> Expression:
+    """Compile an operator whose named arguments `call` takes in order, even if they are null or missing."""
+    named = defaults | parse_named_arguments(name, operand, required, tuple(defaults))
+    arguments = [_compile(named[argument], scope) for argument in (*required, *defaults)]
+    return lambda variables: _within_size_limits(call(*(argument(variables) for argument in arguments)))
 
-    def evaluate(variables: Variables) -> bool:
-        """Return whether the input contains a match. Raises MongoError if it is neither a string nor nullish."""
-        text, pattern, options = (argument(variables) for argument in arguments)
-        if is_nullish(text) or is_nullish(pattern):
-            return False
-        if type(text) is not str:
-            raise MongoError(LocationCode.REGEX_INPUT_NOT_STRING, "the input of $regexMatch must be a string")
-        return compile_regex(make_regex(pattern, "" if is_nullish(options) else options))(text)
+
+def _compile_get_field(operand: Value, scope: Scope) -> Expression:
+    """Compile `$getField`. Its short form is only the name of a field of the current document."""
+    if type(operand) is not dict or next(iter(operand), "").startswith("$"):
+        operand = {"field": operand, "input": "$$CURRENT"}
+    return _compile_by_position("$getField", containers.get_field, ("field", "input"), {}, operand, scope)
+
+
+def _compile_sort_array(operand: Value, scope: Scope) -> Expression:
+    """Compile `$sortArray`, whose `sortBy` is not an expression. A null or missing input gives null."""
+    named = parse_named_arguments("$sortArray", operand, ("input", "sortBy"))
+    order = containers.compile_element_order(named["sortBy"], "$sortArray", LocationCode.SORT_ARRAY_INVALID_ORDER)
+    input_array = _compile(named["input"], scope)
+
+    def evaluate(variables: Variables) -> Value:
+        if is_nullish(items := input_array(variables)):
+            return None
+        return sorted(require_array(items, "$sortArray", LocationCode.SORT_ARRAY_NOT_ARRAY), key=order)
 
     return evaluate
+
+
+def _compile_random(operand: Value, scope: Scope) -> Expression:
+    if operand not in ({}, []):
+        raise MongoError(LocationCode.RAND_HAS_ARGUMENTS, "$rand takes no arguments")
+    return lambda variables: random.random()
 
 
 def _compile_named_call(name: str, operand: Value, scope: Scope) -> Expression:
@@ -371,7 +411,7 @@ def _compile_named_call(name: str, operand: Value, scope: Scope) -> Expression:
     function = NAMED_FUNCTIONS[name]
     if name in DATE_PARTS and (type(operand) is not dict or "date" not in operand):
         operand = {"date": operand[0] if type(operand) is list and len(operand) == 1 else operand}
-    named = _parse_named_arguments(name, operand, function.required, function.optional)
+    named = parse_named_arguments(name, operand, function.required, function.optional)
     expressions = {argument: _compile(source, scope) for argument, source in named.items()}
     on_null, on_error = expressions.pop("onNull", None), expressions.pop("onError", None)
 
@@ -381,7 +421,7 @@ def _compile_named_call(name: str, operand: Value, scope: Scope) -> Expression:
         function.validate(arguments)
         if on_null is not None and is_nullish(arguments[function.required[0]]):
             return on_null(variables)
-        if any(map(is_nullish, arguments.values())):
+        if function.propagates_null and any(map(is_nullish, arguments.values())):
             return None
         try:
             return _within_size_limits(function.call(arguments))
@@ -418,7 +458,19 @@ SPECIAL_FORMS: Mapping[str, Callable[[Value, Scope], Expression]] = {
     "$map": _compile_map,
     "$filter": _compile_filter,
     "$reduce": _compile_reduce,
-    "$regexMatch": _compile_regex_match,
+    **{
+        name: partial(_compile_by_position, name, call, required, defaults)
+        for name, call, required, defaults in (
+            ("$regexMatch", text_functions.regex_match, ("input", "regex"), {"options": ""}),
+            ("$regexFind", text_functions.regex_find, ("input", "regex"), {"options": ""}),
+            ("$regexFindAll", text_functions.regex_find_all, ("input", "regex"), {"options": ""}),
+            ("$setField", containers.with_field, ("field", "input", "value"), {}),
+            ("$unsetField", containers.with_field, ("field", "input"), {}),
+        )
+    },
+    "$getField": _compile_get_field,
+    "$sortArray": _compile_sort_array,
+    "$rand": _compile_random,
     "$meta": _compile_meta,
     **{name: partial(_compile_named_call, name) for name in NAMED_FUNCTIONS},
 }

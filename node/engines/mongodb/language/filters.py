@@ -11,6 +11,7 @@ type.
 from __future__ import annotations
 
 import operator
+import random
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
@@ -20,17 +21,21 @@ from tenfold.node.engines.mongodb.language import arithmetic, geometry, ordering
 from tenfold.node.engines.mongodb.language.collations import collated_key
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value, unsupported
 from tenfold.node.engines.mongodb.language.expressions import NO_VARIABLES, Variables, bind_expression
+from tenfold.node.engines.mongodb.language.json_schema import compile_schema
 from tenfold.node.engines.mongodb.language.location_codes import LocationCode
 from tenfold.node.engines.mongodb.language.paths import Path, PathValues
 from tenfold.node.engines.mongodb.language.patterns import compile_regex, make_regex
 from tenfold.node.engines.mongodb.language.values import (
+    DOCUMENT_BYTES_MAX,
     MISSING,
+    NUMBER_TYPE_NAMES,
     TYPE_NUMBERS,
     Document,
     Value,
     is_number,
     is_truthy,
     type_name,
+    without_score,
 )
 from tenfold.node.engines.mongodb.language.work_limit import check_work
 
@@ -48,11 +53,14 @@ LOGICAL_OPERATORS: Mapping[str, Callable[[Iterator[bool]], bool]] = {
 REFERENCE_FIELDS = ("$ref", "$id", "$db")
 """The fields of a DBRef. They start with `$`, but are not operators."""
 COMPARISONS = {"$gt": operator.gt, "$gte": operator.ge, "$lt": operator.lt, "$lte": operator.le}
-UNSUPPORTED_OPERATORS = (
-    *("$where", "$jsonSchema", "$sampleRate"),
-    *("$bitsAllSet", "$bitsAllClear", "$bitsAnySet", "$bitsAnyClear"),
-)
-NUMBER_TYPE_NAMES = ("int", "long", "double", "decimal")
+BIT_TESTS: Mapping[str, Callable[[int, int], bool]] = {
+    "$bitsAllSet": lambda bits, mask: bits & mask == mask,
+    "$bitsAllClear": lambda bits, mask: bits & mask == 0,
+    "$bitsAnySet": lambda bits, mask: bits & mask != 0,
+    "$bitsAnyClear": lambda bits, mask: bits & mask != mask,
+}
+BIT_POSITION_MAX = 8 * DOCUMENT_BYTES_MAX
+"""No stored value has a higher bit, so all later positions mean the same as this one."""
 NEGATIVE_OPERATORS = ("$ne", "$nin", "$not", "$size", "$exists", *geometry.NEAR_FIELDS)
 """The operators that do not single out an element of an array, so that the positional operator `$` ignores them."""
 
@@ -66,7 +74,7 @@ def compile_filter(query: Document, variables: Variables = NO_VARIABLES) -> Filt
 
 
 def _compile_clause(name: str, operand: Value, variables: Variables) -> Filter:
-    """Compile one field of a filter. `name` is `$and`, `$or`, `$nor`, `$expr` or a dotted path."""
+    """Compile one field of a filter. `name` is a dotted path, or an operator such as `$or` or `$expr`."""
     check_work()
     if name in LOGICAL_OPERATORS:
         if type(operand) is not list or not operand or any(type(branch) is not dict for branch in operand):
@@ -77,6 +85,13 @@ def _compile_clause(name: str, operand: Value, variables: Variables) -> Filter:
     if name == "$expr":
         evaluate = bind_expression(operand, variables)
         return lambda document: is_truthy(evaluate(document))
+    if name == "$jsonSchema":
+        list_violations = compile_schema(operand)
+        return lambda document: not list_violations(without_score(document))
+    if name == "$sampleRate":
+        if not is_number(operand) or not 0 <= (rate := arithmetic.to_float(operand)) <= 1:
+            raise bad_value("$sampleRate needs a number from 0 to 1")
+        return lambda document: random.random() < rate
     if name.startswith("$") and name not in REFERENCE_FIELDS:
         raise _unknown_operator(name)
     path = paths.split(name)
@@ -101,7 +116,7 @@ def _unknown_operator(name: str) -> MongoError:
         return unsupported("$text anywhere but once at the top of a filter or of a pipeline's first $match")
     if name in geometry.NEAR_FIELDS:
         return MongoError(LocationCode.NEAR_NOT_ALLOWED, f"{name} is not allowed here; use $geoNear or $geoWithin")
-    if name in UNSUPPORTED_OPERATORS:
+    if name == "$where":
         return unsupported(f"the query operator {name}")
     return bad_value(f"unknown operator: {name}")
 
@@ -272,6 +287,37 @@ def _compile_modulo(operand: Value) -> Condition:
     return lambda reached: any(map(matches, reached.candidates))
 
 
+def _parse_bit_mask(name: str, operand: Value) -> int:
+    """Return the mask that a number, binary data or an array of bit positions gives."""
+    if isinstance(operand, bytes):
+        return int.from_bytes(operand, "little")
+    if type(operand) is not list:
+        mask = arithmetic.whole_number(operand)
+        if mask is None or mask < 0:
+            code = ErrorCode.FAILED_TO_PARSE if is_number(operand) else ErrorCode.BAD_VALUE
+            raise MongoError(code, f"{name} needs a whole number that is not negative, binary data or an array")
+        return mask
+    mask = 0
+    for position in map(arithmetic.whole_number, operand):
+        check_work()
+        if position is None or position < 0:
+            raise bad_value(f"the bit positions of {name} must be whole numbers that are not negative")
+        mask |= 1 << min(position, BIT_POSITION_MAX)
+    return mask
+
+
+def _compile_bit_test(name: str, operand: Value) -> Condition:
+    """Compile `$bitsAllSet` or a relative. It matches binary data, and whole numbers, whose sign is extended."""
+    mask = _parse_bit_mask(name, operand)
+
+    def matches(value: Value) -> bool:
+        check_work()
+        bits = int.from_bytes(value, "little") if isinstance(value, bytes) else arithmetic.whole_number(value)
+        return bits is not None and BIT_TESTS[name](bits, mask)
+
+    return lambda reached: any(map(matches, reached.candidates))
+
+
 def _compile_size(operand: Value) -> Condition:
     """Compile `$size`, which holds for an array with exactly that many elements."""
     size = arithmetic.whole_number(operand)
@@ -339,6 +385,7 @@ OPERATORS: Mapping[str, Callable[[Value], Condition]] = {
     "$exists": _compile_exists,
     "$type": _compile_type,
     "$mod": _compile_modulo,
+    **{name: partial(_compile_bit_test, name) for name in BIT_TESTS},
     "$size": _compile_size,
     "$all": _compile_all,
     "$elemMatch": _compile_element_match,

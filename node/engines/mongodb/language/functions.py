@@ -15,11 +15,17 @@ from contextlib import suppress
 from functools import partial, reduce
 from typing import NamedTuple
 
-from bson import DatetimeMS, Decimal128, Int64, ObjectId
+from bson import DatetimeMS, Decimal128, Int64, ObjectId, Timestamp
 from bson.errors import InvalidId
 
-from tenfold.node.engines.mongodb.language import arithmetic, containers
-from tenfold.node.engines.mongodb.language.accumulators import ACCUMULATORS
+from tenfold.node.engines.mongodb.language import arithmetic, containers, numeric_functions, text_functions
+from tenfold.node.engines.mongodb.language.accumulators import (
+    ACCUMULATORS,
+    COUNTED_ACCUMULATORS,
+    PERCENTILE_ARGUMENTS,
+    Accumulator,
+    parse_percentiles,
+)
 from tenfold.node.engines.mongodb.language.arithmetic import INT32_RANGE, INT64_RANGE, calculate
 from tenfold.node.engines.mongodb.language.collations import collated_key
 from tenfold.node.engines.mongodb.language.dates import (
@@ -57,6 +63,7 @@ TWO_ARGUMENTS = range(2, 3)
 THREE_ARGUMENTS = range(3, 4)
 ONE_OR_TWO_ARGUMENTS = range(1, 3)
 TWO_OR_THREE_ARGUMENTS = range(2, 4)
+TWO_TO_FOUR_ARGUMENTS = range(2, 5)
 
 ROUNDING_PLACES = range(-20, 101)
 WHITE_SPACE = "\0\t\n\v\f\r \u00a0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
@@ -195,13 +202,33 @@ def _three_way_compare(left: Value, right: Value) -> int:
 
 def _accumulate(name: str, *values: Value) -> Value:
     """Apply an operator of `$group` to the arguments, or to the elements of a single array."""
-    accumulator = ACCUMULATORS[name]()
     is_single_array = len(values) == 1 and type(values[0]) is list
-    inputs = values[0] if is_single_array else values
+    return _result_for(ACCUMULATORS[name](), values[0] if is_single_array else values)
+
+
+def _result_for(accumulator: Accumulator, inputs: Collection[Value]) -> Value:
     for value in inputs:
         check_work()
         accumulator.add(value)
     return accumulator.result()
+
+
+def _select_elements(name: str, arguments: Document) -> Value:
+    """Apply `$firstN` or a relative to the elements of an array."""
+    accumulator = COUNTED_ACCUMULATORS[name](arguments["n"])
+    return _result_for(accumulator, require_array(arguments["input"], name, LocationCode.SELECTION_NOT_ARRAY))
+
+
+def _percentiles_of(arguments: Document) -> Value:
+    """Apply `$median` or `$percentile` to the elements of an array, or to a single value."""
+    numbers = arguments["input"]
+    return _result_for(parse_percentiles(arguments), numbers if type(numbers) is list else [numbers])
+
+
+def _timestamp_part(name: str, code: int, timestamp: Value) -> Int64:
+    if type(timestamp) is not Timestamp:
+        raise wrong_type(code, name, "a timestamp", timestamp)
+    return Int64(timestamp.time if name == "$tsSecond" else timestamp.inc)
 
 
 # -- strings and conversions -------------------------------------------------------------------------------------------
@@ -231,6 +258,12 @@ def _as_text(value: Value) -> str:
 def _change_case(change: Callable[[bytes], bytes], value: Value) -> str:
     """Apply `bytes.lower` or `bytes.upper` to a text. As in MongoDB, only ASCII letters change."""
     return change(_as_text(value).encode()).decode()
+
+
+def _compare_ignoring_case(left: Value, right: Value) -> int:
+    """Return the result of `$strcasecmp`, to which no collation applies."""
+    first, second = (_as_text(value).encode().upper() for value in (left, right))
+    return (first > second) - (first < second)
 
 
 def _substring(value: Value, start: Value, length: Value) -> str:
@@ -452,6 +485,17 @@ FUNCTIONS: Mapping[str, Function] = {
     "$trunc": Function(
         partial(_round, "$trunc", decimal.ROUND_DOWN, LocationCode.ROUND_NOT_NUMBER), ONE_OR_TWO_ARGUMENTS
     ),
+    **{name: Function(call, ONE_ARGUMENT) for name, call in numeric_functions.UNARY_FUNCTIONS.items()},
+    "$pow": Function(numeric_functions.power, TWO_ARGUMENTS),
+    "$log": Function(numeric_functions.logarithm, TWO_ARGUMENTS),
+    "$atan2": Function(numeric_functions.arc_tangent, TWO_ARGUMENTS),
+    "$bitAnd": Function(partial(numeric_functions.combine_bits, "$bitAnd", operator.and_, -1), ANY_ARGUMENTS),
+    "$bitOr": Function(partial(numeric_functions.combine_bits, "$bitOr", operator.or_, 0), ANY_ARGUMENTS),
+    "$bitXor": Function(partial(numeric_functions.combine_bits, "$bitXor", operator.xor, 0), ANY_ARGUMENTS),
+    "$tsSecond": Function(partial(_timestamp_part, "$tsSecond", LocationCode.TS_SECOND_NOT_TIMESTAMP), ONE_ARGUMENT),
+    "$tsIncrement": Function(
+        partial(_timestamp_part, "$tsIncrement", LocationCode.TS_INCREMENT_NOT_TIMESTAMP), ONE_ARGUMENT
+    ),
     "$eq": Function(partial(_compare, operator.eq), TWO_ARGUMENTS, propagates_null=False),
     "$ne": Function(partial(_compare, operator.ne), TWO_ARGUMENTS, propagates_null=False),
     "$gt": Function(partial(_compare, operator.gt), TWO_ARGUMENTS, propagates_null=False),
@@ -462,7 +506,7 @@ FUNCTIONS: Mapping[str, Function] = {
     "$not": Function(lambda value: not is_truthy(value), ONE_ARGUMENT, propagates_null=False),
     **{
         name: Function(partial(_accumulate, name), ANY_ARGUMENTS, propagates_null=False)
-        for name in ("$sum", "$avg", "$min", "$max", "$mergeObjects")
+        for name in ("$sum", "$avg", "$min", "$max", "$mergeObjects", "$stdDevPop", "$stdDevSamp")
     },
     "$concat": Function(_concatenate, ANY_ARGUMENTS, operand_types=(str,)),
     "$toLower": Function(partial(_change_case, bytes.lower), ONE_ARGUMENT, propagates_null=False),
@@ -471,6 +515,11 @@ FUNCTIONS: Mapping[str, Function] = {
     "$substr": Function(_substring_of_bytes, THREE_ARGUMENTS, propagates_null=False),
     "$substrBytes": Function(_substring_of_bytes, THREE_ARGUMENTS, propagates_null=False),
     "$strLenCP": Function(_code_point_count, ONE_ARGUMENT, propagates_null=False),
+    "$strLenBytes": Function(text_functions.byte_count, ONE_ARGUMENT, propagates_null=False),
+    "$binarySize": Function(text_functions.binary_size, ONE_ARGUMENT),
+    "$strcasecmp": Function(_compare_ignoring_case, TWO_ARGUMENTS, propagates_null=False),
+    "$indexOfCP": Function(text_functions.index_of_code_point, TWO_TO_FOUR_ARGUMENTS, propagates_null=False),
+    "$indexOfBytes": Function(text_functions.index_of_byte, TWO_TO_FOUR_ARGUMENTS, propagates_null=False),
     "$split": Function(_split, TWO_ARGUMENTS),
     "$type": Function(type_name, ONE_ARGUMENT, propagates_null=False),
     "$isNumber": Function(is_number, ONE_ARGUMENT, propagates_null=False),
@@ -493,6 +542,13 @@ FUNCTIONS: Mapping[str, Function] = {
     "$setUnion": Function(containers.set_union, ANY_ARGUMENTS, operand_types=(list,)),
     "$setIntersection": Function(containers.set_intersection, ANY_ARGUMENTS, operand_types=(list,)),
     "$setDifference": Function(containers.set_difference, TWO_ARGUMENTS),
+    "$setEquals": Function(containers.are_sets_equal, ANY_ARGUMENTS, propagates_null=False),
+    "$setIsSubset": Function(containers.is_subset, TWO_ARGUMENTS, propagates_null=False),
+    "$allElementsTrue": Function(containers.are_all_true, ONE_ARGUMENT, propagates_null=False),
+    "$anyElementTrue": Function(containers.is_any_true, ONE_ARGUMENT, propagates_null=False),
+    "$indexOfArray": Function(containers.index_of_element, TWO_TO_FOUR_ARGUMENTS, propagates_null=False),
+    "$range": Function(containers.number_range, TWO_OR_THREE_ARGUMENTS, propagates_null=False),
+    "$bsonSize": Function(containers.bson_size, ONE_ARGUMENT),
     "$objectToArray": Function(containers.object_to_array, ONE_ARGUMENT),
     "$arrayToObject": Function(containers.array_to_object, ONE_ARGUMENT),
 }
@@ -502,4 +558,17 @@ NAMED_FUNCTIONS: Mapping[str, NamedFunction] = {
     "$trim": NamedFunction(partial(_trim, str.strip), ("input",), ("chars",)),
     "$ltrim": NamedFunction(partial(_trim, str.lstrip), ("input",), ("chars",)),
     "$rtrim": NamedFunction(partial(_trim, str.rstrip), ("input",), ("chars",)),
+    **{
+        name: NamedFunction(call, tuple(text_functions.REPLACE_CODES), validate=text_functions.check_replace_arguments)
+        for name, call in (("$replaceOne", text_functions.replace_first), ("$replaceAll", text_functions.replace_all))
+    },
+    "$zip": NamedFunction(containers.zip_arrays, ("inputs",), ("useLongestLength", "defaults")),
+    **{
+        name: NamedFunction(partial(_select_elements, name), ("input", "n"), propagates_null=False)
+        for name in COUNTED_ACCUMULATORS
+    },
+    **{
+        name: NamedFunction(_percentiles_of, required, propagates_null=False)
+        for name, required in PERCENTILE_ARGUMENTS.items()
+    },
 }

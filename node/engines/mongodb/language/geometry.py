@@ -29,6 +29,10 @@ DISTANCE_LIMITS = ("$minDistance", "$maxDistance")
 NEAR_FIELDS = (*NEAR_OPERATORS, *DISTANCE_LIMITS)
 NESTING = {"Point": 0, "MultiPoint": 1, "LineString": 1, "MultiLineString": 2, "Polygon": 2, "MultiPolygon": 3}
 """For each GeoJSON type, how many levels of arrays enclose its points."""
+DEFAULT_CRS = [
+    {"type": "name", "properties": {"name": name}} for name in ("EPSG:4326", "urn:ogc:def:crs:OGC:1.3:CRS84")
+]
+"""The two names of the default coordinate reference system."""
 
 
 class Shape(NamedTuple):
@@ -93,8 +97,8 @@ def parse_shape(value: Value) -> Shape:
     if not is_geojson(value):
         return Shape("Point", _parse_pair(value))
     kind = value.get("type")
-    if type(kind) is not str or kind not in NESTING or "crs" in value:
-        raise bad_value(f"a GeoJSON object needs one of the types {', '.join(NESTING)}, and no 'crs'")
+    if type(kind) is not str or kind not in NESTING or ("crs" in value and value["crs"] not in DEFAULT_CRS):
+        raise bad_value(f"a GeoJSON object needs one of the types {', '.join(NESTING)}, and the default 'crs'")
     shape = Shape(kind, _parse_coordinates(value["coordinates"], NESTING[kind]))
     if kind.endswith("Polygon"):
         for ring in (ring for rings in _polygons(shape) for ring in rings):

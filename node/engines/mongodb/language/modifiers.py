@@ -14,8 +14,9 @@ from functools import partial
 
 from bson import DatetimeMS, Int64, Regex, Timestamp
 
-from tenfold.node.engines.mongodb.language import arithmetic, paths
+from tenfold.node.engines.mongodb.language import arithmetic
 from tenfold.node.engines.mongodb.language.collations import collated_key
+from tenfold.node.engines.mongodb.language.containers import compile_element_order
 from tenfold.node.engines.mongodb.language.errors import ErrorCode, MongoError, bad_value
 from tenfold.node.engines.mongodb.language.filters import (
     LOGICAL_OPERATORS,
@@ -24,9 +25,7 @@ from tenfold.node.engines.mongodb.language.filters import (
     has_operators,
 )
 from tenfold.node.engines.mongodb.language.functions import slice_end
-from tenfold.node.engines.mongodb.language.ordering import invert
 from tenfold.node.engines.mongodb.language.values import MISSING, Document, Value, is_number, type_name
-from tenfold.node.engines.mongodb.language.work_limit import check_work
 
 Modifier = Callable[[Value], Value]
 
@@ -125,7 +124,9 @@ def _compile_push(operand: Value) -> Modifier:
         raise bad_value("$each in $push needs an array")
     position = _parse_push_number(clauses, "$position")
     kept_count = _parse_push_number(clauses, "$slice")
-    order = _compile_element_order(clauses["$sort"]) if "$sort" in clauses else None
+    order = None
+    if "$sort" in clauses:
+        order = compile_element_order(clauses["$sort"], "$sort in $push", ErrorCode.BAD_VALUE)
 
     def modify(old: Value) -> Value:
         """Return a copy of the array with the values inserted, then sorted and sliced if requested."""
@@ -147,28 +148,6 @@ def _parse_push_number(clauses: Document, name: str) -> int | None:
     if number is None:
         raise bad_value("$position and $slice in $push need a whole number")
     return number
-
-
-def _compile_element_order(operand: Value) -> Callable[[Value], bytes]:
-    """Return the sort key for the `$sort` of `$push`, which names fields of the elements or is just a direction."""
-    if type(operand) is dict:
-        fields = [(paths.split(name), arithmetic.whole_number(direction)) for name, direction in operand.items()]
-    else:
-        fields = [((), arithmetic.whole_number(operand))]  # The empty path leads to the element itself.
-    if not fields or any(direction not in (1, -1) or "" in path for path, direction in fields):
-        raise bad_value("$sort in $push needs 1, -1, or an object of field names with 1 or -1")
-
-    def order(item: Value) -> bytes:
-        """Return an element's sort key, in which a missing field counts as null."""
-        check_work()
-        keys = []
-        for path, direction in fields:
-            value = paths.get_nested(item, path)
-            key = collated_key(None if value is MISSING else value)
-            keys.append(key if direction == 1 else invert(key))
-        return b"".join(keys)
-
-    return order
 
 
 def _compile_add_to_set(operand: Value) -> Modifier:

@@ -9,7 +9,7 @@ from tenfold.node.engines.mongodb.language.values import Document, Value
 
 
 class NamedFunction(NamedTuple):
-    """An operator that is null if one of its arguments is null or missing.
+    """An operator, which gets its evaluated arguments as a document.
 
     Two optional arguments are not passed to `call`. `onNull` is the result if the first required argument is null or
     missing, and `onError` is the result if `call` fails with ConversionFailure.
@@ -20,3 +20,5 @@ class NamedFunction(NamedTuple):
     optional: tuple[str, ...] = ()
     validate: Callable[[Document], None] = lambda arguments: None
     """Raises MongoError for an argument that is invalid even if another one is null."""
+    propagates_null: bool = True
+    """Whether the result is null if an argument is null or missing. `call` then never sees one."""

@@ -100,6 +100,7 @@ TYPE_NUMBERS = {
 }
 """The name of each BSON type that `$type` and `$convert` can select by number."""
 NUMBER_TYPES = frozenset((int, Int64, float, Decimal128))
+NUMBER_TYPE_NAMES = ("int", "long", "double", "decimal")
 
 
 def type_name(value: Value) -> str:
@@ -128,6 +129,11 @@ def without_score(document: Document) -> Document:
     if TEXT_SCORE not in document:
         return document
     return {name: value for name, value in document.items() if name != TEXT_SCORE}
+
+
+def with_missing_as_null(variables: Mapping[str, Value]) -> Document:
+    """Return variables in a form that BSON can encode, so that they can be sent to a shard."""
+    return {name: None if value is MISSING else value for name, value in variables.items()}
 
 
 def quote(value: Value) -> str:

@@ -7,13 +7,14 @@ import os
 import shutil
 from contextlib import ExitStack
 from itertools import zip_longest
+from operator import itemgetter
 
 import pytest
 from bson import json_util
 from pymongo import MongoClient
 from pymongo.read_concern import ReadConcern
 
-from tests.node.protocols.mongodb import written
+from tests.node.protocols.mongodb import written, written_operators, written_options
 from tests.node.protocols.mongodb.generated import PATHS, Generator
 from tests.node.protocols.mongodb.mongo_world import MongoWorld
 from tests.node.protocols.mongodb.mongod import CLIENT_OPTIONS, running_mongod
@@ -22,7 +23,13 @@ from tests.node.protocols.mongodb.written import aggregate, find, index, insert,
 pytestmark = pytest.mark.long
 
 SEEDS = range(int(os.environ.get("MONGODB_SEEDS", "2")))
-COMPARED_FIELDS = ("ok", "code", "n", "nModified", "upserted", "value", "values", "lastErrorObject", "numIndexesAfter")
+SCRIPTS = written.SCRIPTS | written_operators.SCRIPTS | written_options.SCRIPTS
+SLOW_SCRIPTS = ("numeric", "validator forms")
+COMPARED_FIELDS = (
+    *("ok", "code", "errInfo", "n", "nModified", "upserted", "value", "values", "lastErrorObject", "numIndexesAfter"),
+    *("hidden_old", "hidden_new", "expireAfterSeconds_old", "expireAfterSeconds_new"),
+    *("views", "count", "size", "nindexes"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -72,17 +79,33 @@ def typed_parts(summary):
 
 def summarize(database, command):
     """Return the parts of a reply that a program can rely on."""
+    if "renameCollection" in command:
+        database = database.client.admin
     with database.client.start_session() as session:
         reply = database.command(command, check=False, session=session, codec_options=database.codec_options)
         summary = {name: reply[name] for name in COMPARED_FIELDS if name in reply}
-        summary["errors"] = [(error["index"], error["code"]) for error in reply.get("writeErrors", ())]
+        summary["ok"] = bool(reply["ok"])  # mongod's `distinct` on a view returns an integer instead of a double.
+        summary["errors"] = [
+            (error["index"], error["code"], error.get("errInfo")) for error in reply.get("writeErrors", ())
+        ]
         cursor = reply.get("cursor", {"id": 0})
         summary["documents"] = cursor.get("firstBatch")
         while cursor["id"]:
-            more = {"getMore": cursor["id"], "collection": "c"}
+            more = {"getMore": cursor["id"], "collection": cursor["ns"].partition(".")[2]}
             cursor = database.command(more, session=session, codec_options=database.codec_options)["cursor"]
             summary["documents"] += cursor["nextBatch"]
+    if command.keys() & {"listCollections", "listIndexes"} and reply["ok"]:
+        entries = (entry for entry in summary["documents"] if entry["name"] != "system.views")
+        summary["documents"] = [comparable_listing(entry) for entry in sorted(entries, key=itemgetter("name"))]
     return summary
+
+
+def comparable_listing(value):
+    """Return a part of a listing with its options sorted, and without the version of ICU and the value of a UUID."""
+    if not isinstance(value, dict):
+        return value
+    parts = {name: part if name == "key" else comparable_listing(part) for name, part in sorted(value.items())}
+    return {name: part.subtype if name == "uuid" else part for name, part in parts.items() if name != "version"}
 
 
 @pytest.fixture
@@ -90,9 +113,11 @@ def both(clients):
     return Comparison(clients)
 
 
-@pytest.mark.parametrize("script", written.SCRIPTS)
+@pytest.mark.parametrize(
+    "script", [pytest.param(name, marks=[pytest.mark.extended] if name in SLOW_SCRIPTS else []) for name in SCRIPTS]
+)
 def test_written_commands(both, script):
-    for command in written.SCRIPTS[script]:
+    for command in SCRIPTS[script]:
         both.run(command)
         if command.keys() & {"insert", "update", "delete", "findAndModify"}:
             both.run(find())

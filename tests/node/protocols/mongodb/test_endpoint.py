@@ -24,7 +24,7 @@ from tenfold.node.engines.mongodb.language.errors import MongoError
 from tenfold.node.protocols.mongodb import wire
 from tenfold.proto.gen.mongodb_pb2 import MongoOp
 from tests.node.protocols.mongodb.mongo_world import TIMEOUT_S, MongoWorld
-from tests.node.protocols.mongodb.written import index
+from tests.node.protocols.mongodb.written import aggregate, index
 
 
 def send(world, node, command, further_sections=b""):
@@ -336,14 +336,15 @@ def nested(depth):
 @pytest.mark.parametrize(
     ("command", "named"),
     [
-        ({"create": "things", "collation": {"locale": "en"}}, "collation"),
+        ({"create": "things", "timeseries": {"timeField": "at"}}, "timeseries"),
         ({"find": "things", "tailable": True}, "tailable"),
         ({"find": "things", "filter": {"$where": "true"}}, "$where"),
-        ({"find": "things", "filter": {"a": {"$regex": "(?=a)"}}}, "lookaround"),
         ({"find": "things", "filter": nested(101)}, "100 levels"),
         ({"find": "things", "readConcern": {"level": "snapshot"}}, "snapshot"),
         ({"find": "things", "startTransaction": True, "autocommit": False}, "txnNumber"),
-        ({"aggregate": "things", "pipeline": [{"$out": "other"}], "cursor": {}}, "$out"),
+        ({"aggregate": "things", "pipeline": [{"$indexStats": {}}], "cursor": {}}, "$indexStats"),
+        (aggregate({"$bucketAuto": {"groupBy": "$a", "buckets": 2, "granularity": "R5"}}), "granularity"),
+        (aggregate({"$set": {"a": {"$range": [0, 10**9]}}}) | {"aggregate": "things"}, "4194304 bytes"),
         ({"aggregate": "things", "pipeline": [{"$set": {"a": ["$a", "$a"]}}] * 60, "cursor": {}}, "4194304 bytes"),
         ({"update": "things", "updates": [{"q": {}, "u": {}, "collation": {"locale": "x"}}]}, "locale"),
         ({"create": "things", "capped": True}, "capped"),

@@ -128,7 +128,7 @@ def test_a_cursor_ends_with_its_transaction(things, session):
 def test_the_trace_shows_that_only_the_commit_takes_effect():
     fields = {"lsid": {"id": b"s"}, "txnNumber": 1, "autocommit": False}
     write, commit = (
-        trace.detail(Command(Request(name | fields, {}), None, None, None), "")
+        trace.detail(Command(Request(name | fields, {}), None, None, None, None), "")
         for name in ({"insert": "c"}, {"commitTransaction": 1})
     )
     assert (write.in_transaction, write.call_id, commit.in_transaction, commit.call_id) == (True, "", False, "73/1")
