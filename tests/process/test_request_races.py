@@ -24,7 +24,7 @@ def redeem(code):
     assert store.get("started")
     if os.environ.get("REMEMBERS"):
         if code in seen:
-            return "used", 409
+            return "used", int(os.environ["REMEMBERS"])
         seen.add(code)
     if os.environ.get("FIXED"):
         if not store.set(f"used:{code}", 1, nx=True):
@@ -142,10 +142,11 @@ def test_an_overlap_and_a_resent_request_have_findings_that_replay(explore, tmp_
 
 @pytest.mark.extended
 @pytest.mark.long
-def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore):
-    result = explore("--env REMEMBERS=1 --faults double-submit", "/redeem/C1")
+@pytest.mark.parametrize(("status", "deviation"), [(409, "gets 409"), (200, "leaves out a write")])
+def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore, status, deviation):
+    result = explore(f"--env REMEMBERS={status} --faults double-submit", "/redeem/C1")
     assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
-    assert any("POST /redeem/{id} gets 409 if they have served an earlier run" in note for note in result["notes"])
+    assert any(f"POST /redeem/{{id}} {deviation} if they have served an earlier run" in note for note in result["notes"])
 
 
 @pytest.mark.extended

@@ -6,29 +6,28 @@ takes a snapshot once the servers are ready, with what they have written on star
 No snapshot restores a server's memory, where it may have a cache, a rate limit or the ids of the requests it has seen.
 Three rules keep that out of the verdicts:
 
-1. An HTTP request that nothing has disturbed must get the same status, and send the same writes, as on new servers.
+1. An HTTP request that nothing has disturbed must get its usual status, and its usual writes must happen.
    Otherwise its run *deviates*, and is repeated on new servers.
 2. Before the kept servers serve their first race, a whole run without faults must pass on them without deviating.
 3. The run that confirms a race has new servers. So has every run with another fault, which may break a connection pool.
 
 For example, a server that remembers its redeemed coupons answers 409 in the run of rule 2, where a new one answers 200.
-After two such deviations, every run starts its own servers.
+After two such deviations in a row, every run starts its own servers.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
-from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Plan
-from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
+from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Plan, Shape
+from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Trace
 from tenfold.chaos.programs.runtime.commands import RunningCommand
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.processes import Replica
@@ -41,17 +40,13 @@ SETBACKS_MAX = 2
 """One deviation or refused snapshot may be chance, such as a timer of the server that has just fired."""
 
 
-class Behaviour(NamedTuple):
-    """What an HTTP request has done, without the values that vary from run to run."""
+@dataclass
+class _Usual:
+    """What one HTTP request of the client has done on new servers."""
 
-    status: int | None
-    writes: frozenset[tuple[tuple[str, str], int]]
-    """How many writes of each protocol and operation have changed data."""
-
-    @classmethod
-    def of(cls, http: HttpRequest) -> Behaviour:
-        writes = (request.message for request in http.requests if request.message.is_write and request.has_changed_data)
-        return cls(http.status, frozenset(Counter((write.protocol, write.operation) for write in writes).items()))
+    statuses: set[int | None]
+    writes: Counter[Shape]
+    """Those that have changed data in every run."""
 
 
 @dataclass
@@ -79,7 +74,7 @@ class KeptServers:
         # A worker would have to restart beside servers whose snapshot has the writes of its last start.
         self._is_allowed = len(experiment.servers) == len(experiment.processes) and not experiment.explore.no_preload
         self._started: _Started | None = None
-        self._usual: dict[HttpPoint, set[Behaviour]] = defaultdict(set)  # on new servers
+        self._usual: dict[HttpPoint, _Usual] = {}
         self._setbacks: list[str] = []  # a clause for each
 
     @property
@@ -111,7 +106,10 @@ class KeptServers:
     def learn(self, run: Run) -> None:
         """Record how new servers behave."""
         for http in _undisturbed_requests(run.trace):
-            self._usual[http.point].add(Behaviour.of(http))
+            writes = _count_writes(http.requests)
+            usual = self._usual.setdefault(http.point, _Usual(set(), writes))
+            usual.statuses.add(http.status)
+            usual.writes &= writes
 
     # -- runs on kept servers ------------------------------------------------------------------------------------------
 
@@ -129,15 +127,24 @@ class KeptServers:
 
     def find_deviation(self, run: Run) -> str | None:
         """Return a clause that says how a run on kept servers differs from those on new ones, or None."""
+        # A write that a server leaves to another thread may come just before or after the response. So all count.
+        unexplained_writes = _count_writes(run.trace.requests)
         for http in _undisturbed_requests(run.trace):
-            usual = self._usual.get(http.point)  # A path with a random name gives another point in each run.
-            if usual and Behaviour.of(http) not in usual:
-                is_usual_status = any(behaviour.status == http.status for behaviour in usual)
-                change = "sends other writes" if is_usual_status else f"gets {http.status}"
-                return f"{http.route} {change} if they have served an earlier run"
+            usual = self._usual.get(http.point)
+            if usual is None:  # A path with a random name gives another point in each run.
+                continue
+            if http.status not in usual.statuses:
+                return f"{http.route} gets {http.status} if they have served an earlier run"
+            if not usual.writes <= unexplained_writes:
+                return f"{http.route} leaves out a write if they have served an earlier run"
+            unexplained_writes -= usual.writes
         if run.failure is not None and run.trace.pair is None:
             return f"{run.failure.run.name} fails if they have served an earlier run"
         return None
+
+    def note_success(self) -> None:
+        """Record that kept servers have served a race as new ones do."""
+        self._setbacks.clear()
 
     def note_deviation(self, run: Run) -> None:
         """Count a run as a setback, unless new servers have meanwhile been seen to behave like it."""
@@ -161,6 +168,10 @@ class KeptServers:
             await asyncio.gather(*(replica.current.kill("stopped") for replica in started.executions))
             with suppress(TenfoldError):  # The node may be gone, and its snapshots with it.
                 await self._cluster.discard_snapshot(started.snapshot)
+
+
+def _count_writes(requests: Iterable[Request]) -> Counter[Shape]:
+    return Counter(request.point.shape for request in requests if request.message.is_write and request.has_changed_data)
 
 
 def _undisturbed_requests(trace: Trace) -> Iterator[HttpRequest]:

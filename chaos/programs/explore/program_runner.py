@@ -133,6 +133,7 @@ class ProgramRunner:
         if kept.applies_to(plan, pacing) and not pacing.restarts_servers:
             on_kept_servers = await self._run_on_kept_servers(plan, pacing)
             if on_kept_servers is not None and not kept.find_deviation(on_kept_servers):
+                kept.note_success()
                 return on_kept_servers
         await kept.stop()
         run = await self._run_once(plan, pacing)

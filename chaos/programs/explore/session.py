@@ -97,7 +97,8 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         exploration.add_note("accepted", f"this program had no finding for {count}, such as {first}")
     if options.shard:
         exploration.add_note("shard", f"these are only the plans of shard {options.shard}")
-    if experiment.command and "command" not in crashable and exploration.verdict == "ok":
+    is_under_test = experiment.command and not experiment.servers  # The client of a server is not.
+    if is_under_test and "command" not in crashable and exploration.verdict == "ok":
         exploration.add_note("crashes", "the command was never killed, which needs --rerun or --invariant")
     if serving_advice := advise_on_serving(experiment, exploration):
         exploration.add_note("serving", serving_advice)
