@@ -146,7 +146,9 @@ def test_an_overlap_and_a_resent_request_have_findings_that_replay(explore, tmp_
 def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore, status, deviation):
     result = explore(f"--env REMEMBERS={status} --faults double-submit", "/redeem/C1")
     assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
-    assert any(f"POST /redeem/{{id}} {deviation} if they have served an earlier run" in note for note in result["notes"])
+    assert any(
+        f"POST /redeem/{{id}} {deviation} if they have served an earlier run" in note for note in result["notes"]
+    )
 
 
 @pytest.mark.extended

@@ -77,11 +77,19 @@ def _broken_test_lines(summary: Summary) -> list[str]:
     errors = Counter(result.reason for result in not_passed if result.reason)  # A skipped test has no reason.
     if not errors:
         return []
-    heading = (
-        f"note: {format_count(sum(errors.values()), 'test')} failed without faults; if that is new, the cluster "
-        "answers unlike your usual server or mock, as `tenfold docs compatibility` may explain"
-    )
+    advice = advise_on_error(errors.most_common(1)[0][0])
+    heading = f"note: {format_count(sum(errors.values()), 'test')} failed without faults; {advice}"
     return [heading, *(f"  {count:,} with {error}" for error, count in errors.most_common(COMMON_ERRORS_MAX))]
+
+
+def advise_on_error(error: str) -> str:
+    """Return what to do about the error of a test that failed without faults."""
+    if missing := re.search(r'database "(\w+)" does not exist', error):
+        return f"the cluster starts without your databases, so add --setup 'createdb {missing[1]}'"
+    return (
+        "if that is new, the cluster answers unlike your usual server or mock, as `tenfold docs compatibility` may "
+        "explain"
+    )
 
 
 def _remark_lines(summary: Summary) -> list[str]:

@@ -61,3 +61,15 @@ def test_a_route_is_listed_as_not_judged_unless_another_test_has_judged_it(tmp_p
         "races: judged in 1 of 2 routes with writes",
         "verdict: ok: nothing was found in 1 of 1 plan; the races of 1 route were not judged",
     ]
+
+
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [("shop_test", "add --setup 'createdb shop_test'"), ("a'; b", "answers unlike your usual server")],
+)
+def test_tests_that_miss_their_database_are_told_to_create_it(tmp_path, name, advice):
+    reason = f'OperationalError: FATAL:  database "{name}" does not exist'
+    published = [json.dumps({"result": asdict(CaseResult("test_a", CaseStatus.NOT_PASSED, reason=reason))})]
+    summary = Summary(published, tmp_path, has_failures=True, has_stopped_early=False, requires_complete=False)
+    (note,) = [line for line in section_lines(summary) if line.startswith("note:")]
+    assert advice in note
